@@ -72,16 +72,16 @@ class Steps:
         return [control, *control.children()]
 
     def run(self) -> None:
-        ask, node = self.stores.ask, self.node
-        is_served = lambda: ask(1, "GET", path_of(self.count - 1), "OPEN") == (200, BODY)
+        send_request, node = self.stores.request, self.node
+        is_served = lambda: send_request(1, "GET", path_of(self.count - 1), "OPEN") == (200, BODY)
         node.stop()
         self.step("start without files", node.start, self.stores.is_recovered)
         self.step("create the files", lambda: run(lambda: fill(node.ports.zookeeper + WEBHDFS, self.count)), is_served)
         self.step("served after SIGKILL of the data process", self.processes()[1].kill, is_served)
-        self.step("fsck", lambda: None, lambda: json.loads(ask(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
+        self.step("fsck", lambda: None, lambda: json.loads(send_request(1, "GET", "/", "FSCK")[1])["Fsck"]["files"] == self.count)
         node.kill()
         self.step("served after SIGKILL of the node", node.start, is_served)
-        self.step("delete: response", lambda: None, lambda: ask(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
+        self.step("delete: response", lambda: None, lambda: send_request(1, "DELETE", "/many", "DELETE&recursive=true")[0] == 200)
         self.step("delete: space reclaimed", lambda: None, lambda: not self.blocks())
 
     def blocks(self) -> list[Path]:

@@ -41,7 +41,7 @@ COLUMNS: Final = (
 )  # fmt: skip
 
 
-class Cluster:
+class InMemoryFleet:
     """The fleet's state machine and controller, on a log that is a counter. The epoch of each node's agent is its id."""
 
     def __init__(self, nodes: int, tasks: int) -> None:
@@ -115,7 +115,7 @@ def best_s(work: Callable[[], object], rounds: int) -> float:
 
 def measure(nodes: int, tasks: int, rounds: int) -> tuple[float, ...]:
     """Return the values of COLUMNS for one size of fleet."""
-    cluster = Cluster(nodes, tasks)
+    cluster = InMemoryFleet(nodes, tasks)
     machine = cluster.machine
     cluster.control()
     commands: list[Command] = []

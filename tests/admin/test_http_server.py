@@ -18,7 +18,7 @@ ROOM = 3
 CONFIG = NodeConfig(1, {"1": "127.0.0.1:1"}, "", http_names=("loggos.example",))
 
 
-async def ask(port: int, request: bytes) -> bytes:
+async def send_request(port: int, request: bytes) -> bytes:
     """All that the console says to these bytes."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(request)
@@ -55,7 +55,7 @@ async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, H
 def test_pages(request_line: bytes, status: bytes, tmp_path: Path) -> None:
     async def main() -> None:
         env, console, port = await serve(tmp_path, [])
-        said = await ask(port, request_line + b" HTTP/1.1\r\nhost: x\r\n\r\n")
+        said = await send_request(port, request_line + b" HTTP/1.1\r\nhost: x\r\n\r\n")
         assert said.startswith(b"HTTP/1.1 " + status)
         assert said.endswith(b"well\n") is (request_line == b"GET /health")
         console.close()
@@ -67,9 +67,9 @@ def test_pages(request_line: bytes, status: bytes, tmp_path: Path) -> None:
 def test_a_folder_answers_for_all_below_it_and_hears_what_is_accepted(tmp_path: Path) -> None:
     async def main() -> None:
         env, console, port = await serve(tmp_path, [])
-        said = await ask(port, b"GET /all/one?x=1 HTTP/1.1\r\nhost: x\r\naccept: a/b\r\naccept: c/d\r\n\r\n")
+        said = await send_request(port, b"GET /all/one?x=1 HTTP/1.1\r\nhost: x\r\naccept: a/b\r\naccept: c/d\r\n\r\n")
         assert said.endswith(b"\r\n\r\n/all/one a/b,c/d\n")
-        assert b" 404 " in await ask(port, b"GET /all HTTP/1.1\r\nhost: x\r\n\r\n")
+        assert b" 404 " in await send_request(port, b"GET /all HTTP/1.1\r\nhost: x\r\n\r\n")
         console.close()
         await env.close()
 
@@ -80,7 +80,7 @@ def test_a_folder_answers_for_all_below_it_and_hears_what_is_accepted(tmp_path: 
 def test_a_malformed_body_is_refused(method: bytes, tmp_path: Path) -> None:
     async def main() -> None:
         env, console, port = await serve(tmp_path, [])
-        said = await ask(port, method + b" / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nnot a size\r\n")
+        said = await send_request(port, method + b" / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nnot a size\r\n")
         assert said.startswith(b"HTTP/1.1 400") and said.endswith(b"\r\n\r\n") is (method == b"HEAD")
         console.close()
         await env.close()
@@ -101,7 +101,7 @@ def test_the_oldest_connection_makes_room(tmp_path: Path) -> None:
         refused: list[str] = []
         env, console, port = await serve(tmp_path, refused)
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(ROOM + 2)]
-        assert b"well\n" in await ask(port, b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n")
+        assert b"well\n" in await send_request(port, b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n")
         assert len(refused) == 3 and len(console.open) <= ROOM
         for reader, _ in silent[:3]:
             with suppress(ConnectionResetError):
@@ -128,7 +128,7 @@ def test_the_oldest_connection_makes_room(tmp_path: Path) -> None:
 def test_pages_of_other_sites_read_nothing(headers: bytes, status: bytes, tmp_path: Path) -> None:
     async def main() -> None:
         env, console, port = await serve(tmp_path, [])
-        assert (await ask(port, b"GET /health HTTP/1.1\r\n%b\r\n\r\n" % headers)).startswith(b"HTTP/1.1 " + status)
+        assert (await send_request(port, b"GET /health HTTP/1.1\r\n%b\r\n\r\n" % headers)).startswith(b"HTTP/1.1 " + status)
         console.close()
         await env.close()
 

@@ -11,17 +11,17 @@ from collections.abc import Iterator
 import pytest
 
 from tests.chaos.agreement import wait_voters
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 
 
 @pytest.fixture(scope="module")
-def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.running(tmp_path_factory.mktemp("cluster")) as running:
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster.running(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
 @pytest.fixture
-def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
+def cluster(shared_cluster: ProcessCluster) -> Iterator[ProcessCluster]:
     """Three nodes that all serve and vote, whatever the test before has done to them."""
     configs = {number: node.config.read_text() for number, node in shared_cluster.nodes.items()}
     yield shared_cluster

@@ -18,7 +18,7 @@ import loggos
 from loggos.node.feature_levels import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.chaos.agreement import wait_voters
 from tests.chaos.load import Writer
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -76,7 +76,7 @@ def following(folder: Path, oldest: int) -> Path:
     return folder
 
 
-def run(cluster: Cluster, number: int, source: Path | None, load: list[Writer], *, is_killed: bool = False) -> None:
+def run(cluster: ProcessCluster, number: int, source: Path | None, load: list[Writer], *, is_killed: bool = False) -> None:
     """Restart a node on another release, or on this one if that is None."""
     node = cluster[number]
     if is_killed:
@@ -91,5 +91,5 @@ def run(cluster: Cluster, number: int, source: Path | None, load: list[Writer], 
         writer.wait_for_more()
 
 
-def levels(cluster: Cluster) -> set[int]:
+def levels(cluster: ProcessCluster) -> set[int]:
     return {node.status().get("level", 0) for node in cluster.nodes.values()}

@@ -9,7 +9,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.node import ports
-from tests.interop.cluster import DEADLINE_S, HOST, Cluster, Node
+from tests.interop.cluster import DEADLINE_S, HOST, Node, ProcessCluster
 from tests.waiting import wait_for
 
 
@@ -17,7 +17,7 @@ def _port(node: Node, offset: int) -> int:
     return node.ports.zookeeper - ports.ZOOKEEPER + offset
 
 
-def add_data_services(cluster: Cluster) -> None:
+def add_data_services(cluster: ProcessCluster) -> None:
     for node in cluster.nodes.values():
         streams = f"[streams]\nport = {_port(node, ports.KAFKA)}\nreplica_port = {_port(node, ports.DATA)}\n"
         files = f"[files]\nport = {_port(node, ports.WEBHDFS)}\n"

@@ -19,7 +19,7 @@ from loggos.base.limits import CLIENTS_HELD_BYTES_MAX, CLIENTS_HELD_CHECK_MS, CL
 from loggos.coordination.service import ServiceOptions
 from loggos.host.logs import LOG_EVENTS_BURST
 from tests.chaos.load import client
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.interop.frames import Closed, RawSession, i32
 from tests.waiting import wait_for
 
@@ -73,7 +73,7 @@ def unharmed(node: Node, growth_max: int = MEMORY_GROWTH_MAX) -> Iterator[None]:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """A follower of a cluster of three."""
     knobs = {"connections_per_address_max": 20_000}  # all of ours come from one
-    with Cluster.running(tmp_path_factory.mktemp("bad-input"), coordination=knobs) as cluster:
+    with ProcessCluster.running(tmp_path_factory.mktemp("bad-input"), coordination=knobs) as cluster:
         yield cluster[cluster.followers()[0]]
 
 

@@ -16,7 +16,7 @@ import psutil
 import pytest
 
 from tests.chaos.load import check, client, writers
-from tests.interop.cluster import HOST, Cluster, Node
+from tests.interop.cluster import HOST, Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
@@ -30,8 +30,8 @@ VALUES = 40  # more than the first two segments of the journal hold: files are o
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.running(tmp_path_factory.mktemp("descriptors"), descriptors=DESCRIPTORS) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster.running(tmp_path_factory.mktemp("descriptors"), descriptors=DESCRIPTORS) as cluster:
         yield cluster
 
 
@@ -72,7 +72,7 @@ def fill(node: Node, name: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_strangers_who_say_nothing_at_every_port_harm_nobody(cluster: Cluster, who: str) -> None:
+def test_strangers_who_say_nothing_at_every_port_harm_nobody(cluster: ProcessCluster, who: str) -> None:
     node = cluster[cluster.leader() if who == "leader" else cluster.followers()[0]]
     assert node.process is not None
     with writers(cluster.hosts, 2) as load, silent(node, STRANGERS):
@@ -93,7 +93,7 @@ def test_strangers_who_say_nothing_at_every_port_harm_nobody(cluster: Cluster, w
     assert all(each.runs for each in cluster.nodes.values()), cluster.tails()
 
 
-def test_a_burst_at_every_port_while_the_node_is_away(cluster: Cluster) -> None:
+def test_a_burst_at_every_port_while_the_node_is_away(cluster: ProcessCluster) -> None:
     """All of them wait when it looks again."""
     node = cluster[cluster.followers()[0]]
     before = refused(node)
@@ -107,7 +107,7 @@ def test_a_burst_at_every_port_while_the_node_is_away(cluster: Cluster) -> None:
         assert all(after[listener] - before.get(listener, 0) >= BURST / 2 for listener in listeners(node)), (before, after)
 
 
-def test_the_lack_of_descriptors_is_said_once_with_its_hint(cluster: Cluster) -> None:
+def test_the_lack_of_descriptors_is_said_once_with_its_hint(cluster: ProcessCluster) -> None:
     for node in cluster.nodes.values():
         lines = [line for line in node.output.read_text().splitlines() if "the client connection limit is reduced" in line]
         starts = node.output.read_text().count("serves: zookeeper=")
@@ -116,7 +116,7 @@ def test_the_lack_of_descriptors_is_said_once_with_its_hint(cluster: Cluster) ->
 
 
 def test_a_node_with_too_few_descriptors_says_so_and_writes_nothing(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 1, descriptors=100)
+    cluster = ProcessCluster(tmp_path, 1, descriptors=100)
     node = cluster[1]
     node.start()
     assert node.wait_end() == 2
@@ -127,7 +127,7 @@ def test_a_node_with_too_few_descriptors_says_so_and_writes_nothing(tmp_path: Pa
 @pytest.mark.skipif(not hasattr(psutil.Process, "rlimit"), reason="this system does not tell the limits of other processes")
 def test_a_node_raises_its_own_limit(tmp_path: Path) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    cluster = Cluster(tmp_path, 1)
+    cluster = ProcessCluster(tmp_path, 1)
     node = cluster[1]
     node.ulimit = "-S -n 300"
     try:

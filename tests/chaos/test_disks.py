@@ -17,13 +17,13 @@ from kazoo.retry import KazooRetry
 from tests.chaos.agreement import wait_agreed, wait_voters
 from tests.chaos.load import check, client, writers
 from tests.chaos.volumes import fill, small_volume
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
 
 
-def written(cluster: Cluster, count: int = 200) -> str:
+def written(cluster: ProcessCluster, count: int = 200) -> str:
     """Some state to lose, and where it is."""
     found = client(cluster.hosts)
     root = f"/state-{uuid.uuid4().hex}"
@@ -58,7 +58,7 @@ def first_journal(node: Node) -> Path:
     return min((node.data / "journal").glob("*.log"))
 
 
-def test_a_flipped_byte_in_the_journal_is_repaired_from_the_peers(cluster: Cluster) -> None:
+def test_a_flipped_byte_in_the_journal_is_repaired_from_the_peers(cluster: ProcessCluster) -> None:
     root = written(cluster)
     number = cluster.followers()[0]
     node = cluster[number]
@@ -75,7 +75,7 @@ def test_a_flipped_byte_in_the_journal_is_repaired_from_the_peers(cluster: Clust
     wait_agreed(cluster)
 
 
-def test_the_repaired_voter_votes_again(cluster: Cluster) -> None:
+def test_the_repaired_voter_votes_again(cluster: ProcessCluster) -> None:
     """Once it has rejoined, the cluster lives on with it and one other."""
     root = written(cluster)
     number = cluster.followers()[0]
@@ -94,7 +94,7 @@ def test_the_repaired_voter_votes_again(cluster: Cluster) -> None:
     wait_agreed(cluster)
 
 
-def test_a_wiped_directory_is_filled_again(cluster: Cluster) -> None:
+def test_a_wiped_directory_is_filled_again(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts, 2) as load:
         load[0].wait_for_more(50)
         number = cluster.followers()[0]
@@ -107,7 +107,7 @@ def test_a_wiped_directory_is_filled_again(cluster: Cluster) -> None:
     wait_agreed(cluster)
 
 
-def test_a_wiped_leader_is_filled_again(cluster: Cluster) -> None:
+def test_a_wiped_leader_is_filled_again(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts, 2) as load:
         load[0].wait_for_more(50)
         number = cluster.leader()
@@ -122,7 +122,7 @@ def test_a_wiped_leader_is_filled_again(cluster: Cluster) -> None:
 @pytest.mark.full
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("at", [0, 7, 30, 300, 3_000, 10_000])
-def test_a_flipped_byte_anywhere_is_repaired(cluster: Cluster, at: int) -> None:
+def test_a_flipped_byte_anywhere_is_repaired(cluster: ProcessCluster, at: int) -> None:
     root = written(cluster, 500)
     for number in cluster.nodes:
         assert cluster[number].stop() == 0
@@ -159,7 +159,7 @@ def edit(node: Node, old: str, new: str) -> None:
     node.config.write_text(text.replace(old, new))
 
 
-def test_what_cannot_be_started_says_why_and_touches_nothing(cluster: Cluster) -> None:
+def test_what_cannot_be_started_says_why_and_touches_nothing(cluster: ProcessCluster) -> None:
     """One node of a living cluster, started wrongly in every way."""
     root = written(cluster)
     number = cluster.followers()[0]
@@ -205,7 +205,7 @@ def test_what_cannot_be_started_says_why_and_touches_nothing(cluster: Cluster) -
     wait_agreed(cluster)
 
 
-def test_a_directory_of_a_newer_version_is_refused(cluster: Cluster) -> None:
+def test_a_directory_of_a_newer_version_is_refused(cluster: ProcessCluster) -> None:
     number = cluster.followers()[0]
     node = cluster[number]
     assert node.stop() == 0
@@ -222,7 +222,7 @@ def test_a_directory_of_a_newer_version_is_refused(cluster: Cluster) -> None:
     cluster.restart(number)
 
 
-def test_a_directory_that_cannot_be_written_is_refused(cluster: Cluster) -> None:
+def test_a_directory_that_cannot_be_written_is_refused(cluster: ProcessCluster) -> None:
     """Root may write everywhere, so for root the directory lies below a file."""
     number = cluster.followers()[0]
     node = cluster[number]
@@ -256,7 +256,7 @@ def bulk(hosts: str, count: int = 300, size: int = 100_000) -> None:
 
 
 @contextmanager
-def ended(cluster: Cluster) -> Iterator[None]:
+def ended(cluster: ProcessCluster) -> Iterator[None]:
     try:
         yield
     finally:
@@ -266,7 +266,7 @@ def ended(cluster: Cluster) -> Iterator[None]:
 
 def test_a_full_disk_refuses_writes_and_recovers(tmp_path: Path) -> None:
     """A small tmpfs below one node's data: the others continue, and with room it follows again, with or without a restart."""
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     small = cluster[3].data
     filler = small / "filler"
     with small_volume(small, 120), ended(cluster):
@@ -292,7 +292,7 @@ def test_a_full_disk_refuses_writes_and_recovers(tmp_path: Path) -> None:
 def test_a_cluster_on_full_disks_reads_on_takes_clients_and_says_why_it_refuses_writes(tmp_path: Path) -> None:
     """All three nodes on one small tmpfs, without a byte left: nothing but their preallocated journals."""
     folder = tmp_path / "cluster"
-    with small_volume(folder, 160), ended(cluster := Cluster(folder)):
+    with small_volume(folder, 160), ended(cluster := ProcessCluster(folder)):
         filler = folder / "filler"
         for node in cluster.nodes.values():
             node.start()
@@ -322,7 +322,7 @@ def test_a_cluster_on_full_disks_reads_on_takes_clients_and_says_why_it_refuses_
 def test_a_small_volume_does_for_a_small_state_however_much_is_written(tmp_path: Path) -> None:
     """The 64 MB of a container take more than twice as much."""
     folder = tmp_path / "cluster"
-    with small_volume(folder, 64), ended(cluster := Cluster(folder, nodes=1)):
+    with small_volume(folder, 64), ended(cluster := ProcessCluster(folder, nodes=1)):
         cluster[1].start()
         cluster.wait_serving()
         found = client(cluster.hosts)

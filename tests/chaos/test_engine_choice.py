@@ -23,7 +23,7 @@ from tests.chaos.load import client
 from tests.chaos.releases import released
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
 from tests.cli.test_up import running
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.jobs.kit import apart, words
 from tests.operations.erasure.kit import files_in
 from tests.operations.members.test_commands import JoinableCluster
@@ -54,9 +54,9 @@ def set_engine(node: Node, engine: str) -> None:
 
 
 @contextmanager
-def configured(folder: Path, *engines: str) -> Iterator[Cluster]:
+def configured(folder: Path, *engines: str) -> Iterator[ProcessCluster]:
     """Yield a cluster with a voter for each of `engines`. None is started yet."""
-    cluster = Cluster(folder, len(engines))
+    cluster = ProcessCluster(folder, len(engines))
     with ExitStack() as stack:
         for node, engine in zip(cluster.nodes.values(), engines, strict=True):
             set_engine(node, engine)
@@ -64,7 +64,7 @@ def configured(folder: Path, *engines: str) -> Iterator[Cluster]:
         yield cluster
 
 
-def start_all(cluster: Cluster) -> None:
+def start_all(cluster: ProcessCluster) -> None:
     for node in cluster.nodes.values():
         node.start()
     cluster.wait_serving()

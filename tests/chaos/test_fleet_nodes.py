@@ -20,7 +20,7 @@ from tests.chaos.volumes import fill, small_volume
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, RunningFleet, service
 from tests.fleet.test_balancing import load, wait_until_served, web
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -31,7 +31,7 @@ PATIENT = {"lease_ms": NEVER_MS, "replace_ms": NEVER_MS}
 
 class Machines(RunningFleet):
     def __init__(self, folder, count):
-        self.nodes = Cluster(folder, count).nodes
+        self.nodes = ProcessCluster(folder, count).nodes
         self.runners = {}
         self.folder = folder
         described = []

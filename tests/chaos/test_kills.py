@@ -15,13 +15,13 @@ from loggos.base.limits import ELECTION_TIMEOUT_MS
 from loggos.bench import wire
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, client, writers
-from tests.interop.cluster import DEADLINE_S, Cluster
+from tests.interop.cluster import DEADLINE_S, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
 
 
-def test_a_killed_leader_loses_nothing(cluster: Cluster) -> None:
+def test_a_killed_leader_loses_nothing(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts) as load:
         load[0].wait_for_more(50)
         leader = cluster.leader()
@@ -34,7 +34,7 @@ def test_a_killed_leader_loses_nothing(cluster: Cluster) -> None:
     wait_agreed(cluster)
 
 
-def test_a_killed_follower_loses_nothing(cluster: Cluster) -> None:
+def test_a_killed_follower_loses_nothing(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts) as load:
         load[0].wait_for_more()
         follower = cluster.followers()[0]
@@ -47,7 +47,7 @@ def test_a_killed_follower_loses_nothing(cluster: Cluster) -> None:
     wait_agreed(cluster)
 
 
-def test_a_leader_that_is_paused_is_replaced_and_comes_back_as_a_follower(cluster: Cluster) -> None:
+def test_a_leader_that_is_paused_is_replaced_and_comes_back_as_a_follower(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts) as load:
         load[0].wait_for_more()
         old = cluster.leader()
@@ -63,7 +63,7 @@ def test_a_leader_that_is_paused_is_replaced_and_comes_back_as_a_follower(cluste
     wait_agreed(cluster)
 
 
-def test_a_minority_acknowledges_nothing_and_loses_nothing(cluster: Cluster) -> None:
+def test_a_minority_acknowledges_nothing_and_loses_nothing(cluster: ProcessCluster) -> None:
     leader = cluster.leader()
     survivor = cluster[leader]
     first = client(cluster.hosts)
@@ -87,7 +87,7 @@ def test_a_minority_acknowledges_nothing_and_loses_nothing(cluster: Cluster) -> 
     wait_agreed(cluster)
 
 
-def test_all_nodes_killed_at_once_lose_nothing(cluster: Cluster) -> None:
+def test_all_nodes_killed_at_once_lose_nothing(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts) as load:
         load[0].wait_for_more(50)
         for node in cluster.nodes.values():
@@ -103,7 +103,7 @@ def test_all_nodes_killed_at_once_lose_nothing(cluster: Cluster) -> None:
     wait_agreed(cluster)
 
 
-def test_a_session_and_its_ephemerals_move_to_another_node(cluster: Cluster) -> None:
+def test_a_session_and_its_ephemerals_move_to_another_node(cluster: ProcessCluster) -> None:
     """And it sees its own writes there."""
     home = cluster.followers()[0]
     others = ",".join(node.address for number, node in cluster.nodes.items() if number != home)
@@ -134,7 +134,7 @@ def test_a_session_and_its_ephemerals_move_to_another_node(cluster: Cluster) -> 
     watcher.close()
 
 
-def test_a_dead_clients_ephemerals_go_after_its_session(cluster: Cluster) -> None:
+def test_a_dead_clients_ephemerals_go_after_its_session(cluster: ProcessCluster) -> None:
     """Also when the leader that timed it dies before."""
     holder = wire.Session(cluster[cluster.followers()[0]].endpoint, session_ms=16_000)  # speaks only when it is asked to
     error, _ = holder.call(wire.OP_CREATE, wire.buffer(b"/held") + wire.buffer(b"") + wire.OPEN_ACL + wire.FRAME_HEAD.pack(1))
@@ -147,7 +147,7 @@ def test_a_dead_clients_ephemerals_go_after_its_session(cluster: Cluster) -> Non
     watcher.close()
 
 
-def test_a_stop_by_sigterm_is_graceful_and_quick_to_come_back_from(cluster: Cluster) -> None:
+def test_a_stop_by_sigterm_is_graceful_and_quick_to_come_back_from(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts) as load:
         load[0].wait_for_more()
         for number in cluster.nodes:
@@ -159,7 +159,7 @@ def test_a_stop_by_sigterm_is_graceful_and_quick_to_come_back_from(cluster: Clus
 
 
 @pytest.mark.full
-def test_twenty_leaders_killed_or_paused_in_turn_lose_nothing(cluster: Cluster) -> None:
+def test_twenty_leaders_killed_or_paused_in_turn_lose_nothing(cluster: ProcessCluster) -> None:
     with writers(cluster.hosts, 5) as load:
         for turn in range(20):
             leader = cluster.leader()

@@ -13,7 +13,7 @@ from tests.chaos.agreement import wait_agreed, wait_voters
 from tests.chaos.load import client
 from tests.chaos.releases import levels, released, run
 from tests.chaos.test_released import look, start_released
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import RELEASED, RELEASES, has_released_commit
 from tests.waiting import wait_for
 
@@ -40,7 +40,7 @@ def work(zookeeper: KazooClient) -> None:
         zookeeper.set("/large", b"%d" % number * 50_000)
 
 
-def come_back_empty(cluster: Cluster, number: int) -> None:
+def come_back_empty(cluster: ProcessCluster, number: int) -> None:
     node = cluster[number]
     if node.runs:
         node.kill()
@@ -54,7 +54,7 @@ def come_back_empty(cluster: Cluster, number: int) -> None:
 @pytest.mark.timeout(600)
 def test_it_agrees_with_the_others_and_snapshots_go_both_ways(tmp_path: Path) -> None:
     source = released(tmp_path / "released", RELEASED)
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     try:
         start_released(cluster, source, *cluster.nodes)
         run(cluster, 1, None, [])
@@ -84,7 +84,7 @@ def test_it_agrees_with_the_others_and_snapshots_go_both_ways(tmp_path: Path) ->
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_the_last_release_refuses_data_of_this_one_and_spoils_nothing(tmp_path: Path, has_snapshot: bool) -> None:
     source = released(tmp_path / "released", RELEASED)
-    with Cluster.running(tmp_path / "cluster", nodes=1) as cluster:
+    with ProcessCluster.running(tmp_path / "cluster", nodes=1) as cluster:
         node = cluster[1]
         zookeeper = client(node.address)
         zookeeper.create("/key", b"v")

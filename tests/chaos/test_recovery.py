@@ -15,7 +15,7 @@ from loggos.host.processes import child_environment
 from loggos.operations.restore import recovery
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import client
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -35,7 +35,7 @@ def end(zookeeper: KazooClient) -> None:
 
 def test_a_cluster_of_three_continues_with_the_data_of_one(tmp_path: Path) -> None:
     """Its clients read their data and take locks with higher tokens; who held one learns that it is gone."""
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
         old = client(cluster.hosts)
         old.create("/orders/1", b"paid", makepath=True)
         old.create("/locks", b"")
@@ -82,7 +82,7 @@ def test_a_cluster_of_three_continues_with_the_data_of_one(tmp_path: Path) -> No
 
 def test_a_node_alone_continues_with_what_can_be_read(tmp_path: Path) -> None:
     """Its identity is gone, with the copy, and the journal is damaged near its end."""
-    with Cluster.running(tmp_path, nodes=1) as cluster:
+    with ProcessCluster.running(tmp_path, nodes=1) as cluster:
         node = cluster[1]
         zookeeper = client(node.address)
         for number in range(50):
@@ -113,7 +113,7 @@ def test_a_node_alone_continues_with_what_can_be_read(tmp_path: Path) -> None:
 
 def test_what_a_node_has_set_aside_as_damaged_is_found(tmp_path: Path) -> None:
     """Where a cleaner took the oldest file of each node, all three did so: the cluster is lost, and its data is there."""
-    with Cluster.running(tmp_path, nodes=1) as cluster:
+    with ProcessCluster.running(tmp_path, nodes=1) as cluster:
         node = cluster[1]
         zookeeper = client(node.address)
         zookeeper.create("/key", b"v")
@@ -134,7 +134,7 @@ def test_what_a_node_has_set_aside_as_damaged_is_found(tmp_path: Path) -> None:
 
 def test_the_new_cluster_may_have_other_voters(tmp_path: Path) -> None:
     """For want of machines it continues alone at first."""
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
         zookeeper = client(cluster.hosts)
         zookeeper.create("/kept", b"v")
         end(zookeeper)
@@ -154,7 +154,7 @@ def test_the_new_cluster_may_have_other_voters(tmp_path: Path) -> None:
 
 
 def test_rejoin_on_every_node_starts_no_empty_cluster_and_can_be_undone(tmp_path: Path) -> None:
-    with Cluster.running(tmp_path, nodes=1) as cluster:
+    with ProcessCluster.running(tmp_path, nodes=1) as cluster:
         node = cluster[1]
         zookeeper = client(node.address)
         zookeeper.create("/key", b"v")

@@ -18,7 +18,7 @@ from tests.chaos.services import (
     wait_brokers,
 )
 from tests.chaos.test_recovery import end, recover
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -41,7 +41,7 @@ def blocks(node: Node) -> set[int]:
 
 
 def test_a_cluster_shrinks_to_one_node_and_grows_back_with_what_only_the_others_held(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
+    cluster = ProcessCluster(tmp_path)
     add_data_services(cluster)
     first = cluster[1]
     try:
@@ -94,7 +94,7 @@ def test_a_cluster_shrinks_to_one_node_and_grows_back_with_what_only_the_others_
 
 
 def test_recovering_one_copy_twice_repeats_no_lock_token(tmp_path: Path) -> None:
-    with Cluster.running(tmp_path / "cluster", nodes=1) as cluster:
+    with ProcessCluster.running(tmp_path / "cluster", nodes=1) as cluster:
         node = cluster[1]
         assert node.stop() == 0
         shutil.copytree(node.data, tmp_path / "backup", ignore=shutil.ignore_patterns("*.sock"))

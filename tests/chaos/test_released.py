@@ -17,7 +17,7 @@ from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, client, writers
 from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, committed, consume, create_topic, file_system, produce, wait_brokers
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.jobs.test_on_clusters import WAITING
 from tests.skip_ledger import RELEASES, has_released_commit
 from tests.waiting import wait_for
@@ -38,7 +38,7 @@ def releases_from(oldest_level: int, *arguments: object) -> list[Any]:
     return [pytest.param(*arguments, commit, marks=[pytest.mark.full] if level >= 6 else []) for commit, level in chosen.items()]
 
 
-def start_released(cluster: Cluster, source: Path, *numbers: int) -> None:
+def start_released(cluster: ProcessCluster, source: Path, *numbers: int) -> None:
     for number in numbers:
         cluster[number].source = source
         cluster[number].start()
@@ -90,7 +90,7 @@ def look(node: Node) -> dict[str, Any]:
 @pytest.mark.parametrize(("voters", "commit"), [*((1, commit) for commit in RELEASES), *releases_from(3, 3)])
 def test_what_the_last_release_wrote_opens_whole(tmp_path: Path, voters: int, commit: str) -> None:
     source = released(tmp_path / "released", commit)
-    cluster = Cluster(tmp_path / "cluster", voters)
+    cluster = ProcessCluster(tmp_path / "cluster", voters)
     numbers = tuple(cluster.nodes)
     try:
         start_released(cluster, source, *numbers)
@@ -131,7 +131,7 @@ def test_a_cluster_of_the_last_release_is_upgraded_under_load_and_can_go_back_un
     tmp_path: Path, commit: str
 ) -> None:
     source = released(tmp_path / "released", commit)
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     try:
         start_released(cluster, source, *cluster.nodes)
         with writers(cluster.hosts) as load:
@@ -158,7 +158,7 @@ def run_old(source: Path, folder: Path, *words: str) -> subprocess.Popen[bytes]:
 @pytest.mark.parametrize("commit", releases_from(4))
 def test_topics_files_and_a_half_finished_job_survive_a_rolling_upgrade(tmp_path: Path, commit: str) -> None:
     source = released(tmp_path / "released", commit)
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     first = cluster[1]
     files = {"/in/words": b"a b a\n", "/empty": b"", "/large": bytes(range(256)) * 12_000}

@@ -14,7 +14,7 @@ from tests.chaos.services import add_data_services
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, url_of
 from tests.fleet.postgres.test_rotation import psql, works
 from tests.fleet.running import RunningFleet
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_800), needs_postgres]
@@ -31,7 +31,7 @@ def start(cluster, source, folder):
 
 
 def test_a_running_instance_of_the_release_gets_roles_and_a_rotation(tmp_path):
-    cluster = Cluster(tmp_path / "cluster", nodes=1)
+    cluster = ProcessCluster(tmp_path / "cluster", nodes=1)
     add_data_services(cluster)
     node = cluster[1]
     first = node.ports.zookeeper

@@ -13,7 +13,7 @@ from tests.chaos.releases import levels, released, run
 from tests.chaos.test_recovery import recover
 from tests.chaos.test_released import start_released
 from tests.fleet.running import RunningFleet, is_alive, service
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for
 
@@ -37,7 +37,7 @@ def wait_until(node, **status):
 
 def test_agents_wait_for_the_upgrade_and_tasks_survive_a_recovery(tmp_path):
     """Node 1 never gets a runner, which must not keep the others from running tasks."""
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     try:
         start_released(cluster, released(tmp_path / "released", "c2ea9b6"), *cluster.nodes)
         for number, runner in (1, "external"), (2, "agent"):

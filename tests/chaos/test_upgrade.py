@@ -11,7 +11,7 @@ from loggos.node.feature_levels import KNOWN_LEVELS, NEWEST_LEVEL, OLDEST_LEVEL,
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import check, writers
 from tests.chaos.releases import NEXT, following, levels, run
-from tests.interop.cluster import Cluster, Node
+from tests.interop.cluster import Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
@@ -32,7 +32,7 @@ def ends_too_old(node: Node) -> None:
 
 def test_a_cluster_is_upgraded_node_by_node_under_load(tmp_path: Path) -> None:
     after, later = following(tmp_path / "following", OLDEST_LEVEL), following(tmp_path / "later", NEXT)
-    with Cluster.running(tmp_path / "cluster") as cluster:
+    with ProcessCluster.running(tmp_path / "cluster") as cluster:
         with writers(cluster.hosts) as load:
             for number in (1, 2):
                 run(cluster, number, after, load)

@@ -50,7 +50,7 @@ def base_port() -> int:
 
 
 @dataclass
-class Heard:
+class Recorder:
     """What people and programs are notified. Once notified, the cluster is stopped, unless `then` does something else."""
 
     lines: list[str] = field(default_factory=list)
@@ -86,65 +86,65 @@ def refuse(why: str, exit_code: int) -> Callable[[int], int]:
     return node
 
 
-def run(heard: Heard, node: RunNode, data: Path, **options: Any) -> int:
+def run(received: Recorder, node: RunNode, data: Path, **options: Any) -> int:
     wanted = UpOptions(data=data, **{"base_port": base_port(), **options})
-    return up(wanted, heard.announce, heard.lines.append, node)
+    return up(wanted, received.announce, received.lines.append, node)
 
 
 def test_all_serve(tmp_path: Path) -> None:
-    heard = Heard()
-    assert run(heard, pretend(), tmp_path) == EXIT_OK
-    assert heard.lines == [] and len(heard.described["nodes"]) == 3
-    assert not any("error" in node for node in heard.described["nodes"])
+    received = Recorder()
+    assert run(received, pretend(), tmp_path) == EXIT_OK
+    assert received.lines == [] and len(received.described["nodes"]) == 3
+    assert not any("error" in node for node in received.described["nodes"])
 
 
 def test_ephemeral_data_is_stored_where_configured_and_then_removed(tmp_path: Path) -> None:
-    heard = Heard()
-    assert run(heard, pretend(), tmp_path / "fast", ephemeral=True) == EXIT_OK
-    assert all(Path(node["data"]).parent.parent == tmp_path / "fast" for node in heard.described["nodes"])
+    received = Recorder()
+    assert run(received, pretend(), tmp_path / "fast", ephemeral=True) == EXIT_OK
+    assert all(Path(node["data"]).parent.parent == tmp_path / "fast" for node in received.described["nodes"])
     assert list((tmp_path / "fast").iterdir()) == []
 
 
 def test_people_hear_where_it_is_if_its_usual_port_is_in_use(tmp_path: Path) -> None:
-    heard = Heard()
+    received = Recorder()
     with ExitStack() as stack:
         if is_free(HOST, STANDARD.zookeeper):  # else another cluster of this machine has it
             stack.enter_context(socket.create_server((HOST, STANDARD.zookeeper)))
-        assert run(heard, pretend(), tmp_path, base_port=None) == EXIT_OK
-    first = heard.described["nodes"][0]["zookeeper"]
-    assert heard.lines == [f"port 2181 is in use on {HOST}: clients find this cluster at {first}"]
+        assert run(received, pretend(), tmp_path, base_port=None) == EXIT_OK
+    first = received.described["nodes"][0]["zookeeper"]
+    assert received.lines == [f"port 2181 is in use on {HOST}: clients find this cluster at {first}"]
 
 
 def test_a_node_that_is_damaged_stops_nobody_else(tmp_path: Path) -> None:
-    heard = Heard()
-    assert run(heard, pretend(node2=refuse("its journal is damaged", EXIT_FAILED)), tmp_path) == EXIT_FAILED
-    assert heard.lines == ["node 2 cannot start: its journal is damaged; the others continue without it"]
-    nodes = heard.described["nodes"]
+    received = Recorder()
+    assert run(received, pretend(node2=refuse("its journal is damaged", EXIT_FAILED)), tmp_path) == EXIT_FAILED
+    assert received.lines == ["node 2 cannot start: its journal is damaged; the others continue without it"]
+    nodes = received.described["nodes"]
     assert [node.get("error") for node in nodes] == [None, "its journal is damaged", None]
     assert [node["pid"] is None for node in nodes] == [False, True, False]
 
 
 def test_a_node_that_ends_without_a_word_stops_nobody_else(tmp_path: Path) -> None:
-    heard = Heard()
-    assert run(heard, pretend(node3=lambda report_to: EXIT_FAILED), tmp_path) == EXIT_FAILED
-    (line,) = heard.lines
+    received = Recorder()
+    assert run(received, pretend(node3=lambda report_to: EXIT_FAILED), tmp_path) == EXIT_FAILED
+    (line,) = received.lines
     assert line.startswith("node 3 cannot start: it exited before it served: see ") and "node3/node.log" in line
 
 
 def test_too_few_that_can_start_stop_all(tmp_path: Path) -> None:
-    heard, bad = Heard(), refuse("its disk fails", EXIT_FAILED)
-    assert run(heard, pretend(node1=bad, node2=bad, node3=bad), tmp_path) == EXIT_FAILED
-    first, last = heard.lines
+    received, bad = Recorder(), refuse("its disk fails", EXIT_FAILED)
+    assert run(received, pretend(node1=bad, node2=bad, node3=bad), tmp_path) == EXIT_FAILED
+    first, last = received.lines
     assert first.endswith(" cannot start: its disk fails; the others continue without it")
     assert last.endswith(" cannot start: its disk fails; 1 of 3 nodes are left, which is no quorum: stopping all")
-    assert heard.described == {}
+    assert received.described == {}
 
 
 def test_what_the_user_must_repair_stops_all(tmp_path: Path) -> None:
-    heard = Heard()
+    received = Recorder()
     with pytest.raises(ConfigError, match=r"^node 2: the port is in use$"):
-        run(heard, pretend(node2=refuse("the port is in use", EXIT_USAGE)), tmp_path)
-    assert heard.lines == [] and heard.described == {}
+        run(received, pretend(node2=refuse("the port is in use", EXIT_USAGE)), tmp_path)
+    assert received.lines == [] and received.described == {}
 
 
 def wait(report_to: int) -> int:
@@ -153,15 +153,15 @@ def wait(report_to: int) -> int:
 
 
 def test_a_node_that_does_not_serve_in_time_is_left_out_of_a_quorum(tmp_path: Path) -> None:
-    heard = Heard()
-    assert run(heard, pretend(node1=wait), tmp_path, start_timeout_ms=5_000) == EXIT_FAILED
-    (line,) = heard.lines
+    received = Recorder()
+    assert run(received, pretend(node1=wait), tmp_path, start_timeout_ms=5_000) == EXIT_FAILED
+    (line,) = received.lines
     assert line.startswith("nodes [1] do not serve after 5 s: see node.log under ") and line.endswith("continue without them")
-    assert heard.described["nodes"][0]["error"] == "it does not serve yet"
-    heard = Heard()
-    assert run(heard, pretend(node1=wait, node2=wait), tmp_path, start_timeout_ms=100) == EXIT_FAILED
-    assert heard.lines[0].startswith("nodes [1, 2") and "more time" in heard.lines[0] and heard.described == {}
-    assert "after 0.3 s: see node.log" in heard.lines[-1] and "more time" not in heard.lines[-1]
+    assert received.described["nodes"][0]["error"] == "it does not serve yet"
+    received = Recorder()
+    assert run(received, pretend(node1=wait, node2=wait), tmp_path, start_timeout_ms=100) == EXIT_FAILED
+    assert received.lines[0].startswith("nodes [1, 2") and "more time" in received.lines[0] and received.described == {}
+    assert "after 0.3 s: see node.log" in received.lines[-1] and "more time" not in received.lines[-1]
 
 
 def test_a_node_that_dies_is_started_again_until_it_cannot_be(tmp_path: Path) -> None:
@@ -185,9 +185,9 @@ def test_a_node_that_dies_is_started_again_until_it_cannot_be(tmp_path: Path) ->
             signal.raise_signal(signal.SIGTERM)
 
     lines: list[str] = []
-    heard = Heard(then=lambda: None)
+    received = Recorder(then=lambda: None)
     wanted = UpOptions(data=tmp_path / "data", base_port=base_port(), restart=True)
-    assert up(wanted, heard.announce, said, node) == EXIT_OK
+    assert up(wanted, received.announce, said, node) == EXIT_OK
     log = f"; its log is {tmp_path}/data/node2/node.log"
     died = f"node 2 has died: killed by SIGKILL{log}"
     assert lines == [died, "restarting node 2", "node 2 cannot start: its disk is gone"]

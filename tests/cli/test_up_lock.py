@@ -9,7 +9,7 @@ from loggos.base.errors import ConfigError
 from loggos.local.cluster_options import UpOptions
 from loggos.local.data_lock import is_locked, lock_data_directory
 from loggos.local.launcher import ClusterSupervisor
-from tests.cli.test_up import Heard, base_port, pretend, refused, run, running
+from tests.cli.test_up import Recorder, base_port, pretend, refused, run, running
 from tests.fleet.running import RunningFleet, is_alive, service
 
 pytestmark = pytest.mark.process
@@ -26,7 +26,7 @@ def test_no_file_is_touched_while_the_directory_or_any_node_is_locked(tmp_path, 
     lock = lock_data_directory(tmp_path / locked)
     try:
         with pytest.raises(ConfigError, match="in use by another process"):
-            run(Heard(), pretend(), tmp_path, secure=True, console=True, fleet=True)
+            run(Recorder(), pretend(), tmp_path, secure=True, console=True, fleet=True)
     finally:
         os.close(lock)
     assert change_times(tmp_path) == before

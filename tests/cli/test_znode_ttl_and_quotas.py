@@ -10,7 +10,7 @@ import pytest
 from loggos import ClientError, Refused, WriteRefused, connect, connect_async
 from loggos.client.znode_quotas import list_quotas, set_quota
 from tests.cli.kit import error_line, loggos, loggos_json
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.operations.backup.test_end_to_end import running
 from tests.waiting import wait_for
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.process
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Cluster.running(tmp_path_factory.mktemp("quotas"), 1) as cluster:
+    with ProcessCluster.running(tmp_path_factory.mktemp("quotas"), 1) as cluster:
         yield cluster[1]
 
 
@@ -83,7 +83,7 @@ def check_quota_and_expiry(hosts):
 
 @pytest.mark.full
 def test_both_survive_restarts_and_the_loss_of_the_leader(tmp_path):
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
         fill(cluster.hosts)
         for number in cluster.nodes:
             cluster.kill(number)

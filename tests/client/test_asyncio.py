@@ -39,12 +39,12 @@ async def test_callbacks_run_in_the_loop_and_one_that_fails_stops_nobody(hosts: 
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context["exception"]))
     async with connect_async(hosts) as cluster:
         settings = await cluster.config(path)
-        heard: asyncio.Queue[tuple[int, object]] = asyncio.Queue()
+        received: asyncio.Queue[tuple[int, object]] = asyncio.Queue()
         settings.watch(lambda value: value["none"])
-        settings.watch(lambda value: heard.put_nowait((threading.get_ident(), value.get("a"))))
-        assert await heard.get() == (threading.get_ident(), None)
+        settings.watch(lambda value: received.put_nowait((threading.get_ident(), value.get("a"))))
+        assert await received.get() == (threading.get_ident(), None)
         await settings.update(a=1)
-        assert await heard.get() == (threading.get_ident(), 1)
+        assert await received.get() == (threading.get_ident(), 1)
         assert [type(failure) for failure in failures] == [KeyError, KeyError]
 
         async def never_awaited(value: object) -> None: ...
@@ -82,12 +82,12 @@ async def test_no_server_is_an_error_and_leaves_nothing_running() -> None:
 async def test_the_end_of_the_cluster_ends_what_follows(hosts: str, path: str) -> None:
     cluster = await connect_async(hosts)
     settings = await cluster.config(path)
-    heard: list[object] = []
+    received: list[object] = []
     changed = asyncio.Event()
 
     async def listen() -> None:
         async for value in settings.changes():
-            heard.append(value)
+            received.append(value)
             if "a" in value:
                 changed.set()
 
@@ -96,7 +96,7 @@ async def test_the_end_of_the_cluster_ends_what_follows(hosts: str, path: str) -
         await settings.update(a=1)
         await changed.wait()
         await cluster.close()
-    assert heard[-1] == {"a": 1}
+    assert received[-1] == {"a": 1}
     with pytest.raises(ConnectError, match="closed"):
         await settings.update(a=2)
 

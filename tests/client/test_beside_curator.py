@@ -30,16 +30,16 @@ class Curator:
         assert self._answer() == "connected"
 
     def take(self, name: str, kind: str, path: str, milliseconds: int = LATER_MS) -> bool:
-        return self._ask(f"take {name} {kind} {path} {milliseconds}") == "held"
+        return self._request(f"take {name} {kind} {path} {milliseconds}") == "held"
 
     def release(self, name: str) -> None:
-        assert self._ask(f"release {name}") == "released"
+        assert self._request(f"release {name}") == "released"
 
     def end(self) -> None:
         self._process.kill()
         self._process.communicate()
 
-    def _ask(self, order: str) -> str:
+    def _request(self, order: str) -> str:
         assert self._process.stdin is not None
         self._process.stdin.write(f"{order}\n")
         return self._answer()

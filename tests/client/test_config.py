@@ -88,8 +88,8 @@ def test_a_bad_value_is_reported_and_the_last_good_one_stays(connect: Connect, p
     cluster = connect()
     shop = cluster.config(path, Shop)
     shop.update(limit=5)
-    heard: list[Shop] = []
-    shop.watch(heard.append)
+    received: list[Shop] = []
+    shop.watch(received.append)
     for number, bad in enumerate((b'{"limit": "6"}', b"{", b"[1]", b"\xff"), 1):
         cluster.kazoo.set(path, bad)
         wait_for(lambda: shop.version == number)  # noqa: B023
@@ -100,8 +100,8 @@ def test_a_bad_value_is_reported_and_the_last_good_one_stays(connect: Connect, p
     cluster.kazoo.set(path, b'{"limit": 8}')
     wait_for(lambda: shop.error is None)
     assert shop.value == Shop(8)
-    wait_for(lambda: len(heard) == 2)
-    assert heard == [Shop(5), Shop(8)]
+    wait_for(lambda: len(received) == 2)
+    assert received == [Shop(5), Shop(8)]
 
 
 def test_changes_by_many_at_once_are_not_lost(connect: Connect, path: str) -> None:
@@ -211,26 +211,26 @@ def test_deleted_settings_are_followed_too(connect: Connect, path: str) -> None:
 
 def test_a_callback_that_fails_stops_nobody(connect: Connect, path: str) -> None:
     settings = connect().config(path)
-    heard: list[Mapping[str, Any]] = []
+    received: list[Mapping[str, Any]] = []
     settings.watch(lambda value: value["none"])
 
     @settings.watch
-    def hear(value: Mapping[str, Any]) -> None:
-        heard.append(value)
+    def receive(value: Mapping[str, Any]) -> None:
+        received.append(value)
 
     settings.update(a=1)
     settings.update(a=2)
-    wait_for(lambda: bool(heard) and heard[-1] == {"a": 2})
+    wait_for(lambda: bool(received) and received[-1] == {"a": 2})
 
 
 def test_the_end_of_the_cluster_ends_what_follows(connect: Connect, path: str) -> None:
     cluster = connect()
     settings = cluster.config(path)
     assert cluster.config(path) is settings
-    heard = []
-    waiter = threading.Thread(target=lambda: heard.extend(settings.changes()))
+    received = []
+    waiter = threading.Thread(target=lambda: received.extend(settings.changes()))
     waiter.start()
-    wait_for(lambda: heard == [{}])
+    wait_for(lambda: received == [{}])
     cluster.close()
     waiter.join(60)
     assert not waiter.is_alive()

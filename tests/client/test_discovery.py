@@ -15,7 +15,7 @@ from loggos.testing import start_cluster
 from tests.chaos.releases import released
 from tests.client.proxy import Proxy
 from tests.interop import zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.operations.members.test_commands import JoinableCluster
 from tests.waiting import wait_for
 
@@ -109,7 +109,7 @@ def test_a_server_without_the_list_keeps_its_session(tmp_path, server):
             pytest.skip("no apache-zookeeper")
         ensemble = zookeeper.ZooKeeper(tmp_path, 1)
     else:
-        ensemble = Cluster(tmp_path, 1)
+        ensemble = ProcessCluster(tmp_path, 1)
         ensemble[1].source = released(tmp_path, "0ca8ef90")
     with ExitStack() as stack:
         stack.callback(ensemble[1].end)
@@ -123,7 +123,7 @@ def test_a_server_without_the_list_keeps_its_session(tmp_path, server):
 
 @pytest.mark.full
 def test_silent_learned_addresses_do_not_keep_a_session_from_its_node(tmp_path):
-    with Cluster.running(tmp_path, 5) as cluster, connect(cluster[1].address, timeout=40) as client, client.lock("/lock"):
+    with ProcessCluster.running(tmp_path, 5) as cluster, connect(cluster[1].address, timeout=40) as client, client.lock("/lock"):
         wait_for(lambda: len(client.kazoo.hosts) == 5)
         session = client.kazoo.client_id
         for number, node in cluster.nodes.items():

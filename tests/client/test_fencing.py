@@ -41,7 +41,7 @@ class HolderProcess:
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
-    def tell(self, order: str) -> str:
+    def send_command(self, order: str) -> str:
         assert self.process.stdin is not None
         self.process.stdin.write(order + "\n")
         self.process.stdin.flush()
@@ -70,17 +70,17 @@ def test_paused_holder_is_fenced(connect: Connect, holders: Callable[[str, float
     cluster.kazoo.create(f"{path}-data", b"0", makepath=True)
     stale = holders(path, 6.0)
     token = int(stale.line())
-    assert stale.tell(f"write {path}-data stale-1") == "ok"
+    assert stale.send_command(f"write {path}-data stale-1") == "ok"
     stale.process.send_signal(signal.SIGSTOP)
     held = cluster.lock(path).acquire(timeout=60)
     assert held.token > token
     held.set(f"{path}-data", b"fresh")
     stale.process.send_signal(signal.SIGCONT)
-    assert stale.tell(f"careless {path}-data stale-2") in ("LockLost", "OutcomeUnknown")
-    assert stale.tell("check") == "LockLost"
-    assert stale.tell(f"write {path}-data stale-3") == "LockLost"
+    assert stale.send_command(f"careless {path}-data stale-2") in ("LockLost", "OutcomeUnknown")
+    assert stale.send_command("check") == "LockLost"
+    assert stale.send_command(f"write {path}-data stale-3") == "LockLost"
     time.sleep(0.2)
-    assert stale.tell(f"careless {path}-data stale-4") == "LockLost"
+    assert stale.send_command(f"careless {path}-data stale-4") == "LockLost"
     assert cluster.kazoo.get(f"{path}-data")[0] == b"fresh"
     held.release()
 
@@ -108,8 +108,8 @@ def test_processes_increment_under_the_lock_without_losing_one(
         tokens.append(int(holder.line()))
         cluster.kazoo.sync(path)  # the last holder may have written through another server
         number = int(cluster.kazoo.get(f"{path}-data")[0])
-        assert holder.tell(f"write {path}-data {number + 1}") == "ok"
-        assert holder.tell("release") == "ok"
+        assert holder.send_command(f"write {path}-data {number + 1}") == "ok"
+        assert holder.send_command("release") == "ok"
         waiting.remove(holder)
     cluster.kazoo.sync(path)
     assert cluster.kazoo.get(f"{path}-data")[0] == b"4"

@@ -68,20 +68,20 @@ def test_own_changes_are_seen_at_once(connect: Connect, path: str) -> None:
 def test_a_member_that_is_there_is_reported_to_watchers(connect: Connect, path: str) -> None:
     one, two = connect(), connect()
     team = one.members(path, Endpoint)
-    heard: list[list[str]] = []
+    received: list[list[str]] = []
 
     @team.watch
-    def hear(members: tuple[Member[Endpoint], ...]) -> None:
-        heard.append([member.data.url for member in members])
+    def receive(members: tuple[Member[Endpoint], ...]) -> None:
+        received.append([member.data.url for member in members])
 
-    wait_for(lambda: heard == [[]])
+    wait_for(lambda: received == [[]])
     two.members(path, Endpoint).join(Endpoint("a"))
     for members in team.changes():
         if members:
             assert members[0].data == Endpoint("a", 1)
             break
     two.close()
-    wait_for(lambda: heard == [[], ["a"], []])
+    wait_for(lambda: received == [[], ["a"], []])
 
 
 def test_a_member_whose_data_does_not_fit_is_left_out(connect: Connect, path: str) -> None:
@@ -160,10 +160,10 @@ def test_the_end_of_the_cluster_ends_it(connect: Connect, path: str) -> None:
     team, seen = one.members(path), two.members(path)
     assert one.members(path) is team
     me = team.join(1)
-    heard: list[Any] = []
-    waiter = threading.Thread(target=lambda: heard.extend(team.changes()))
+    received: list[Any] = []
+    waiter = threading.Thread(target=lambda: received.extend(team.changes()))
     waiter.start()
-    wait_for(lambda: len(seen) == 1 and len(heard) > 0)
+    wait_for(lambda: len(seen) == 1 and len(received) > 0)
     one.close()
     waiter.join(60)
     assert not waiter.is_alive()

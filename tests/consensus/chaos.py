@@ -92,7 +92,7 @@ class Chaos:
     def read(self) -> bool:
         node = self.node()
         if node is not None:
-            self.world.ask_read(node)
+            self.world.request_read(node)
         return node is not None
 
     def crash(self) -> bool:

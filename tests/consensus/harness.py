@@ -320,7 +320,7 @@ class World:
         node.pump()
         return True
 
-    def ask_read(self, node: Node) -> int:
+    def request_read(self, node: Node) -> int:
         self.contexts += 1
         self.asked[self.contexts] = max((slot for slot in self.values), default=0)
         node.engine.read_barrier(self.contexts)

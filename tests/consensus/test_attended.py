@@ -108,7 +108,7 @@ def test_a_barrier_of_an_unattended_follower_does_not_wait_for_a_heartbeat(engin
     assert world.propose(leader, b"x")
     world.flush()
     before = world.now
-    context = world.ask_read(idle)
+    context = world.request_read(idle)
     world.flush()
     assert idle.reads == [(context, leader.slot)] and idle.slot == leader.slot and world.now == before
 

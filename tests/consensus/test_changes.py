@@ -40,7 +40,7 @@ def test_a_leader_changes_one_voter_at_a_time(engine_type: type[Engine]) -> None
     assert not engine.change_members(ids(1, 2, 3, 4, 5), ())
     assert not engine.change_members(ids(1, 2, 3, 6), ids(4, 5)), "only a learner is promoted"
     assert engine.change_members(ids(1, 2, 3, 4), ids(5))
-    context = world.ask_read(leader)
+    context = world.request_read(leader)
     assert not engine.can_change_members()
     holds_back_clients = engine_type is Paxos
     assert engine.can_propose() == bool(engine.rounds) == (not holds_back_clients)

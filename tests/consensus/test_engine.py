@@ -34,7 +34,7 @@ def test_a_cluster_of_one(engine_type: type[Engine]) -> None:
     leader = world.elect()
     assert world.propose(leader, b"x")
     assert leader.state == [b"x"]
-    context = world.ask_read(leader)
+    context = world.request_read(leader)
     assert leader.reads == [(context, leader.slot)]
 
 

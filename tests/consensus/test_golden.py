@@ -108,7 +108,7 @@ class Player:
             self.lines.append("refused")
 
     def read(self, node: str) -> None:
-        self.world.ask_read(self.world.nodes[NodeId(int(node))])
+        self.world.request_read(self.world.nodes[NodeId(int(node))])
 
     def hold(self, node: str) -> None:
         self.world.held[NodeId(int(node))] = True

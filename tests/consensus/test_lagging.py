@@ -99,7 +99,7 @@ def test_a_learner_gives_up_a_silent_leader(engine_type):
     leader = world.elect()
     learner = world.nodes[4]
     world.isolate(4)
-    context = world.ask_read(learner)
+    context = world.request_read(learner)
     world.run(ELECTION_TIMEOUT_MS + ELECTION_JITTER_MS)
     assert learner.engine.status().leader == NO_NODE
     assert learner.reads == [(context, REFUSED)]

@@ -37,7 +37,7 @@ def test_learners_follow_the_log_but_neither_count_nor_lead(engine_type: type[En
     for node in VOTERS.keys() - {leader.node}:
         world.crash(node)
     assert world.propose(leader, b"without one")
-    context = world.ask_read(leader)
+    context = world.request_read(leader)
     world.run(2_000)
     assert world.leader() is None and leader.reads == [(context, -1)]
     assert all(node.state == [b"with a quorum"] for node in world.nodes.values())

@@ -257,7 +257,7 @@ def test_a_barrier_covers_what_a_follower_acknowledged_first(engine: type | None
     deliver(world, leader, one)
     assert one.state == [b"x"] and leader.state == []
     world.cut[one.node, leader.node] = True
-    context = world.ask_read(other)
+    context = world.request_read(other)
     if engine is None:
         world.flush()
         assert other.reads == [(context, one.slot)] and other.slot == one.slot

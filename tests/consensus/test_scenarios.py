@@ -345,12 +345,12 @@ def deposed_but_unaware(engine: type[Engine]) -> tuple[World, Node]:
 
 def test_08_a_paused_leader_answers_no_stale_read(engine_type: type[Engine]) -> None:
     world, old = deposed_but_unaware(engine_type)
-    context = world.ask_read(old)
+    context = world.request_read(old)
     world.flush()
     assert old.reads == [(context, -1)]
     world, old = deposed_but_unaware((planted if engine_type is Paxos else planted_raft).ReadsUnconfirmed)
     with pytest.raises(BrokenRule, match="reads"):
-        world.ask_read(old)
+        world.request_read(old)
 
 
 def test_08_a_round_is_confirmed_only_by_replies_to_it() -> None:
@@ -387,7 +387,7 @@ def test_barriers_do_not_wait_for_ever(engine_type: type[Engine]) -> None:
     follower = next(node for node in world.nodes.values() if node is not leader)
     world.run(100)
     world.cut[(follower.node, leader.node)] = True  # its asks are lost, the leader is still heard
-    context = world.ask_read(follower)
+    context = world.request_read(follower)
     world.run(5_100)
     assert follower.reads == [(context, -1)]
 
@@ -404,7 +404,7 @@ def test_34_without_a_quorum_memory_is_bounded(engine_type: type[Engine]) -> Non
     taken = sum(world.propose(leader, b"%d" % number) for number in range(1_000))
     assert taken == EngineLimits().in_flight_slots
     for _ in range(10_000):
-        world.ask_read(leader)
+        world.request_read(leader)
     in_rounds = sum(len(each.requests) for each in leader.engine.rounds)
     assert len(leader.engine.waiting) + in_rounds <= 2 * EngineLimits().read_waiting
     world.network.clear()

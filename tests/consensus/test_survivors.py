@@ -125,11 +125,11 @@ def test_a_voter_that_has_promised_leaves_its_candidate_time() -> None:
     engine.step(NodeId(2), INCARNATION, Prepare(make_ballot(50, NodeId(2)), Slot(1)))
     drain(engine)
     assert engine.campaign is None
-    ask = PreVote(make_ballot(60, NodeId(3)), Slot(0))
+    request = PreVote(make_ballot(60, NodeId(3)), Slot(0))
 
     def is_granted(after_ms: int) -> bool:
         engine.tick(10_000 + after_ms)
-        engine.step(NodeId(3), INCARNATION, ask)
+        engine.step(NodeId(3), INCARNATION, request)
         readys = drain(engine)
         assert not sent(readys, PreVote), "nor does it stand itself"
         (reply,) = sent(readys, PreVoteReply)
@@ -497,7 +497,7 @@ def test_a_barrier_too_many_is_refused_at_once() -> None:
     leader = world.elect()
     for node in world.nodes:
         world.isolate(node)
-    contexts = [world.ask_read(leader) for _ in range(3)]
+    contexts = [world.request_read(leader) for _ in range(3)]
     assert leader.reads == [(contexts[2], -1)], "one has a round, one waits for the next"
 
 

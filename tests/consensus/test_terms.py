@@ -97,9 +97,9 @@ def test_slots_that_waited_for_a_change_of_the_membership_are_closed_when_it_tur
 def test_a_candidate_that_hears_that_it_is_behind_asks_for_what_it_lacks() -> None:
     engine = lone()
     engine.tick(10_000)
-    (ask,) = set(sent(drain(engine), PreVote))
-    assert isinstance(ask, PreVote)
-    engine.step(NodeId(2), INCARNATION, PreVoteReply(ask.ballot, False, B1, NO_NODE, Slot(4)))
+    (request,) = set(sent(drain(engine), PreVote))
+    assert isinstance(request, PreVote)
+    engine.step(NodeId(2), INCARNATION, PreVoteReply(request.ballot, False, B1, NO_NODE, Slot(4)))
     assert sent(drain(engine), Fetch) == [Fetch(Slot(1))]
 
 

@@ -81,7 +81,7 @@ def test_its_votes_count_if_they_arrive(engine_type: type[Engine]) -> None:
 def test_barriers_that_it_asked_for_are_refused_at_once(engine_type: type[Engine]) -> None:
     world = World(seed=6, engine=engine_type)
     _, victim = cut_to_leader(world)
-    context = world.ask_read(victim)
+    context = world.request_read(victim)
     world.run(ELECTION_TIMEOUT_MS + UNREACHABLE_GRACE_MS + 3 * HEARTBEAT_MS)
     assert victim.reads == [(context, Slot(-1))]
 
@@ -90,8 +90,8 @@ def test_one_word_after_a_pause_is_not_believed(engine_type: type[Engine]) -> No
     """A follower that stood still is notified too, by heartbeats older than its answers."""
     follower = lone(node=3, engine=engine_type)
     follower.tick(1_000)
-    for heard in (True, False, False, False):
-        follower.step(NodeId(2), INCARNATION, heartbeat(engine_type, is_reachable=heard))
+    for received in (True, False, False, False):
+        follower.step(NodeId(2), INCARNATION, heartbeat(engine_type, is_reachable=received))
     assert follower.status().is_reachable
     follower.tick(1_050)
     follower.step(NodeId(2), INCARNATION, heartbeat(engine_type, is_reachable=True))

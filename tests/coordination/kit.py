@@ -176,7 +176,7 @@ class Client:
     def run(self, *requests: Request) -> Outcome:
         return self.driver.apply(self.command(*requests))
 
-    def ask(self, request: Request) -> Reply:
+    def request(self, request: Request) -> Reply:
         """One request, its reply. The code of the outcome and that of the reply agree, except in a failed multi."""
         outcome = self.run(request)
         assert outcome.replies is not None and len(outcome.replies) == 1, outcome
@@ -187,21 +187,21 @@ class Client:
         return reply
 
     def code(self, request: Request) -> int:
-        return self.ask(request).error
+        return self.request(request).error
 
     def stat(self, request: Request) -> Stat:
-        reply = self.ask(request)
+        reply = self.request(request)
         assert reply.error == 0, reply
         return parse_stat(reply.body)
 
     def made(self, request: Request) -> bytes:
         """Create a znode, and return its path."""
-        reply = self.ask(request)
+        reply = self.request(request)
         assert reply.error == 0, reply
         return parse_string(reply.body)[0]
 
     def multi(self, *parts: Request) -> list[tuple[int, Any]]:
-        reply = self.ask(multi(*parts))
+        reply = self.request(multi(*parts))
         assert reply.error == 0, reply
         return parse_multi(reply.body)
 

@@ -63,7 +63,7 @@ def emptied(driver: Driver, client: Client, path: bytes) -> int:
 
 
 def test_a_container_is_answered_as_create2_and_shown_as_persistent(driver: Driver, client: Client) -> None:
-    reply = client.ask(create_container(b"/c", b"xy"))
+    reply = client.request(create_container(b"/c", b"xy"))
     path, rest = parse_string(reply.body)
     stat = parse_stat(rest)
     assert path == b"/c" and stat == driver.stat_of(b"/c") and (stat.owner, stat.data_length) == (0, 2)
@@ -74,7 +74,7 @@ def test_a_container_is_answered_as_create2_and_shown_as_persistent(driver: Driv
 
 def test_the_request_alone_says_what_is_a_container(driver: Driver, client: Client) -> None:
     for flags in range(4):
-        made = client.ask(create_container(b"/c%d-" % flags, flags=flags))
+        made = client.request(create_container(b"/c%d-" % flags, flags=flags))
         assert is_container(driver, parse_string(made.body)[0]), flags
     for kind in (create, create2):
         path = b"/" + kind.__name__.encode()

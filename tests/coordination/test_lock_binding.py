@@ -18,7 +18,7 @@ NO_NODE, MARSHALLING, UNIMPLEMENTED = -101, -5, -6
 NOW = Stamps(1, 1, BIND_LEVEL)
 
 
-def heard(outcome: Outcome, *kinds: events.EventType) -> list[Event]:
+def events_of(outcome: Outcome, *kinds: events.EventType) -> list[Event]:
     return list(CoordinationStateMachine.events(outcome, kinds or CoordinationStateMachine.EMITS))
 
 
@@ -28,11 +28,11 @@ def test_binding_fails_unless_that_very_node_is_there() -> None:
     client.run(create(b"/lock"), create(b"/other"))
     czxid = driver.machine.tree.nodes[b"/lock"].czxid
     bound = driver.apply(encode_bind(b"/lock", czxid, b"producer 7"))
-    assert (bound.codes, heard(bound)) == ([0], [LockBound(b"/lock", czxid, b"producer 7")])
-    assert heard(bound, LockReleased) == []
+    assert (bound.codes, events_of(bound)) == ([0], [LockBound(b"/lock", czxid, b"producer 7")])
+    assert events_of(bound, LockReleased) == []
     for path, token in ((b"/lock", czxid + 1), (b"/other", czxid), (b"/none", czxid)):
         refused = driver.apply(encode_bind(path, token, b"producer 7"))
-        assert (refused.codes, heard(refused)) == ([NO_NODE], []), path
+        assert (refused.codes, events_of(refused)) == ([NO_NODE], []), path
     client.run(delete(b"/lock"), create(b"/lock"))
     assert driver.apply(encode_bind(b"/lock", czxid, b"")).codes == [NO_NODE], "another node at the same path is another lock"
 
@@ -43,7 +43,7 @@ def test_a_lock_is_also_bound_by_the_path_under_which_its_holders_queue() -> Non
     client.run(create(b"/jobs"), create(b"/jobs/b-1"), create(b"/jobs/a-2"))
     first, second = (driver.machine.tree.nodes[path].czxid for path in (b"/jobs/b-1", b"/jobs/a-2"))
     bound = driver.apply(encode_bind(b"/jobs", first, b""))
-    assert heard(bound) == [LockBound(b"/jobs", first, b"")]
+    assert events_of(bound) == [LockBound(b"/jobs", first, b"")]
     assert driver.apply(encode_bind(b"/jobs", second, b"")).codes == [NO_NODE], "he waits for the lock"
     client.run(delete(b"/jobs/b-1"))
     assert driver.apply(encode_bind(b"/jobs", first, b"")).codes == [NO_NODE]
@@ -82,18 +82,18 @@ def test_what_is_gone_is_heard_in_order_whatever_removed_it() -> None:
     owner.run(create(b"/b/2", flags=EPHEMERAL), create(b"/b/1", flags=EPHEMERAL))
     czxid = {path: node.czxid for path, node in driver.machine.tree.nodes.items()}
 
-    assert heard(keeper.run(set_data(b"/a", b"1"), create(b"/d"))) == []
-    assert heard(keeper.run(delete(b"/a"), delete(b"/none"), delete(b"/c"))) == [
+    assert events_of(keeper.run(set_data(b"/a", b"1"), create(b"/d"))) == []
+    assert events_of(keeper.run(delete(b"/a"), delete(b"/none"), delete(b"/c"))) == [
         LockReleased(b"/a", czxid[b"/a"]),
         LockReleased(b"/c", czxid[b"/c"]),
     ]
-    assert heard(keeper.run(multi(delete(b"/d"), delete(b"/none")))) == [], "what was taken back has not happened"
+    assert events_of(keeper.run(multi(delete(b"/d"), delete(b"/none")))) == [], "what was taken back has not happened"
     gone = [LockReleased(b"/b/1", czxid[b"/b/1"]), LockReleased(b"/b/2", czxid[b"/b/2"])]
     ended = owner.run(close())
-    assert heard(ended) == [*gone, SessionEnded(owner.session)]
-    assert heard(ended, SessionEnded) == [SessionEnded(owner.session)]
+    assert events_of(ended) == [*gone, SessionEnded(owner.session)]
+    assert events_of(ended, SessionEnded) == [SessionEnded(owner.session)]
     seen = driver.machine.sessions[idle.session].last_seen
-    assert heard(driver.expire((idle.session, seen))) == [SessionEnded(idle.session)]
+    assert events_of(driver.expire((idle.session, seen))) == [SessionEnded(idle.session)]
 
 
 @pytest.mark.parametrize("event", [LockBound(b"/a", 5, b"\xff"), LockReleased(b"/a", 2**62), SessionEnded(2**62)])

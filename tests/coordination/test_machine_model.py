@@ -65,7 +65,7 @@ class Pair:
             expected, code = self.expected(operation, client.session, index, wall_ms), 0
         except Error as error:
             expected, code = None, error.code
-        reply = client.ask(request(operation))
+        reply = client.request(request(operation))
         assert reply.error == code, operation
         if code == 0:
             got: Any = None

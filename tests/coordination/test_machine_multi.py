@@ -136,7 +136,7 @@ def test_permissions_hold_inside_a_multi(driver: Driver, client: Client) -> None
 @pytest.mark.parametrize("opcode", [3, 4, 7, 14, 20, 100, -11, 555])
 def test_what_cannot_be_part_of_a_multi_makes_all_of_it_unreadable(driver: Driver, client: Client, opcode: int) -> None:
     body = set_acl(b"/a", (Acl(31, b"world", b"anyone"),))[1]
-    reply = client.ask(multi(create(b"/b"), (opcode, body)))
+    reply = client.request(multi(create(b"/b"), (opcode, body)))
     assert reply.error == -5 and b"/b" not in driver.machine.tree.nodes and driver.events == []
 
 

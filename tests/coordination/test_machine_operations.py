@@ -57,14 +57,14 @@ def test_the_tree_starts_as_zookeepers(driver: Driver) -> None:
 
 def test_create_gives_the_path_and_the_stat(driver: Driver, client: Client) -> None:
     wall = driver.wall_ms
-    reply = client.ask(create2(b"/a", b"xyz"))
+    reply = client.request(create2(b"/a", b"xyz"))
     path, rest = parse_string(reply.body)
     z = driver.index
     assert path == b"/a"
     assert parse_stat(rest) == driver.stat_of(b"/a") == Stat(z, z, wall, wall, 0, 0, 0, 0, 3, 0, z)
     assert driver.kinds() == [(CREATED, b"/a")]
     assert driver.stat_of(b"/").cversion == 0 and driver.stat_of(b"/").pzxid == z and driver.stat_of(b"/").children == 2
-    reply = client.ask(create(b"/a/b"))
+    reply = client.request(create(b"/a/b"))
     assert reply.body == b"\0\0\0\4/a/b"
     assert client.code(create(b"/a")) == EXISTS
     assert client.code(create(b"/")) == EXISTS

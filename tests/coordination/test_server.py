@@ -573,9 +573,9 @@ async def test_ephemerals_and_descendants_are_counted() -> None:
         client.create(b"/a"), client.create(b"/a/b"), client.create(b"/a/b/e", flags=1), client.create(b"/e", flags=1)
     )
     await other.do(other.create(b"/a/o", flags=1))
-    ask = client.request(codec.OP_GET_EPHEMERALS, encode_buffer(b"/a"))
+    incoming = client.request(codec.OP_GET_EPHEMERALS, encode_buffer(b"/a"))
     mine, below, everything = await client.do(
-        ask,
+        incoming,
         client.request(codec.OP_GET_ALL_CHILDREN_NUMBER, encode_buffer(b"/a")),
         client.request(codec.OP_GET_ALL_CHILDREN_NUMBER, encode_buffer(b"/")),
     )

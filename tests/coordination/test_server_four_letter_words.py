@@ -29,7 +29,7 @@ async def busy_cluster(options: ServiceOptions = OPTIONS) -> FakeCluster:
     return cluster
 
 
-def ask(cluster: FakeCluster, word: bytes) -> str:
+def send_request(cluster: FakeCluster, word: bytes) -> str:
     client = RawClient(cluster, port=50_000)
     client.send(word)
     assert client.closed, "the answer is followed by the end"
@@ -106,14 +106,14 @@ Connections Sets (1)/(2):
 def test_golden(word: bytes) -> None:
     @in_loop
     async def run() -> None:
-        assert ask(await busy_cluster(), word) == GOLDEN[word]
+        assert send_request(await busy_cluster(), word) == GOLDEN[word]
 
     run()
 
 
 @in_loop
 async def test_cons_has_the_details_of_a_session() -> None:
-    text = ask(await busy_cluster(), b"cons")
+    text = send_request(await busy_cluster(), b"cons")
     first = text.splitlines()[0]
     assert re.fullmatch(
         r" /10\.0\.0\.1:40000\[1\]\(queued=0,recved=5,sent=5,sid=0x101,lop=GETC,est=\d+,to=10000,lcxid=0x4,lzxid=0x3,"
@@ -126,7 +126,7 @@ async def test_cons_has_the_details_of_a_session() -> None:
 async def test_a_client_that_only_connected_has_asked_for_a_session() -> None:
     cluster = FakeCluster().start()
     await RawClient(cluster).connect()
-    assert "(queued=0,recved=1,sent=1,sid=0x101,lop=SESS," in ask(cluster, b"cons")
+    assert "(queued=0,recved=1,sent=1,sid=0x101,lop=SESS," in send_request(cluster, b"cons")
 
 
 @in_loop
@@ -139,13 +139,13 @@ async def test_cons_tells_the_last_the_least_and_the_average_latency_apart() -> 
         await settle()
         cluster.clock.now_s += seconds
         cluster.logs[1].step()
-    assert "llat=250,minlat=125,avglat=291,maxlat=500)" in ask(cluster, b"cons")
+    assert "llat=250,minlat=125,avglat=291,maxlat=500)" in send_request(cluster, b"cons")
     cluster.logs[1].held = False
     await client.do(*[client.ping()] * 2)
-    assert "minlat=0,avglat=175,maxlat=500)" in ask(cluster, b"cons")
+    assert "minlat=0,avglat=175,maxlat=500)" in send_request(cluster, b"cons")
     fresh = FakeCluster().start()
     await RawClient(fresh).connect()
-    assert "llat=0,minlat=0,avglat=0,maxlat=0)" in ask(fresh, b"cons")
+    assert "llat=0,minlat=0,avglat=0,maxlat=0)" in send_request(fresh, b"cons")
 
 
 @in_loop
@@ -169,7 +169,7 @@ async def test_mntr_has_the_size_of_the_data_who_waits_for_a_sync_and_what_the_n
 
 @in_loop
 async def test_mntr_is_tab_separated_and_has_what_monitors_read() -> None:
-    lines = ask(await busy_cluster(), b"mntr").splitlines()
+    lines = send_request(await busy_cluster(), b"mntr").splitlines()
     values = dict(line.split("\t") for line in lines)
     expected = {
         "zk_version": "3.8.4-loggos-0.1.0, built on 2024-02-12 22:16 UTC",
@@ -189,10 +189,10 @@ async def test_mntr_is_tab_separated_and_has_what_monitors_read() -> None:
 @in_loop
 async def test_a_word_outside_the_whitelist_and_an_unknown_one() -> None:
     cluster = FakeCluster(options=ServiceOptions(words=("ruok",))).start()
-    assert ask(cluster, b"ruok") == "imok"
-    assert ask(cluster, b"stat") == "stat is not executed because it is not in the whitelist.\n"
-    assert ask(cluster, b"kill") == ask(cluster, b"abcd") == ""
-    assert ask(FakeCluster().start(), b"dirs") == "dirs is not executed because it is not in the whitelist.\n"
+    assert send_request(cluster, b"ruok") == "imok"
+    assert send_request(cluster, b"stat") == "stat is not executed because it is not in the whitelist.\n"
+    assert send_request(cluster, b"kill") == send_request(cluster, b"abcd") == ""
+    assert send_request(FakeCluster().start(), b"dirs") == "dirs is not executed because it is not in the whitelist.\n"
 
 
 @in_loop
@@ -212,9 +212,9 @@ async def test_without_a_leader_the_server_is_not_serving() -> None:
     cluster = await busy_cluster()
     cluster.lead(0)
     cluster.advance(3)
-    assert ask(cluster, b"ruok") == "imok" and ask(cluster, b"isro") == "ro"
+    assert send_request(cluster, b"ruok") == "imok" and send_request(cluster, b"isro") == "ro"
     for word in (b"srvr", b"mntr", b"stat"):
-        assert ask(cluster, word) == "This ZooKeeper instance is not currently serving requests\n"
+        assert send_request(cluster, word) == "This ZooKeeper instance is not currently serving requests\n"
 
 
 @in_loop
@@ -224,9 +224,11 @@ async def test_the_mode_of_a_follower_and_of_a_cluster_of_one() -> None:
     client.send(b"srvr")
     text = client.take().decode()
     assert "Mode: follower\n" in text and "Proposal" not in text
-    assert "Mode: observer\n" in ask(FakeCluster(options=ServiceOptions(observer=True)).start(), b"srvr")
-    assert "zk_peer_state\tobserving - broadcast\n" in ask(FakeCluster(options=ServiceOptions(observer=True)).start(), b"mntr")
-    assert "Mode: standalone\n" in ask(FakeCluster(options=ServiceOptions(standalone=True)).start(), b"srvr")
+    assert "Mode: observer\n" in send_request(FakeCluster(options=ServiceOptions(observer=True)).start(), b"srvr")
+    assert "zk_peer_state\tobserving - broadcast\n" in send_request(
+        FakeCluster(options=ServiceOptions(observer=True)).start(), b"mntr"
+    )
+    assert "Mode: standalone\n" in send_request(FakeCluster(options=ServiceOptions(standalone=True)).start(), b"srvr")
 
 
 def test_every_listed_word_has_an_answer() -> None:

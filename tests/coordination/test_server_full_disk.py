@@ -7,7 +7,7 @@ from loggos.coordination.service import ServiceOptions
 from loggos.coordination.zookeeper.codec import NOT_READ_ONLY
 from tests.coordination.fake_log import FakeCluster
 from tests.coordination.raw_client import RawClient, Reply, in_loop
-from tests.coordination.test_server_four_letter_words import ask
+from tests.coordination.test_server_four_letter_words import send_request
 
 WHY = "no room"
 
@@ -40,7 +40,7 @@ async def test_writes_are_refused_in_their_place_and_all_else_continues() -> Non
         0,
     ]
     assert [reply.xid for reply in replies if isinstance(reply, Reply)] == sorted(reply.xid for reply in replies)
-    assert ask(cluster, b"isro") == "ro" and f"Writes refused: {WHY}\n" in ask(cluster, b"srvr")
+    assert send_request(cluster, b"isro") == "ro" and f"Writes refused: {WHY}\n" in send_request(cluster, b"srvr")
     why[0] = ""
     for service in cluster.services.values():
         service.tick()

@@ -155,8 +155,8 @@ async def test_touches_without_a_leader_are_kept_for_the_next_one() -> None:
     client.send(client.ping())
     cluster.advance(0.5)
     noted: list[bytes] = []
-    heard = cluster.services[1].session_tracker.receive_heartbeats
-    cluster.services[1].session_tracker.receive_heartbeats = lambda sender, note: (noted.append(note), heard(sender, note))[1]  # type: ignore[method-assign]
+    received = cluster.services[1].session_tracker.receive_heartbeats
+    cluster.services[1].session_tracker.receive_heartbeats = lambda sender, note: (noted.append(note), received(sender, note))[1]  # type: ignore[method-assign]
     cluster.lead(1)
     cluster.advance(0.1)
     assert noted == [client.session.to_bytes(8, "big")]

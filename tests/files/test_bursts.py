@@ -29,9 +29,9 @@ async def test_a_lagging_node_catches_up_before_it_rejects_a_request_or_serves_a
     """An observer of HDFS reported a file as missing that it had not heard of yet (HDFS-16764)."""
     await play.put("/a", b"x")
     lagging = await rename_in_a_burst(play, "/a", "/b")
-    assert (await play.ask("GET", "/b", "OPEN", data="", at=lagging)).status == 307
+    assert (await play.request("GET", "/b", "OPEN", data="", at=lagging)).status == 307
     lagging = await rename_in_a_burst(play, "/b", "/c")
-    assert (await play.ask("GET", "/b", "OPEN", at=lagging)).status == 404
+    assert (await play.request("GET", "/b", "OPEN", at=lagging)).status == 404
     lagging = await rename_in_a_burst(play, "/c", "/e")
     await play.put("/c", b"y", at=lagging)
     lagging = await rename_in_a_burst(play, "/e", "/f")

@@ -95,7 +95,7 @@ async def test_an_open_file_is_pinned_until_it_is_idle_or_reaches_the_time_limit
     await asyncio.sleep(25)  # beyond the limit of SmallService
     assert not is_stored(play, blocks["/busy"])
     for path, version in versions.items():
-        assert (await play.ask("GET", path, "OPEN", **version)).status == 404
+        assert (await play.request("GET", path, "OPEN", **version)).status == 404
 
 
 @story(nodes=1)
@@ -106,10 +106,10 @@ async def test_a_pinned_version_is_served_only_to_its_reader_and_under_its_path(
     assert await opened(play, "/private", **alice) == await opened(play, "/private") | alice
     private, public = await opened(play, "/private"), await opened(play, "/public", **alice)
     await play.do("DELETE", "/private", "DELETE")
-    assert (await play.ask("GET", "/private", "OPEN", **private, **alice)).status == 404
-    assert (await play.ask("GET", "/other", "OPEN", **private)).status == 404
+    assert (await play.request("GET", "/private", "OPEN", **private, **alice)).status == 404
+    assert (await play.request("GET", "/other", "OPEN", **private)).status == 404
     await play.do("PUT", "/public", "SETPERMISSION", permission="600")
-    assert (await play.ask("GET", "/public", "OPEN", **public)).status == 403
+    assert (await play.request("GET", "/public", "OPEN", **public)).status == 403
 
 
 @s3_story()
@@ -159,4 +159,4 @@ async def test_a_pin_does_not_keep_a_disk_full(play):
     device = play.host(1).device
     device.faults.quota_bytes -= device.free_bytes() - (1 << 30) + 1
     await play.until(lambda: not is_stored(play, blocks), 5)
-    assert (await play.ask("GET", "/f", "OPEN", **version)).status == 404
+    assert (await play.request("GET", "/f", "OPEN", **version)).status == 404

@@ -79,13 +79,13 @@ async def test_as_a_proxy_it_sends_nobody_on(play):
 @story(nodes=1)
 async def test_pages_of_other_sites_are_refused(play):
     for headers in ({"Host": "evil.example"}, {"Host": "a/b"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}):
-        assert (await play.ask("PUT", "/d", "MKDIRS", headers=headers)).exception == "SecurityException"
+        assert (await play.request("PUT", "/d", "MKDIRS", headers=headers)).exception == "SecurityException"
     await play.do("PUT", "/d", "MKDIRS", headers={"Host": "[::1]:5", "Origin": "http://[::1]:5"})
 
 
 @story(nodes=1, trusted=[])
 async def test_a_name_from_another_machine_is_not_believed(play):
-    assert "loopback only" in (await play.ask("PUT", "/d", "MKDIRS")).json["message"]
+    assert "loopback only" in (await play.request("PUT", "/d", "MKDIRS")).json["message"]
     assert b"/user/dr.who" in await said(play, b"GET /webhdfs/v1?op=GETHOMEDIRECTORY HTTP/1.0\r\n\r\n")
 
 

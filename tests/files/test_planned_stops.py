@@ -146,17 +146,17 @@ async def test_the_blocks_of_a_node_in_maintenance_are_copied_only_once_that_end
 
 @story()
 async def test_nodes_that_ask_at_once_restart_one_by_one(play):
-    ask = lambda number: on_node(play, number, lambda node: node.maintenance.request_turn(number))
+    send_request = lambda number: on_node(play, number, lambda node: node.maintenance.request_turn(number))
     release = lambda number: on_node(play, number, lambda node: node.maintenance.release_turn(number))
-    assert sum(decision.granted for decision in await asyncio.gather(ask(1), ask(2), ask(3))) == 1
+    assert sum(decision.granted for decision in await asyncio.gather(send_request(1), send_request(2), send_request(3))) == 1
     await asyncio.gather(release(1), release(2), release(3))
     leader = leader_of(play)
     other = leader % 3 + 1
-    assert (await ask(leader)).granted and (await ask(leader)).granted
+    assert (await send_request(leader)).granted and (await send_request(leader)).granted
     await shut_down(play, leader)
-    assert "no majority" in (await ask(other)).reasons[0]
+    assert "no majority" in (await send_request(other)).reasons[0]
     play.cluster.start(play.host(leader))
     await play.until(lambda: play.cluster.nodes[f"n{leader}"].is_open)
-    assert (await ask(other)).reasons == [f"node {leader} has the turn to restart"]
+    assert (await send_request(other)).reasons == [f"node {leader} has the turn to restart"]
     await release(leader)
-    assert (await ask(other)).granted
+    assert (await send_request(other)).granted

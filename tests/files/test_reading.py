@@ -55,4 +55,4 @@ async def test_a_node_that_is_cut_off_serves_nothing_outdated_and_sends_its_clie
     await play.put("/f", b"new", overwrite="true")
     for request in (("GET", "/f", "OPEN"), ("PUT", "/g", "CREATE", b"data")):
         async with asyncio.timeout(TIMEOUT_S):
-            assert b"RetriableException" in (await play.ask(*request, at=3)).body
+            assert b"RetriableException" in (await play.request(*request, at=3)).body

@@ -27,8 +27,8 @@ async def test_a_block_lost_everywhere_is_named_and_the_rest_stays_readable(play
     block = play.blocks("/d/f")[1]
     for node in (1, 2, 3):
         play.disks.rot(node, block, 0)
-    assert (await play.ask("GET", "/d/f", "OPEN")).status == 0, "a reply that has begun breaks off"
-    refusal = (await play.ask("GET", "/d/f", "OPEN", offset=BLOCK)).json
+    assert (await play.request("GET", "/d/f", "OPEN")).status == 0, "a reply that has begun breaks off"
+    refusal = (await play.request("GET", "/d/f", "OPEN", offset=BLOCK)).json
     assert refusal["exception"] == "BlockMissingException" and f"blk_{block.id} " in refusal["message"]
     report = (await play.do("GET", "/", "FSCK")).json
     assert not report["healthy"] and report["missing"] == [{"path": "/d/f", "block": block.id}]
@@ -129,7 +129,7 @@ async def test_the_neighbours_of_a_lost_piece_keep_their_node_needed_until_they_
     for name in "abc":
         await play.put(f"/{name}", data(400), replication=1, at=2)
     play.disks.rot(2, play.blocks("/a")[0], 0)
-    assert (await play.ask("GET", "/a", "OPEN")).exception == "BlockMissingException"
+    assert (await play.request("GET", "/a", "OPEN")).exception == "BlockMissingException"
     await play.do("PUT", "/", "SETNODE", node=2, mode="decommission")
     assert await play.nodes("needed") == [0, 1, 0]
     await play.until(lambda: play.blocks("/b")[0].holders and play.blocks("/c")[0].holders)

@@ -67,9 +67,9 @@ async def test_a_holder_whose_disk_hangs_is_left_out(play):
 @story(nodes=1)
 async def test_a_client_that_falls_silent_loses_its_lease_and_leaves_nothing(play):
     await half_sent(play)
-    assert (await play.ask("POST", "/f", "APPEND", b"x")).exception == "AlreadyBeingCreatedException"
+    assert (await play.request("POST", "/f", "APPEND", b"x")).exception == "AlreadyBeingCreatedException"
     await play.until(lambda: not block_directory(play.host(1)).entries, within_s=80)
-    assert (await play.ask("GET", "/f", "GETFILESTATUS")).status == 404
+    assert (await play.request("GET", "/f", "GETFILESTATUS")).status == 404
 
 
 @story()
@@ -110,7 +110,7 @@ async def test_without_a_majority_nothing_stale_is_read_and_a_change_is_called_u
     await play.put("/f", b"x")
     play.host(2).crash()
     play.host(3).crash()
-    answers = await asyncio.gather(play.ask("GET", "/f", "OPEN"), play.ask("PUT", "/d", "MKDIRS"))
+    answers = await asyncio.gather(play.request("GET", "/f", "OPEN"), play.request("PUT", "/d", "MKDIRS"))
     assert [answer.exception for answer in answers] == ["RetriableException", "OutcomeUnknownException"]
 
 
@@ -138,5 +138,5 @@ async def test_a_small_append_follows_a_rename_through_another_node(play):
 async def test_a_rename_that_publishes_an_upload_respects_a_lease(play):
     await play.put("/draft", b"x")
     await half_sent(play)
-    answer = await play.ask("PUT", "/draft", "RENAME", destination="/f", renameoptions="OVERWRITE", ascreate="true")
+    answer = await play.request("PUT", "/draft", "RENAME", destination="/f", renameoptions="OVERWRITE", ascreate="true")
     assert answer.exception == "AlreadyBeingCreatedException"

@@ -13,7 +13,7 @@ from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 
 
-def tell_number(path: bytes) -> None:
+def write_pid(path: bytes) -> None:
     Path(path.decode()).write_text(str(os.getpid()))
 
 
@@ -23,12 +23,12 @@ def hang() -> None:
 
 async def hangs(env: Environment, given: bytes) -> None:
     """Its loop never turns again."""
-    tell_number(given)
+    write_pid(given)
     hang()
 
 
 async def waits(env: Environment, given: bytes) -> None:
-    tell_number(given)
+    write_pid(given)
     await asyncio.Event().wait()
 
 

@@ -196,7 +196,7 @@ class Ensemble(Generic[AServer]):
         self.wait_serving(number)
 
 
-class Cluster(Ensemble[Node]):
+class ProcessCluster(Ensemble[Node]):
     """Voters numbered from 1. `coordination`: that table of every node's configuration, more than the defaults. `descriptors`:
     how many each node may have open, unless 0."""
 

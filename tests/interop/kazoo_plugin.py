@@ -17,13 +17,13 @@ from typing import Any
 import pytest
 from kazoo.testing import harness
 
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.interop.left_out import left_out
 from tests.interop.zookeeper import ZooKeeper
 from tests.waiting import WaitedTooLong, wait_for
 
 START_WAIT_S = 15.0
-SERVERS = {"loggos": Cluster, "zookeeper": ZooKeeper}
+SERVERS = {"loggos": ProcessCluster, "zookeeper": ZooKeeper}
 
 
 class Server:

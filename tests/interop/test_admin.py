@@ -15,7 +15,7 @@ import pytest
 from kazoo.client import KazooClient
 
 from tests.chaos.load import client
-from tests.interop.cluster import HOST, Cluster, Node
+from tests.interop.cluster import HOST, Node, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
@@ -48,8 +48,8 @@ KEYS = {
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.running(tmp_path_factory.mktemp("admin")) as running:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster.running(tmp_path_factory.mktemp("admin")) as running:
         yield running
 
 
@@ -77,7 +77,7 @@ def get(node: Node, path: str, accept: str = "*/*") -> tuple[int, str, str]:
         return error.code, error.headers["content-type"], error.read().decode()
 
 
-def ask(node: Node, command: str) -> dict[str, Any]:
+def send_request(node: Node, command: str) -> dict[str, Any]:
     status, kind, text = get(node, f"/commands/{command}")
     assert (status, kind) == (200, "application/json")
     found: dict[str, Any] = json.loads(text)
@@ -85,30 +85,30 @@ def ask(node: Node, command: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("command", KEYS)
-def test_an_admin_command_has_the_keys_of_zookeeper(cluster: Cluster, command: str) -> None:
+def test_an_admin_command_has_the_keys_of_zookeeper(cluster: ProcessCluster, command: str) -> None:
     for node in cluster.nodes.values():
-        found = ask(node, command)
+        found = send_request(node, command)
         assert found["error"] is None and set(KEYS[command].split()) <= found.keys()
 
 
-def test_what_the_commands_say(cluster: Cluster, connect: Callable[..., KazooClient]) -> None:
+def test_what_the_commands_say(cluster: ProcessCluster, connect: Callable[..., KazooClient]) -> None:
     leader = cluster[cluster.leader()]
     zookeeper = connect(leader, timeout_s=15.0)
     zookeeper.create("/admin", b"", ephemeral=True)
     zookeeper.exists("/admin", watch=lambda event: None)
     session = str(zookeeper.client_id[0])
-    assert ask(leader, "leader")["leader_id"] == leader.number
-    assert ask(leader, "dump")["session_id_to_ephemeral_paths"][session] == ["/admin"]
-    assert ask(leader, "watches_by_path")["path_to_session_ids"]["/admin"] == [int(session)]
-    mine = [one for one in ask(leader, "cons")["connections"] if one.get("session_id") == int(session)]
+    assert send_request(leader, "leader")["leader_id"] == leader.number
+    assert send_request(leader, "dump")["session_id_to_ephemeral_paths"][session] == ["/admin"]
+    assert send_request(leader, "watches_by_path")["path_to_session_ids"]["/admin"] == [int(session)]
+    mine = [one for one in send_request(leader, "cons")["connections"] if one.get("session_id") == int(session)]
     assert [one["session_timeout"] for one in mine] == [15_000]
-    assert ask(leader, "nonsense") == {"command": "nonsense", "error": "Unknown command: nonsense"}
+    assert send_request(leader, "nonsense") == {"command": "nonsense", "error": "Unknown command: nonsense"}
     listed = get(leader, "/commands")[2]
     assert get(leader, "/commands/")[2] == listed
     assert all(f'"/commands/{name}"' in listed for name in ("ruok", "monitor", "leader"))
 
 
-def test_every_value_of_mntr_but_three_is_a_number(cluster: Cluster) -> None:
+def test_every_value_of_mntr_but_three_is_a_number(cluster: ProcessCluster) -> None:
     """There are exporters that pass each line on: one that is no number would cost the whole scrape."""
     for number, node in cluster.nodes.items():
         values = dict(line.split("\t") for line in node.words(b"mntr").splitlines())
@@ -121,7 +121,7 @@ def test_every_value_of_mntr_but_three_is_a_number(cluster: Cluster) -> None:
         assert values["zk_quorum_size"] == "3"
 
 
-def test_statistics_start_over_when_asked(cluster: Cluster, connect: Callable[..., KazooClient]) -> None:
+def test_statistics_start_over_when_asked(cluster: ProcessCluster, connect: Callable[..., KazooClient]) -> None:
     node = cluster[1]
     zookeeper = connect(node)
     for _ in range(100):
@@ -129,11 +129,11 @@ def test_statistics_start_over_when_asked(cluster: Cluster, connect: Callable[..
     assert int(dict(line.split("\t") for line in node.words(b"mntr").splitlines())["zk_packets_received"]) > 100
     assert node.words(b"srst") == "Server stats reset.\n" and node.words(b"crst") == "Connection stats reset.\n"
     assert int(dict(line.split("\t") for line in node.words(b"mntr").splitlines())["zk_packets_received"]) < 100
-    received = [one["packets_received"] for one in ask(node, "connections")["connections"] if "session_id" in one]
+    received = [one["packets_received"] for one in send_request(node, "connections")["connections"] if "session_id" in one]
     assert received and max(received) < 100
 
 
-def test_the_console_has_a_first_page_and_all_that_it_links_to(cluster: Cluster) -> None:
+def test_the_console_has_a_first_page_and_all_that_it_links_to(cluster: ProcessCluster) -> None:
     """Its address is what `loggos up` prints."""
     status, kind, text = get(cluster[1], "/")
     links = re.findall(r"href='(/[^']*)'", text)
@@ -141,7 +141,7 @@ def test_the_console_has_a_first_page_and_all_that_it_links_to(cluster: Cluster)
     assert [link for link in links if get(cluster[1], link)[0] != 200] == []
 
 
-def test_metrics_come_in_the_form_that_is_accepted(cluster: Cluster) -> None:
+def test_metrics_come_in_the_form_that_is_accepted(cluster: ProcessCluster) -> None:
     openmetrics, text = "application/openmetrics-text", "text/plain"
     wishes = (("*/*", openmetrics), (f"{openmetrics};version=1.0.0,{text};q=0.5", openmetrics), (f"{text};version=0.0.4", text))
     for accept, kind in wishes:
@@ -152,12 +152,12 @@ def test_metrics_come_in_the_form_that_is_accepted(cluster: Cluster) -> None:
 
 def test_a_node_without_a_quorum_is_not_ready_and_alive(tmp_path: Path) -> None:
     """A liveness probe must not restart healthy nodes while others are away."""
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
         assert get(cluster[3], "/health")[0] == get(cluster[3], "/live")[0] == 200
         cluster.kill(1)
         cluster.kill(2)
         wait_for(lambda: get(cluster[3], "/health")[0] == 503, "it takes no clients")
         assert get(cluster[3], "/live")[0] == 200
-        assert ask(cluster[3], "ruok")["error"] is None
+        assert send_request(cluster[3], "ruok")["error"] is None
         refused = "This ZooKeeper instance is not currently serving requests"
-        wait_for(lambda: ask(cluster[3], "monitor")["error"] == refused, "its commands say so")
+        wait_for(lambda: send_request(cluster[3], "monitor")["error"] == refused, "its commands say so")

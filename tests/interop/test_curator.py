@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import has_java_compiler
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
@@ -24,7 +24,7 @@ def test_curator_knows_all_servers_by_one(tmp_path: Path) -> None:
     if classes is None:
         pytest.skip("no Curator from Maven")
     log = tmp_path / "curator.log"
-    with Cluster.running(tmp_path / "cluster", 5, PUBLISHING) as cluster, log.open("wb") as errors:
+    with ProcessCluster.running(tmp_path / "cluster", 5, PUBLISHING) as cluster, log.open("wb") as errors:
         reported = cluster.followers()[0]
         command = [*zookeeper.JAVA, "-cp", classes, str(PROGRAM), cluster[reported].address]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True) as curator:

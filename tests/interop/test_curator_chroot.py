@@ -14,7 +14,7 @@ from loggos.testing import start_cluster
 from tests.chaos.test_engine_choice import local_cluster
 from tests.cli.kit import loggos
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import DEADLINE_S, HOST, Cluster
+from tests.interop.cluster import DEADLINE_S, HOST, ProcessCluster
 from tests.operations.members.test_commands import JoinableCluster
 from tests.operations.migration.test_datadir import Files
 from tests.operations.migration.test_move import running, servers
@@ -90,13 +90,13 @@ def test_each_release_on_a_cluster_of_the_fixtures(release):
 @pytest.mark.full
 def test_which_releases_lose_their_chroot_if_client_addresses_are_published(tmp_path):
     """docs/reference/coordination.md has this table."""
-    with Cluster.running(tmp_path, 3, {"publish_client_addresses": True}) as cluster:
+    with ProcessCluster.running(tmp_path, 3, {"publish_client_addresses": True}) as cluster:
         assert [release for release in RELEASES if holders(cluster.hosts, release) == 2] == ["4.3.0", "5.1.0", "5.5.0"]
 
 
 @pytest.mark.full
 def test_nodes_with_configuration_files(tmp_path):
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
         assert holders(cluster.hosts) == 1
 
 

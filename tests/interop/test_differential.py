@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.interop import zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.interop.deliberate import DELIBERATE
 from tests.interop.differential import Mismatch, Pairing, Peer, run_program, shorten, written
 from tests.interop.frames import Closed, Owner, RawSession, Reply, Zxid
@@ -33,7 +33,7 @@ Address = tuple[str, int]
 class Pair(NamedTuple):
     """Our cluster, and the one server of theirs."""
 
-    ours: Cluster
+    ours: ProcessCluster
     theirs: ZooKeeperNode
 
 
@@ -44,7 +44,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         pytest.skip(why)
     folder = tmp_path_factory.mktemp("differential")
     with (
-        Cluster.running(folder / "loggos", 3, {"superuser_digest": SUPER_DIGEST}) as ours,
+        ProcessCluster.running(folder / "loggos", 3, {"superuser_digest": SUPER_DIGEST}) as ours,
         ZooKeeper.running(folder / "zookeeper", 1) as theirs,
     ):
         yield Pair(ours, theirs.nodes[1])
@@ -116,7 +116,7 @@ def test_many_programs(pair: Pair) -> None:
 # --- what the random programs leave out ---------------------------------------------------------------------------------------
 
 
-def ask(session: RawSession, op: Op) -> Reply:
+def send_request(session: RawSession, op: Op) -> Reply:
     xid, frame = session.encode(op.kind, op.arguments)
     session.send(frame)
     reply = session.receive(op.kind, xid)
@@ -129,11 +129,11 @@ def test_the_tree_at_the_start_is_the_same(pair: Pair) -> None:
     ours, theirs = RawSession(pair.ours[2].endpoint), RawSession(pair.theirs.endpoint)
     for path in (b"/zookeeper", b"/zookeeper/quota"):
         for kind, arguments in (("getData", (path, False)), ("getChildren2", (path, False)), ("getACL", (path,))):
-            a, b = ask(ours, Op(kind, arguments)), ask(theirs, Op(kind, arguments))
+            a, b = send_request(ours, Op(kind, arguments)), send_request(theirs, Op(kind, arguments))
             assert (a.error, a.value[0]) == (b.error, b.value[0]), (kind, path)
     for session in (ours, theirs):
-        assert ask(session, Op("delete", (b"/zookeeper/quota", -1))).error == -8
-        assert ask(session, Op("getChildren", (b"/zookeeper", False))).value == [b"config", b"quota"]
+        assert send_request(session, Op("delete", (b"/zookeeper/quota", -1))).error == -8
+        assert send_request(session, Op("getChildren", (b"/zookeeper", False))).value == [b"config", b"quota"]
 
 
 CHECK_MS = 200
@@ -146,7 +146,7 @@ def test_the_same_containers_go(tmp_path: Path) -> None:
     if why is not None:
         pytest.skip(why)
     with (
-        Cluster.running(tmp_path / "loggos", 1, {"container_check_ms": CHECK_MS}) as ours,
+        ProcessCluster.running(tmp_path / "loggos", 1, {"container_check_ms": CHECK_MS}) as ours,
         ZooKeeper.running(tmp_path / "zookeeper", 1, CHECK_MS) as theirs,
     ):
         left, stays = zip(*(contained(RawSession(node.endpoint)) for node in (ours[1], theirs.nodes[1])), strict=True)
@@ -162,23 +162,23 @@ def contained(session: RawSession) -> tuple[list[bytes], list[tuple[int, int]]]:
         ("flag2", "create2", 4),
         ("new", "createContainer", 4),
     ):
-        assert ask(session, Op(kind, (f"/{name}".encode(), b"", OPEN, flags))).error == 0
+        assert send_request(session, Op(kind, (f"/{name}".encode(), b"", OPEN, flags))).error == 0
     parts = tuple(("createContainer", (b"/part%d" % flags, b"", OPEN, flags)) for flags in (0, 4))
-    assert ask(session, Op("multi", parts)).error == 0
+    assert send_request(session, Op("multi", parts)).error == 0
     made = [b"/plain", b"/flag", b"/flag2", b"/part0", b"/part4"]
     for flags in range(5):
-        made.append(ask(session, Op("createContainer", (b"/c%d-" % flags, b"", OPEN, flags))).value[0])
+        made.append(send_request(session, Op("createContainer", (b"/c%d-" % flags, b"", OPEN, flags))).value[0])
     for path in (b"/used", b"/used/in", b"/outer", b"/outer/in"):
-        assert ask(session, Op("createContainer", (path, b"", OPEN, 4))).error == 0
+        assert send_request(session, Op("createContainer", (path, b"", OPEN, 4))).error == 0
     made += [b"/used/in", b"/outer/in", b"/used"]
     for path in made:
-        assert ask(session, Op("create", (path + b"/x", b"", OPEN, 1))).error == 0
+        assert send_request(session, Op("create", (path + b"/x", b"", OPEN, 1))).error == 0
     for path in made[:-1]:
-        assert ask(session, Op("delete", (path + b"/x", -1))).error == 0
+        assert send_request(session, Op("delete", (path + b"/x", -1))).error == 0
     going = [*made[3:-1], b"/outer"]
-    wait_for(lambda: all(ask(session, Op("exists", (path, False))).error == -101 for path in going), "the containers go")
-    stats = [ask(session, Op("exists", (path, False))).value for path in (b"/", b"/used")]
-    left: list[bytes] = ask(session, Op("getChildren", (b"/", False))).value
+    wait_for(lambda: all(send_request(session, Op("exists", (path, False))).error == -101 for path in going), "the containers go")
+    stats = [send_request(session, Op("exists", (path, False))).value for path in (b"/", b"/used")]
+    left: list[bytes] = send_request(session, Op("getChildren", (b"/", False))).value
     return left, [(stat["cversion"], stat["children"]) for stat in stats]
 
 
@@ -186,10 +186,10 @@ def contained(session: RawSession) -> tuple[list[bytes], list[tuple[int, int]]]:
 def test_a_check_alone_is_answered_with_a_stat(pair: Pair) -> None:
     """To ZooKeeper 3.9 it is no request of its own; 3.8 never answered one that succeeds."""
     ours = RawSession(pair.ours[1].endpoint)
-    found = ask(ours, Op("check", (b"/zookeeper", 0)))
-    assert found.error == 0 and found.value == ask(ours, Op("exists", (b"/zookeeper", False))).value
-    refused = [ask(ours, Op("check", arguments)).error for arguments in ((b"/zookeeper", 3), (b"/nothing", -1))]
-    assert refused == [-103, -101] and ask(RawSession(pair.theirs.endpoint), Op("check", (b"/zookeeper", 0))).error == -6
+    found = send_request(ours, Op("check", (b"/zookeeper", 0)))
+    assert found.error == 0 and found.value == send_request(ours, Op("exists", (b"/zookeeper", False))).value
+    refused = [send_request(ours, Op("check", arguments)).error for arguments in ((b"/zookeeper", 3), (b"/nothing", -1))]
+    assert refused == [-103, -101] and send_request(RawSession(pair.theirs.endpoint), Op("check", (b"/zookeeper", 0))).error == -6
 
 
 @pytest.mark.parametrize("op", UNKNOWN, ids=lambda op: op.kind)
@@ -197,8 +197,8 @@ def test_a_check_alone_is_answered_with_a_stat(pair: Pair) -> None:
 def test_an_unknown_opcode_is_unimplemented_and_harms_nobody(pair: Pair, op: Op) -> None:
     """ZooKeeper answers the same and hangs up; here the connection continues."""
     sessions = RawSession(pair.ours[1].endpoint), RawSession(pair.theirs.endpoint)
-    assert [ask(session, op).error for session in sessions] == [-6, -6]
-    assert ask(sessions[0], Op("exists", (b"/", False))).error == 0
+    assert [send_request(session, op).error for session in sessions] == [-6, -6]
+    assert send_request(sessions[0], Op("exists", (b"/", False))).error == 0
 
 
 @pytest.mark.parametrize("opcode", [-10, 20])
@@ -206,19 +206,19 @@ def test_an_unknown_opcode_is_unimplemented_and_harms_nobody(pair: Pair, op: Op)
 def test_what_only_servers_send_is_refused(pair: Pair, opcode: int) -> None:
     """createSession and deleteContainer are ZooKeeper's own business: no client may ask for them."""
     session, op = RawSession(pair.ours[1].endpoint), Op(f"op{opcode}", (b"",))
-    assert ask(session, op).error == -6 and ask(session, Op("exists", (b"/", False))).error == 0
+    assert send_request(session, op).error == -6 and send_request(session, Op("exists", (b"/", False))).error == 0
     with suppress(Closed):
-        assert ask(RawSession(pair.theirs.endpoint), op).error < 0
+        assert send_request(RawSession(pair.theirs.endpoint), op).error < 0
 
 
 @pytest.mark.full
 def test_several_watch_modes_of_one_client_on_one_path_are_kept_apart(pair: Pair) -> None:
     """One event for each change, however many of its modes match."""
     client = RawSession(pair.ours[1].endpoint)
-    assert ask(client, Op("create", (b"/modes", b"", OPEN, 0))).error == 0
-    assert ask(client, Op("addWatch", (b"/modes", 0))).error == 0
-    assert ask(client, Op("addWatch", (b"/modes", 1))).error == 0
-    assert ask(client, Op("getData", (b"/modes", True))).error == 0
+    assert send_request(client, Op("create", (b"/modes", b"", OPEN, 0))).error == 0
+    assert send_request(client, Op("addWatch", (b"/modes", 0))).error == 0
+    assert send_request(client, Op("addWatch", (b"/modes", 1))).error == 0
+    assert send_request(client, Op("getData", (b"/modes", True))).error == 0
     kinds = []
     for version in range(2):
         xid, frame = client.encode("setData", (b"/modes", b"", version))
@@ -267,7 +267,7 @@ def test_four_letter_words_have_the_same_shape(pair: Pair) -> None:
 def test_the_list_of_connections_has_the_same_fields(pair: Pair) -> None:
     sessions = RawSession(pair.ours[1].endpoint), RawSession(pair.theirs.endpoint)
     for session in sessions:
-        ask(session, Op("exists", (b"/", False)))
+        send_request(session, Op("exists", (b"/", False)))
     fields = []
     for node in (pair.ours[1], pair.theirs):
         line = next(line for line in node.words(b"cons").splitlines() if "sid=" in line)

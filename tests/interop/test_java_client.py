@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop import zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import has_java_compiler
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
@@ -30,8 +30,8 @@ def release(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def cluster(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.running(tmp_path_factory.mktemp("java")) as running:
+def cluster(release: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster.running(tmp_path_factory.mktemp("java")) as running:
         yield running
 
 
@@ -44,7 +44,7 @@ def java(release: str, *arguments: str, given: str = "") -> str:
     return ended.stdout
 
 
-def test_its_command_line_creates_reads_changes_and_lists(cluster: Cluster, release: str) -> None:
+def test_its_command_line_creates_reads_changes_and_lists(cluster: ProcessCluster, release: str) -> None:
     commands = [
         "create /cli one",
         "create /cli/child",
@@ -73,7 +73,7 @@ def test_its_command_line_creates_reads_changes_and_lists(cluster: Cluster, rele
     assert "[numbered-0000000002]" in left, "the ephemeral node went with its session, the other was deleted"
 
 
-def test_its_api_does_what_its_documentation_says(cluster: Cluster, release: str) -> None:
+def test_its_api_does_what_its_documentation_says(cluster: ProcessCluster, release: str) -> None:
     if not has_java_compiler():
         pytest.skip("no java compiler, so no program on zookeeper's API")
     printed = java(release, str(PROGRAM), cluster.hosts)

@@ -15,7 +15,7 @@ import pytest
 from kazoo.client import KazooClient
 
 from tests.interop import zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.interop.test_recipes import Program
 from tests.skip_ledger import has_c_client, has_go_client
 from tests.waiting import wait_for
@@ -76,9 +76,9 @@ def built_c(program: Path) -> str:
 
 
 @pytest.mark.parametrize("build", [built_go, built_c])
-@pytest.mark.parametrize("kind", [Cluster, zookeeper.ZooKeeper])
+@pytest.mark.parametrize("kind", [ProcessCluster, zookeeper.ZooKeeper])
 def test_its_users_see_what_zookeepers_users_see(
-    build: Callable[[Path], str], kind: type[Cluster | zookeeper.ZooKeeper], tmp_path: Path
+    build: Callable[[Path], str], kind: type[ProcessCluster | zookeeper.ZooKeeper], tmp_path: Path
 ) -> None:
     root = build(tmp_path / "user")
     if kind is zookeeper.ZooKeeper and (why := zookeeper.missing()):

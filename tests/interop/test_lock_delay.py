@@ -21,7 +21,7 @@ import loggos
 from loggos.client import lock_admin
 from loggos.client.errors import LockTimeout
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import DEADLINE_S, Cluster
+from tests.interop.cluster import DEADLINE_S, ProcessCluster
 from tests.skip_ledger import has_java_compiler
 from tests.waiting import wait_for
 
@@ -47,7 +47,7 @@ class Contender(subprocess.Popen):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster.running(tmp_path_factory.mktemp("delay")) as running:
+    with ProcessCluster.running(tmp_path_factory.mktemp("delay")) as running:
         yield running
 
 

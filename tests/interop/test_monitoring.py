@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.load import client
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process]
 
 
 def test_mntr_of_leader_and_follower_and_the_members_in_the_tree(tmp_path: Path) -> None:
-    with Cluster.running(tmp_path) as cluster:
+    with ProcessCluster.running(tmp_path) as cluster:
 
         def values(number: int) -> dict[str, str]:
             return dict(line.split("\t", 1) for line in cluster[number].words(b"mntr").splitlines())

@@ -13,7 +13,7 @@ import pytest
 from kazoo.client import KazooClient, KazooState
 
 from tests.interop import zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.interop.frames import Closed, RawSession
 from tests.skip_ledger import has_java_compiler
 from tests.waiting import wait_for
@@ -24,7 +24,7 @@ PROGRAM = Path(__file__).with_name("java") / "Outlive.java"
 WRITES = 200  # more than the cluster knows of when its clients come back
 
 
-def wipe(cluster: Cluster) -> None:
+def wipe(cluster: ProcessCluster) -> None:
     """All nodes lose their directories and start over, at the same addresses."""
     for node in cluster.nodes.values():
         node.kill()
@@ -55,7 +55,7 @@ def write_much(client: KazooClient) -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_kazoo_comes_back_to_a_cluster_that_was_wiped(tmp_path: Path, nodes: int) -> None:
-    with Cluster.running(tmp_path, nodes) as cluster, kazoo(cluster.hosts) as (client, states):
+    with ProcessCluster.running(tmp_path, nodes) as cluster, kazoo(cluster.hosts) as (client, states):
         write_much(client)
         client.create("/mine", ephemeral=True)
         seen, old = client.last_zxid, client.client_id
@@ -69,7 +69,7 @@ def test_kazoo_comes_back_to_a_cluster_that_was_wiped(tmp_path: Path, nodes: int
 
 def test_the_session_of_a_restored_cluster_ends_with_what_it_owns(tmp_path: Path) -> None:
     """The copy knows the session, and not what its client has seen since."""
-    with Cluster.running(tmp_path, 1) as cluster, kazoo(cluster.hosts) as (client, states):
+    with ProcessCluster.running(tmp_path, 1) as cluster, kazoo(cluster.hosts) as (client, states):
         node = cluster[1]
         client.create("/lock", ephemeral=True)
         node.stop()
@@ -91,7 +91,7 @@ def test_javas_client_is_informed_that_its_session_is_over(tmp_path: Path) -> No
         pytest.skip(why)
     if not has_java_compiler():
         pytest.skip("no java compiler, so no program on zookeeper's API")
-    with Cluster.running(tmp_path, 1) as cluster, (tmp_path / "printed").open("wb") as printed:
+    with ProcessCluster.running(tmp_path, 1) as cluster, (tmp_path / "printed").open("wb") as printed:
         command = [*zookeeper.JAVA, "-cp", zookeeper.class_path(), str(PROGRAM), cluster.hosts]
         with subprocess.Popen(command, stdout=printed, stderr=subprocess.STDOUT) as process:
             try:
@@ -106,7 +106,7 @@ def test_javas_client_is_informed_that_its_session_is_over(tmp_path: Path) -> No
 
 def test_clients_of_an_apache_zookeeper_come_to_loggos_in_its_place(tmp_path: Path) -> None:
     """Its zxids have an epoch in the upper half: they are far ahead of all that a cluster will ever count."""
-    with Cluster.running(tmp_path, 1) as cluster:
+    with ProcessCluster.running(tmp_path, 1) as cluster:
         refused = RawSession(cluster[1].endpoint, session=0x100_0000_0001, password=b"p" * 16, zxid=7 << 32 | 5)
         assert (refused.timeout_ms, refused.session, refused.password) == (0, 0, bytes(16))
         with pytest.raises(Closed):

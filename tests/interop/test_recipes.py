@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import Cluster, pythonpath
+from tests.interop.cluster import ProcessCluster, pythonpath
 from tests.skip_ledger import has_java_compiler
 
 pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.timeout(600)]
@@ -51,15 +51,15 @@ class Program:
 
 
 @pytest.fixture(params=["loggos", pytest.param("zookeeper", marks=pytest.mark.full)])
-def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster | zookeeper.ZooKeeper]:
+def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ProcessCluster | zookeeper.ZooKeeper]:
     if request.param == "zookeeper" and (why := zookeeper.missing()):
         pytest.skip(why)
-    kind = Cluster if request.param == "loggos" else zookeeper.ZooKeeper
+    kind = ProcessCluster if request.param == "loggos" else zookeeper.ZooKeeper
     with kind.running(tmp_path / "servers") as running:
         yield running
 
 
-def rehearse(command: list[str], recipes: str, servers: Cluster | zookeeper.ZooKeeper, log: Path) -> None:
+def rehearse(command: list[str], recipes: str, servers: ProcessCluster | zookeeper.ZooKeeper, log: Path) -> None:
     """Each of these recipes keeps what it promises through two kills."""
     program = Program([*command, servers.hosts], log)
     try:
@@ -77,7 +77,7 @@ def rehearse(command: list[str], recipes: str, servers: Cluster | zookeeper.ZooK
         program.process.communicate()
 
 
-def test_curators_recipes_keep_what_they_promise(servers: Cluster | zookeeper.ZooKeeper, tmp_path: Path) -> None:
+def test_curators_recipes_keep_what_they_promise(servers: ProcessCluster | zookeeper.ZooKeeper, tmp_path: Path) -> None:
     if not has_java_compiler():
         pytest.skip("no java compiler, so no program on Curator's API")
     classes = maven.class_path(maven.CURATOR)
@@ -86,5 +86,5 @@ def test_curators_recipes_keep_what_they_promise(servers: Cluster | zookeeper.Zo
     rehearse([*zookeeper.JAVA, "-cp", classes, str(CURATOR)], OF_CURATOR, servers, tmp_path / "curator.log")
 
 
-def test_kazoos_recipes_keep_what_they_promise(servers: Cluster | zookeeper.ZooKeeper, tmp_path: Path) -> None:
+def test_kazoos_recipes_keep_what_they_promise(servers: ProcessCluster | zookeeper.ZooKeeper, tmp_path: Path) -> None:
     rehearse([sys.executable, "-m", "tests.interop.recipes_of_kazoo"], OF_KAZOO, servers, tmp_path / "kazoo.log")

@@ -11,7 +11,7 @@ import pytest
 import loggos
 from tests.cli.kit import loggos_json
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.interop.deliberate import DELIBERATE
 from tests.interop.differential import Peer, run_program
 from tests.interop.programs import OPEN, PATHS, Draw, Op, Step
@@ -29,7 +29,7 @@ def servers(tmp_path_factory):
         pytest.skip(why)
     folder = tmp_path_factory.mktemp("ttl")
     with (
-        Cluster.running(folder / "loggos", 1, {"container_check_ms": 200}) as ours,
+        ProcessCluster.running(folder / "loggos", 1, {"container_check_ms": 200}) as ours,
         zookeeper.ZooKeeper.running(folder / "zookeeper", 1, 200) as theirs,
     ):
         yield ours[1], theirs[1]

@@ -35,7 +35,7 @@ def test_writes_need_min_insync_replicas():
     def produce(node):
         data = [{"name": "orders", "partition_data": [{"index": 0, "records": bytes(batch())}]}]
         with Raw(node["kafka"]) as connection:
-            response = connection.ask("Produce", 3, {"acks": -1, "timeout_ms": 30_000, "topic_data": data})
+            response = connection.request("Produce", 3, {"acks": -1, "timeout_ms": 30_000, "topic_data": data})
         return response.responses[0].partition_responses[0].error_code
 
     with start_cluster(3, kafka=True) as cluster:

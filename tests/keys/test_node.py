@@ -50,10 +50,10 @@ def kazoo(node, **options):
 
 def kafka(node, name, version, **message):
     with Raw(f"127.0.0.1:{node.kafka}") as connection:
-        return connection.ask(name, version, message)
+        return connection.request(name, version, message)
 
 
-def ask_coordinator(nodes, name, version, **message):
+def call_coordinator(nodes, name, version, **message):
     def accepted():
         responses = [kafka(node, name, version, **message) for node in nodes.values()]
         return [response for response in responses if response.error_code == Code.NONE]
@@ -174,13 +174,13 @@ def test_brokers_give_out_their_advertised_hosts_and_racks(configured):
 def test_the_first_rebalance_waits(configured):
     began = time.monotonic()
     member = {"protocol_type": "consumer", "protocols": [{"name": "range", "metadata": b""}]}
-    ask_coordinator(configured.nodes, "JoinGroup", 0, group_id="classic", session_timeout_ms=60_000, **member)
+    call_coordinator(configured.nodes, "JoinGroup", 0, group_id="classic", session_timeout_ms=60_000, **member)
     assert time.monotonic() - began > 3.4
 
 
 def test_consumers_are_given_the_heartbeat_interval(configured):
     member = {"rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["none"], "topic_partitions": []}
-    assert ask_coordinator(configured.nodes, "ConsumerGroupHeartbeat", 0, group_id="g", **member).heartbeat_interval_ms == 1234
+    assert call_coordinator(configured.nodes, "ConsumerGroupHeartbeat", 0, group_id="g", **member).heartbeat_interval_ms == 1234
 
 
 def test_a_file_gets_the_default_block_size_and_replicas_in_both_regions(configured, tmp_path):

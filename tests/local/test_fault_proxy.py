@@ -58,7 +58,7 @@ async def cut_and_healed() -> list[str]:
     switch = PartitionSwitch()
     near, far = await both_ends(switch)
     near.transport.writelines([b"be", b"fore"])
-    heard = [await far.events.get()]
+    received = [await far.events.get()]
     switch.set(True)
     near.transport.write(b"held ")
     near.transport.write(b"in order")
@@ -67,11 +67,11 @@ async def cut_and_healed() -> list[str]:
     far.transport.close()
     plain, other = await both_ends(PartitionSwitch())  # something that takes its time on the same loop, and is heard
     plain.transport.write(b"meanwhile")
-    heard += [await other.events.get()]
+    received += [await other.events.get()]
     assert near.events.empty() and far.events.qsize() <= 1  # its own end of the connection, at most
     switch.set(False)
-    heard += [await near.events.get(), await near.events.get()]
-    return heard
+    received += [await near.events.get(), await near.events.get()]
+    return received
 
 
 def test_what_is_under_way_waits_until_the_cable_is_whole() -> None:

@@ -1,4 +1,4 @@
-"""What the firewall reads and reports. tests/operations/members/test_firewall.py loads its rules, and tests/guest runs its unit."""
+"""What the firewall reads and reports. tests/operations/members/test_firewall.py loads its rules, and tests/guest its unit."""
 
 import os
 from types import SimpleNamespace

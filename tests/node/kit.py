@@ -153,10 +153,10 @@ class Echo(Ledger):
 
     def __init__(self) -> None:
         super().__init__()
-        self.heard: list[tuple[int, Event]] = []
+        self.received: list[tuple[int, Event]] = []
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
-        self.heard.append((index, event))
+        self.received.append((index, event))
         return True
 
 
@@ -239,7 +239,7 @@ class NodeHosts(Protocol):
 class ClusterNode:
     """One node, with its state machines, log records and fatal errors."""
 
-    cluster: Cluster
+    cluster: MemberCluster
     number: int
     env: Environment | None = None
     member: ClusterMember | None = None
@@ -265,7 +265,7 @@ class ClusterNode:
         return [fields for name, fields in self.log if name == event]
 
 
-class Cluster:
+class MemberCluster:
     """Members without listeners. Change `parts`, `machines`, `serves` before starting."""
 
     def __init__(self, site: NodeHosts, voters: int = 3, learners: int = 0) -> None:
@@ -445,13 +445,13 @@ class RealHosts:
         node.member = node.server = None
 
 
-Scenario = Callable[[Cluster], Coroutine[Any, Any, None]]
+Scenario = Callable[[MemberCluster], Coroutine[Any, Any, None]]
 
 
 def in_simulation(scenario: Scenario, voters: int = 3, learners: int = 0, seed: int = 1, limit_s: float = 300.0) -> str:
     """Run a scenario in the simulator, and return the hash of its trace."""
     with SimEnvironment(seed) as env:
-        env.run(scenario(Cluster(SimHosts(env, voters + learners), voters, learners)), limit_s)
+        env.run(scenario(MemberCluster(SimHosts(env, voters + learners), voters, learners)), limit_s)
         return env.digest()
 
 
@@ -459,7 +459,7 @@ def on_host(scenario: Scenario, directory: Path, voters: int = 3) -> None:
     """Run a scenario on real sockets and files."""
 
     async def main() -> None:
-        cluster = Cluster(RealHosts(directory, voters), voters)
+        cluster = MemberCluster(RealHosts(directory, voters), voters)
         try:
             async with asyncio.timeout(60):
                 await scenario(cluster)

@@ -9,7 +9,7 @@ from loggos.base.ids import Incarnation, NodeId
 from loggos.base.limits import HEARTBEAT_MS
 from loggos.node.ticker import TICK_MS
 from loggos.node.wire import FrameType
-from tests.node.kit import ECHO, LEDGER, Cluster, ClusterNode, Echo, Ledger, Watcher, connect, in_simulation
+from tests.node.kit import ECHO, LEDGER, ClusterNode, Echo, Ledger, MemberCluster, Watcher, connect, in_simulation
 from tests.waiting import until
 
 
@@ -22,7 +22,7 @@ class Idle(Watcher):
         return self.waits
 
 
-def idle_followers(cluster: Cluster) -> dict[int, Idle]:
+def idle_followers(cluster: MemberCluster) -> dict[int, Idle]:
     watchers: dict[int, Idle] = {}
 
     def attach(node: ClusterNode) -> None:
@@ -39,7 +39,7 @@ def attended(leader: ClusterNode, node: ClusterNode) -> bool:
 
 
 def test_a_leader_knows_where_nobody_waits_and_what_it_does_not_say_comes_with_a_heartbeat() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = idle_followers(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -67,7 +67,7 @@ def test_a_leader_knows_where_nobody_waits_and_what_it_does_not_say_comes_with_a
 def test_the_first_who_asks_at_an_idle_node_is_not_kept_waiting() -> None:
     """Whatever the heartbeats that are on their way say of it: an answer of before it asked must not come behind its question."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = idle_followers(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -89,7 +89,7 @@ def test_the_first_who_asks_at_an_idle_node_is_not_kept_waiting() -> None:
 def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
     """A heartbeat and a client's bytes are read in one turn of the loop: the answer is made before, and leaves after."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = idle_followers(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -98,7 +98,7 @@ def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
         step = replica._handlers[FrameType.MESSAGE]
         asked_at: list[float] = []
 
-        def step_and_ask(sender: NodeId, incarnation: Incarnation, body: bytes) -> None:
+        def step_and_request(sender: NodeId, incarnation: Incarnation, body: bytes) -> None:
             step(sender, incarnation, body)
             if not asked_at and type(replica.engine.codec.decode(body)).__name__ == "Heartbeat":
                 asked_at.append(loop.time())
@@ -109,7 +109,7 @@ def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
             watchers[idle.number].waits = False
             await asyncio.sleep(0.3)
             assert not attended(leader, idle)
-            replica._handlers[FrameType.MESSAGE] = step_and_ask
+            replica._handlers[FrameType.MESSAGE] = step_and_request
             await until(lambda number=number: idle.ledger.totals.get("a") == number + 1)  # type: ignore[misc]
             assert (loop.time() - asked_at.pop()) * 1000 < HEARTBEAT_MS / 2 and attended(leader, idle)
             replica._handlers[FrameType.MESSAGE] = step
@@ -132,7 +132,7 @@ def test_what_comes_before_a_leader_is_settled_is_proposed_when_it_is() -> None:
     armed: list[bool] = []
     took_ms: list[float] = []
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         loop = asyncio.get_running_loop()
         settled_at: list[float] = []
 
@@ -162,7 +162,7 @@ def test_what_comes_before_a_leader_is_settled_is_proposed_when_it_is() -> None:
 
 
 def test_a_stream_of_unrelated_writes_causes_no_commit_notices_and_wakes_no_child_process() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         idle_followers(cluster)
         cluster.serves = [LEDGER, ECHO]
         cluster.machines = lambda number: [Ledger(), Echo()]

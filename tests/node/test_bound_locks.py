@@ -14,7 +14,7 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.codec import encode_request
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from tests.coordination.kit import create, delete, set_data
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, OutcomeJson, SteppingLog, Watcher, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, OutcomeJson, SteppingLog, Watcher, in_simulation
 from tests.waiting import until
 
 
@@ -49,7 +49,7 @@ class Binding(Watcher):
 class Clients:
     """Writes of a client of this node."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: MemberCluster) -> None:
         self.cluster = cluster
         self.sequence = 0
 
@@ -72,7 +72,7 @@ class Clients:
         await until(lambda: self.cluster.nodes[1].replica.index > index)
 
 
-async def start(cluster: Cluster) -> ClusterNode:
+async def start(cluster: MemberCluster) -> ClusterNode:
     cluster.machines = lambda number: [CoordinationStateMachine(), Producers()]
     cluster.serves, cluster.codecs = [MACHINE_ID, LEDGER], {MACHINE_ID: ResultCodesCodec()}
     cluster.start()
@@ -92,7 +92,7 @@ def follow(node: ClusterNode, producers: Producers) -> SteppingLog:
 
 
 def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node, clients = await start(cluster), Clients(cluster)
         await clients.begin()
         await clients.run(create(b"/lock"))
@@ -132,7 +132,7 @@ def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
 def test_only_what_processes_ask_of_coordination_itself_takes_its_short_way_from_it() -> None:
     """A streams service always has something out."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await start(cluster)
 
         async def begin() -> None:

@@ -12,7 +12,7 @@ from loggos.node.replica import IDLE_CHECK_MS
 from loggos.node.snapshots.meta import SnapshotMeta
 from loggos.node.snapshots.receiver import SNAPSHOT_YIELD_MS
 from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
-from tests.node.kit import Cluster, ClusterNode, Ledger, SimHosts, in_simulation
+from tests.node.kit import ClusterNode, Ledger, MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
 
 VALUE = b"." * 500
@@ -70,7 +70,7 @@ class FineLedger(Ledger):
     slice_items = 1
 
 
-async def load(cluster: Cluster, number: int, stop: list[bool], pause_s: float, keys: int = 2_000) -> None:
+async def load(cluster: MemberCluster, number: int, stop: list[bool], pause_s: float, keys: int = 2_000) -> None:
     key = 0
     while not stop:
         await cluster.propose(number, *[b"%d=1" % ((key + step) % keys) + VALUE for step in range(5)])
@@ -79,7 +79,7 @@ async def load(cluster: Cluster, number: int, stop: list[bool], pause_s: float, 
 
 
 def test_one_snapshot_is_enough_under_load_on_a_slow_way() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [FineLedger()]
         site = cluster.site
         assert isinstance(site, SimHosts)
@@ -110,7 +110,7 @@ def test_one_snapshot_is_enough_under_load_on_a_slow_way() -> None:
 
 
 def test_the_log_is_let_go_when_a_receiver_stands_still() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         away = next(number for number in cluster.nodes if number != leader.number)
@@ -135,12 +135,12 @@ def begin(slot: int) -> bytes:
     return SLOT.pack(slot) + SnapshotMeta(slot, 1, 1, "AQMAAQAAAAAAAAABAAAAAAAAAAE=").encode()
 
 
-async def fed(cluster: Cluster, node: ClusterNode, sender: int, kind: FrameType, body: bytes) -> None:
+async def fed(cluster: MemberCluster, node: ClusterNode, sender: int, kind: FrameType, body: bytes) -> None:
     await cluster.site.on(node.number, lambda: node.replica.peer_frame(NodeId(sender), Incarnation(1), kind, body))
 
 
 def test_a_transfer_without_chunks_is_given_up_and_gives_way_to_the_leaders() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         receiver, other = [node for node in cluster.nodes.values() if node is not leader]
@@ -169,7 +169,7 @@ def test_a_transfer_without_chunks_is_given_up_and_gives_way_to_the_leaders() ->
 
 
 def test_a_snapshot_of_what_is_known_already_and_a_second_sender_are_refused_at_once() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         receiver, other = [node for node in cluster.nodes.values() if node is not leader]
@@ -187,7 +187,7 @@ def test_a_snapshot_of_what_is_known_already_and_a_second_sender_are_refused_at_
 
 
 def test_a_peer_that_takes_nothing_is_not_waited_for_for_ever() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         deaf = next(node for node in cluster.nodes.values() if node is not leader)

@@ -11,7 +11,7 @@ import pytest
 from loggos.consensus.types import Role
 from loggos.node.wire import BootstrapState
 from loggos.sim.environment.hosts import SimEnvironment
-from tests.node.kit import Cluster, ClusterNode, OlderJournal, SimHosts, in_simulation
+from tests.node.kit import ClusterNode, MemberCluster, OlderJournal, SimHosts, in_simulation
 from tests.node.test_startup import (
     CountingDisk,
     all_vote,
@@ -33,7 +33,7 @@ HINT = "if a majority has permanently lost its data, run `loggos recover` on a n
 def test_a_wiped_node_among_strangers_finds_its_own_cluster_and_hears_no_other(seed: int) -> None:
     """A client that it let in while it knew of no cluster, it does not keep."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         await cluster.stop()
         of_another_cluster(host_of(cluster, 4))
@@ -50,14 +50,14 @@ def test_a_wiped_node_among_strangers_finds_its_own_cluster_and_hears_no_other(s
         assert len(refusals) == 1, "the stranger dials again and again, and is reported once"
 
     with SimEnvironment(seed) as env:
-        env.run(scenario(Cluster(SimHosts(env, 5), voters=5)), 300)
+        env.run(scenario(MemberCluster(SimHosts(env, 5), voters=5)), 300)
 
 
 @pytest.mark.parametrize("how", ["a bit", "missing"])
 def test_nobody_begins_a_cluster_over_a_node_that_lost_its_identity(how: str) -> None:
     """Two of three are wiped. The third cannot say what was; the cluster stops rather than guess."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, journal=OlderJournal)
         await began(cluster)
         await cluster.stop()
@@ -80,7 +80,7 @@ def test_nobody_begins_a_cluster_over_a_node_that_lost_its_identity(how: str) ->
 
 
 def test_a_cluster_of_two_cannot_take_back_who_lost_its_identity_and_says_so() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, journal=OlderJournal)
         await began(cluster)
         await cluster.stop()
@@ -127,10 +127,10 @@ def test_a_crash_at_any_step_of_setting_aside_keeps_the_old_journal_out() -> Non
     for last in range(1, 26):
         with SimEnvironment(last) as env:
             site = CrashingSite(env, 3)
-            cluster = Cluster(site)
+            cluster = MemberCluster(site)
             cluster.parts = replace(cluster.parts, journal=OlderJournal)
 
-            async def scenario(cluster: Cluster = cluster, site: CrashingSite = site, last: int = last) -> bool:
+            async def scenario(cluster: MemberCluster = cluster, site: CrashingSite = site, last: int = last) -> bool:
                 await began(cluster)
                 for _ in range(40):
                     leader = await cluster.until_led()

@@ -21,7 +21,7 @@ from loggos.node.digests import DIGEST_EVERY
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.state_machine_registry import StateMachineRegistry
 from tests.coordination.kit import create, frame, set_data
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, in_simulation
 from tests.waiting import until
 
 UNDER_LOAD_S = 2 * SCRUB_EVERY_MS / 1000
@@ -63,7 +63,7 @@ class Corrupt(CoordinationStateMachine):
 class Writer:
     """A session without a client: its writes are proposed at one node."""
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: MemberCluster, number: int) -> None:
         self.cluster, self.number, self.sequence = cluster, number, 0
         self.session = SessionId(0)
 
@@ -93,7 +93,7 @@ class Writer:
             await asyncio.sleep(pause_s)
 
 
-async def formed(cluster: Cluster, corrupt: int) -> Writer:
+async def formed(cluster: MemberCluster, corrupt: int) -> Writer:
     """A cluster of coordination machines, one of them corrupt, and a writer at a sound follower or leader."""
     cluster.machines = lambda number: [Corrupt() if number == corrupt else CoordinationStateMachine()]
     cluster.start()
@@ -103,11 +103,11 @@ async def formed(cluster: Cluster, corrupt: int) -> Writer:
     return writer
 
 
-def sound(cluster: Cluster, but: int) -> list[ClusterNode]:
+def sound(cluster: MemberCluster, but: int) -> list[ClusterNode]:
     return [node for node in cluster.nodes.values() if node.number != but]
 
 
-async def found(cluster: Cluster, corrupt: int, within_s: float) -> None:
+async def found(cluster: MemberCluster, corrupt: int, within_s: float) -> None:
     """The corrupt node stops in time, and no other does."""
     node = cluster.nodes[corrupt]
     await until(lambda: node.fatal, within_s)
@@ -117,7 +117,7 @@ async def found(cluster: Cluster, corrupt: int, within_s: float) -> None:
 
 @pytest.mark.parametrize("corrupt", [1, 2, 3])
 def test_a_node_that_stores_something_else_stops_under_load(corrupt: int) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         writer = await formed(cluster, corrupt)
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -135,7 +135,7 @@ def test_a_node_that_stores_something_else_stops_under_load(corrupt: int) -> Non
 def test_a_node_that_stores_something_else_stops_at_rest(corrupt: int) -> None:
     """The case of the audit: 400 writes, then nothing."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         writer = await formed(cluster, corrupt)
         await writer.write(400)
         await found(cluster, corrupt, AT_REST_S)
@@ -146,7 +146,7 @@ def test_a_node_that_stores_something_else_stops_at_rest(corrupt: int) -> None:
 def test_a_node_that_comes_back_to_a_cluster_at_rest_is_compared() -> None:
     """The others agreed long before; they tell it again."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         writer = await formed(cluster, corrupt=3)
         await cluster.stop(3)
         await writer.write(10)
@@ -170,7 +170,7 @@ def test_without_a_majority_for_a_full_digest_writes_stop() -> None:
             digest = yield from super().digest_steps()
             return None if digest is None else digest + self.number
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         def machines(number: int) -> list[Any]:
             machine = Stores()
             machine.number = number
@@ -188,7 +188,7 @@ def test_without_a_majority_for_a_full_digest_writes_stop() -> None:
 
 
 def test_sound_nodes_agree_on_full_digests_under_load_and_at_rest_and_scrub_each_slot_once() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         writer = await formed(cluster, corrupt=0)
         await writer.write(int(UNDER_LOAD_S / 0.05), 0.05)
         nodes = list(cluster.nodes.values())
@@ -216,7 +216,7 @@ class OtherResult(Ledger):
 def test_a_rolling_digest_is_sent_again_to_a_node_that_was_away() -> None:
     """It comes to the slot of the last comparison only after the others have sent theirs, and nothing is written any more."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [OtherResult() if number == 3 else Ledger()]
         cluster.start(1, 2, 3)
         await cluster.until_led()
@@ -262,7 +262,7 @@ class Stepped(Ledger):
         return digest
 
 
-async def stepped(cluster: Cluster) -> ClusterNode:
+async def stepped(cluster: MemberCluster) -> ClusterNode:
     cluster.machines = lambda number: [Stepped()]
     cluster.start()
     leader = await cluster.until_led()
@@ -272,7 +272,7 @@ async def stepped(cluster: Cluster) -> ClusterNode:
 
 
 def test_a_scrub_is_not_begun_while_a_snapshot_is_made_and_does_not_end_it() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await stepped(cluster)
         registry: StateMachineRegistry = node.replica.registry
         chunks = registry.snapshot()
@@ -291,7 +291,7 @@ def test_a_scrub_is_not_begun_while_a_snapshot_is_made_and_does_not_end_it() -> 
 
 
 def test_a_scrub_gives_way_to_a_snapshot_and_is_made_up_for_at_rest() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await stepped(cluster)
         await cluster.site.on(node.number, node.replica.consistency.scrub)
         await asyncio.sleep(0.05)
@@ -307,7 +307,7 @@ def test_a_scrub_gives_way_to_a_snapshot_and_is_made_up_for_at_rest() -> None:
 def test_a_scrub_that_someone_asked_for_gives_way_to_one_that_all_nodes_make() -> None:
     """A client that asks again and again must not keep this node from being compared."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await stepped(cluster)
         agreement, registry = node.replica.consistency, node.replica.registry
         await cluster.site.on(node.number, agreement.scrub)
@@ -323,7 +323,7 @@ def test_a_scrub_that_someone_asked_for_gives_way_to_one_that_all_nodes_make() -
 
 
 def test_a_scrub_of_a_state_that_is_replaced_is_given_up() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await stepped(cluster)
         registry = node.replica.registry
         chunks = list(registry.snapshot())

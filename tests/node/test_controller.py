@@ -15,7 +15,7 @@ from loggos.base.table import Record, Table
 from loggos.node.controller import CONTROLLER_COMMANDS_MAX, CONTROLLER_RETRY_MS, Changed, Controller
 from loggos.node.log_listeners import BaseLogListener
 from loggos.sim.environment.hosts import SimEnvironment
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, in_simulation
 from tests.waiting import until
 
 WORK = 9
@@ -63,7 +63,7 @@ class Work(TableStateMachine):
 class Deciding:
     """A cluster whose nodes all have a controller that finishes tasks when they are due."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: MemberCluster) -> None:
         self.cluster = cluster
         self.calls: list[tuple[int, int]] = []  # node, how many rows had changed
         cluster.machines = lambda number: [Ledger(), Work()]
@@ -90,7 +90,7 @@ class Deciding:
 
 @pytest.mark.parametrize("count", [1, CONTROLLER_COMMANDS_MAX + 10])
 def test_the_leader_alone_decides_and_each_thing_once(count: int) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -108,7 +108,7 @@ def test_the_leader_alone_decides_and_each_thing_once(count: int) -> None:
 
 
 def test_what_a_lost_node_led_is_decided_in_as_many_rounds_as_it_takes_one_right_after_another() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -138,7 +138,7 @@ class Flood(BaseLogListener):
 
 
 def test_what_it_decides_is_taken_though_the_log_has_no_room_for_others() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         floods: dict[int, Flood] = {}
 
@@ -193,7 +193,7 @@ def test_what_was_lost_is_decided_again() -> None:
 
 
 def test_it_looks_again_when_it_said_so_though_nobody_writes() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -208,7 +208,7 @@ def test_it_looks_again_when_it_said_so_though_nobody_writes() -> None:
 
 
 def test_the_next_leader_continues_with_what_is_left() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()
         leader = await cluster.until_led()

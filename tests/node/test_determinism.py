@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.node.kit import LEDGER, Cluster, connect, in_simulation
+from tests.node.kit import LEDGER, MemberCluster, connect, in_simulation
 from tests.waiting import until
 
 
-async def scenario(cluster: Cluster) -> None:
+async def scenario(cluster: MemberCluster) -> None:
     cluster.serves = [LEDGER]
     cluster.start()
     leader = await cluster.until_led()

@@ -18,9 +18,9 @@ def final(me: int, votes: dict[int, int], order: tuple[int, ...]) -> Verdict:
     digests = DigestVotes(NodeId(me), VOTERS)
     verdict = Verdict.UNDECIDED
     for node in order:
-        heard = digests.record(Slot(64), NodeId(node), votes[node])
-        if heard is not Verdict.UNDECIDED:
-            verdict = heard
+        received = digests.record(Slot(64), NodeId(node), votes[node])
+        if received is not Verdict.UNDECIDED:
+            verdict = received
     return verdict
 
 
@@ -80,8 +80,8 @@ def test_a_learner_does_not_count_itself() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 10_000), st.sampled_from([2, 3]), st.integers(0, 3)), max_size=300))
-def test_memory_is_bounded(heard: list[tuple[int, int, int]]) -> None:
+def test_memory_is_bounded(received: list[tuple[int, int, int]]) -> None:
     digests = DigestVotes(NodeId(1), VOTERS)
-    for slot, node, digest in heard:
+    for slot, node, digest in received:
         digests.record(Slot(slot), NodeId(node), digest)
         assert len(digests._votes) <= SLOTS_KEPT

@@ -14,12 +14,12 @@ from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.disk import SimDisk
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.storage import identity as identities
-from tests.node.kit import Cluster, Ledger, SimHosts, in_simulation
+from tests.node.kit import Ledger, MemberCluster, SimHosts, in_simulation
 from tests.node.test_startup import CountingDisk, began, cluster_id_of, host_of, site_of, writes
 from tests.waiting import until
 
 
-async def recover(cluster: Cluster, number: int, crash_at: int = 0) -> int:
+async def recover(cluster: MemberCluster, number: int, crash_at: int = 0) -> int:
     """What `loggos recover` does, on that host; gives the index of what it found. `crash_at`: the host goes down after so many
     changes of its disk."""
     found: list[int] = []
@@ -57,7 +57,7 @@ async def recover(cluster: Cluster, number: int, crash_at: int = 0) -> int:
 def test_a_cluster_continues_with_what_one_node_has(voters: int) -> None:
     """All that it had, above all numbers that were given out; the others take it from there, and then vote."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         before, index = cluster_id_of(cluster.nodes[1]), cluster.nodes[1].replica.index
         await cluster.stop()
@@ -83,7 +83,7 @@ def test_a_crash_at_any_step_loses_nothing_and_lets_no_half_made_directory_run()
     finished = 0
     for crash_at in range(1, 40):
 
-        async def scenario(cluster: Cluster, crash_at: int = crash_at) -> bool:
+        async def scenario(cluster: MemberCluster, crash_at: int = crash_at) -> bool:
             await began(cluster)
             before = cluster_id_of(cluster.nodes[1])
             await cluster.stop()
@@ -104,14 +104,14 @@ def test_a_crash_at_any_step_loses_nothing_and_lets_no_half_made_directory_run()
             return False
 
         with SimEnvironment(crash_at) as env:
-            finished += env.run(scenario(Cluster(SimHosts(env, 1), voters=1)), 300)
+            finished += env.run(scenario(MemberCluster(SimHosts(env, 1), voters=1)), 300)
     assert 0 < finished < 30
 
 
 def test_nobody_begins_without_the_state() -> None:
     """The node that has it goes down as soon as the others have their identities."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         await cluster.stop()
         host_of(cluster, 1).wipe()
@@ -132,7 +132,7 @@ def test_nobody_begins_without_the_state() -> None:
 
 
 def test_a_node_that_comes_back_with_the_old_data_is_a_stranger() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         await cluster.stop()
         kept = host_of(cluster, 1).device.root.entries
@@ -155,7 +155,7 @@ def test_the_journal_decides_which_engine_reads_it(written_by: str, claimed: str
     async def mislabel(env: Any) -> None:
         await identities.write(env.disk, msgspec.structs.replace(await identities.load(env.disk), consensus=claimed))
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.consensus = written_by
         await began(cluster)
         index = cluster.nodes[1].replica.index
@@ -169,12 +169,12 @@ def test_the_journal_decides_which_engine_reads_it(written_by: str, claimed: str
 
 @pytest.mark.parametrize("consensus", ["paxos", "raft"])
 def test_the_ballot_shows_that_a_deposed_leaders_longer_log_is_not_the_latest(consensus: str) -> None:
-    async def position(cluster: Cluster, number: int) -> tuple[int, int]:
+    async def position(cluster: MemberCluster, number: int) -> tuple[int, int]:
         registry = StateMachineRegistry([Ledger()], lambda origin, epoch: False)
         report = await cluster.site.on(number, lambda: read_state(cluster.nodes[number].env.disk, registry))
         return report.ballot, registry.index
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.consensus = consensus
         await began(cluster)
         old = await cluster.until_led()

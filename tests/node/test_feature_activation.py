@@ -14,7 +14,7 @@ from loggos.node.batch import encode_run
 from loggos.node.feature_levels import OLDEST_LEVEL
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.wire import EPOCH, FrameType
-from tests.node.kit import ECHO, LEDGER, Cluster, ClusterNode, Echo, Ledger, Watcher, connect, connect_all, in_simulation
+from tests.node.kit import ECHO, LEDGER, ClusterNode, Echo, Ledger, MemberCluster, Watcher, connect, connect_all, in_simulation
 from tests.waiting import until
 
 
@@ -32,12 +32,12 @@ class Later(Echo):
     LEVEL = OLDEST_LEVEL + 1
 
 
-def release(cluster: Cluster, number: int, *, is_new: bool) -> None:
+def release(cluster: MemberCluster, number: int, *, is_new: bool) -> None:
     cluster.parts_of[number] = replace(cluster.parts, registry=NewRegistry if is_new else OldRegistry)
     cluster.machines = lambda number: [Ledger(), *([Later()] if cluster.parts_of[number].registry is NewRegistry else [])]
 
 
-async def attempt(cluster: Cluster, node: ClusterNode) -> NotReadyError | None:
+async def attempt(cluster: MemberCluster, node: ClusterNode) -> NotReadyError | None:
     try:
         await cluster.propose(node.number, b"early=1", machine=ECHO)
     except NotReadyError as error:
@@ -50,7 +50,7 @@ def test_an_early_command_is_refused_alone_and_the_machine_opens_when_all_nodes_
     """One node is of the old release. Nobody else is interrupted, and nothing need be written for the machine to open where one
     node waits for it, be it the leader or not."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         for number in (1, 2, 3):
             release(cluster, number, is_new=number != 3)
         watchers: dict[int, Watcher] = {}
@@ -89,7 +89,7 @@ def test_an_early_command_is_refused_alone_and_the_machine_opens_when_all_nodes_
 def test_a_leader_takes_what_a_follower_proposes_that_knows_first_that_the_machine_is_open() -> None:
     """To refuse it would interrupt all services of that node."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         for number in (1, 2, 3):
             release(cluster, number, is_new=True)
         watchers: dict[int, Watcher] = {}
@@ -116,7 +116,7 @@ def test_a_leader_takes_what_a_follower_proposes_that_knows_first_that_the_machi
 
 
 def test_a_process_of_the_later_release_waits_until_its_machine_opens() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         for number in (1, 2, 3):
             release(cluster, number, is_new=number != 3)
         cluster.serves = [LEDGER]
@@ -148,7 +148,7 @@ def test_a_process_of_the_later_release_waits_until_its_machine_opens() -> None:
 def test_the_cluster_is_left_alone_where_nobody_waits(is_new: bool) -> None:
     """A cluster of the old release, or one whose machine is used by nobody, is at rest when nobody writes."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         for number in (1, 2, 3):
             release(cluster, number, is_new=is_new)
         cluster.start()

@@ -19,7 +19,7 @@ from loggos.node.feature_levels import NEWEST_LEVEL, NO_LEVEL, NO_LEVELS, Cluste
 from loggos.node.replica import Replica
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.sim.environment.hosts import SimEnvironment
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, Outcome, SimHosts, ThisRegistry, connect, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, Outcome, SimHosts, ThisRegistry, connect, in_simulation
 from tests.node.test_startup import host_of
 from tests.waiting import until
 
@@ -62,21 +62,21 @@ class BrokenLedger(NextLedger):
 LEDGERS = {ThisRegistry: Ledger, NextRegistry: NextLedger, LastRegistry: NextLedger}
 
 
-def run_release(cluster: Cluster, registry: type[StateMachineRegistry], *numbers: int) -> None:
+def run_release(cluster: MemberCluster, registry: type[StateMachineRegistry], *numbers: int) -> None:
     """These nodes are of that release when they start next."""
     for number in numbers:
         cluster.parts_of[number] = replace(cluster.parts, registry=registry)
     cluster.machines = lambda number: [LEDGERS[cluster.parts_of.get(number, cluster.parts).registry]()]
 
 
-async def start_all(cluster: Cluster) -> None:
+async def start_all(cluster: MemberCluster) -> None:
     """All three run, and are of a release that would pass on."""
     cluster.start()
     await until(lambda: len(cluster.running()) == 3)
     await until_all_would_pass_on(cluster)
 
 
-async def restart(cluster: Cluster, *numbers: int) -> None:
+async def restart(cluster: MemberCluster, *numbers: int) -> None:
     await cluster.stop(*numbers)
     for number in numbers:
         cluster.nodes[number].fatal.clear()
@@ -85,7 +85,7 @@ async def restart(cluster: Cluster, *numbers: int) -> None:
     await cluster.until_led()
 
 
-async def write(cluster: Cluster, *keys: str) -> None:
+async def write(cluster: MemberCluster, *keys: str) -> None:
     for key in keys:
         leader = await cluster.until_led()
         await cluster.propose(leader.number, f"{key}=1".encode())
@@ -106,7 +106,7 @@ def would_stamp(node: ClusterNode) -> int:
     return node.replica.levels.next(level(node))
 
 
-async def until_all_would_pass_on(cluster: Cluster) -> None:
+async def until_all_would_pass_on(cluster: MemberCluster) -> None:
     await until(lambda: all(would_stamp(node) == NEXT for node in cluster.running()))
 
 
@@ -115,7 +115,7 @@ async def until_all_would_pass_on(cluster: Cluster) -> None:
 
 
 def test_a_cluster_passes_to_new_rules_when_the_last_node_knows_them() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await write(cluster, "a")
         for number in ALL:
@@ -138,7 +138,7 @@ def test_a_cluster_passes_to_new_rules_when_the_last_node_knows_them() -> None:
 
 
 def test_a_node_that_is_away_is_not_taken_for_one_that_knows() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await write(cluster, "a")
         await cluster.stop()
@@ -158,7 +158,7 @@ def test_a_node_that_is_away_is_not_taken_for_one_that_knows() -> None:
 def test_a_node_that_goes_back_while_the_last_one_comes_is_not_lost() -> None:
     """All have run the new release, but never all at once."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await write(cluster, "a")
         for number in (1, 2):
@@ -179,7 +179,7 @@ def test_a_node_that_goes_back_while_the_last_one_comes_is_not_lost() -> None:
 
 @pytest.mark.parametrize("how", ["refused", "broken"])
 def test_a_release_that_does_not_come_up_is_not_counted_and_the_way_back_stays_open(how: str) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, 1, 2)
         cluster.start()
         await write(cluster, "a", "b", "c")
@@ -216,7 +216,7 @@ class Held(Replica):
 
 
 def test_a_node_that_has_not_applied_what_was_there_does_not_tell_its_levels() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, 1, 2)
         cluster.start()
         await write(cluster, "a", "b", "c")
@@ -238,7 +238,7 @@ def test_a_node_that_has_not_applied_what_was_there_does_not_tell_its_levels() -
 
 @pytest.mark.parametrize("is_there", [False, True])
 def test_a_learner_counts_as_well(is_there: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, *ALL)
         cluster.start(*ALL, *([4] if is_there else []))
         await until(lambda: len(cluster.running()) == 3 + is_there)
@@ -257,7 +257,7 @@ def test_a_learner_counts_as_well(is_there: bool) -> None:
 
 
 def test_an_older_release_stops_where_the_new_rules_begin_and_loses_nothing() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, *ALL)
         await start_all(cluster)
         await cluster.stop(3)
@@ -286,7 +286,7 @@ def test_an_older_release_stops_where_the_new_rules_begin_and_loses_nothing() ->
 
 
 def test_an_older_release_does_not_install_a_newer_snapshot() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, *ALL)
         await start_all(cluster)
         await write(cluster, "a")
@@ -316,7 +316,7 @@ def test_an_older_release_does_not_install_a_newer_snapshot() -> None:
 
     with SimEnvironment(1) as env:
         env.on_failure = lambda task, error: None
-        env.run(scenario(Cluster(SimHosts(env, 3))), 300)
+        env.run(scenario(MemberCluster(SimHosts(env, 3))), 300)
 
 
 def test_the_level_never_falls() -> None:
@@ -331,7 +331,7 @@ def test_the_level_never_falls() -> None:
 
     LEDGERS[Recording] = NextLedger
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, Recording, *ALL)
         await start_all(cluster)
         await write(cluster, "a")
@@ -346,7 +346,7 @@ def test_the_level_never_falls() -> None:
 def test_a_release_that_has_forgotten_the_old_rules_starts_once_the_cluster_has_passed_on() -> None:
     """Every node makes a snapshot then, so that it needs none of the entries before."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await write(cluster, "a")
         await cluster.stop()
@@ -369,7 +369,7 @@ def test_a_release_that_has_forgotten_the_old_rules_starts_once_the_cluster_has_
 
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_nodes_whose_releases_share_no_level_do_not_stop_each_other(seed: int) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, ThisRegistry, 1, 2)
         run_release(cluster, LastRegistry, 3)
         cluster.start()
@@ -394,7 +394,7 @@ def test_nodes_that_change_their_release_again_and_again_agree_at_last(seed: int
     """Upgrades, ways back and crashes in any order, while others write. A client that stops for rules that it does not know is
     upgraded."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         random = Random(seed)
         cluster.start()
         await cluster.until_led()
@@ -428,7 +428,7 @@ def test_nodes_that_change_their_release_again_and_again_agree_at_last(seed: int
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_process_that_follows_the_log_stops_where_it_does_not_know_the_rules(is_late: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         run_release(cluster, NextRegistry, 1)
         cluster.start()
@@ -519,12 +519,12 @@ words = st.lists(st.tuples(st.integers(1, 3), st.none() | ranges))
 @given(ranges, words, st.integers(0, 9))
 @example(range(3, 5), [(1, range(3, 8)), (2, range(3, 8)), (3, range(3, 8))], 3)
 def test_the_next_level_is_one_that_all_know_or_the_one_in_force(
-    known: range, heard: list[tuple[int, range | None]], asked: int
+    known: range, received: list[tuple[int, range | None]], asked: int
 ) -> None:
     others: dict[NodeId, range] = {NodeId(node): NO_LEVELS for node in ALL}
     levels = ClusterLevels(known, others)
     in_force = asked if asked in known else NO_LEVEL
-    for number, levels_of in heard:
+    for number, levels_of in received:
         node = NodeId(number)
         others[node] = levels_of or NO_LEVELS
         if levels_of is None:

@@ -12,7 +12,7 @@ import pytest
 from loggos.base.interfaces import Environment, ProtocolFactory
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.transport import SimTransport
-from tests.node.kit import Cluster, ClusterNode, SimHosts
+from tests.node.kit import ClusterNode, MemberCluster, SimHosts
 from tests.scale import SCALE
 from tests.waiting import until
 
@@ -103,7 +103,7 @@ class BreakingSite(SimHosts):
             self.env.loop.call_soon(WAYS[way], self.env, end, context=self.env.context)
 
 
-async def led(cluster: Cluster) -> bool:
+async def led(cluster: MemberCluster) -> bool:
     """Does the whole cluster run, with a leader, within the limit?"""
     try:
         await until(lambda: cluster.leader is not None and len(cluster.running()) == cluster.voters, LIMIT_S)
@@ -116,7 +116,7 @@ def first_start(seed: int, voters: int, faults: dict[int, str]) -> tuple[bool, i
     """Start a cluster: is it led in time, and after how many steps?"""
     with SimEnvironment(seed) as env:
         site = BreakingSite(env, voters, faults)
-        cluster = Cluster(site, voters)
+        cluster = MemberCluster(site, voters)
 
         async def scenario() -> tuple[bool, int]:
             cluster.start()
@@ -129,7 +129,7 @@ def return_of_a_wiped_node(seed: int, faults: dict[int, str]) -> tuple[bool, int
     """The same of a cluster of three, one of which comes back with an empty directory; the others may start at the same time."""
     with SimEnvironment(seed) as env:
         site = BreakingSite(env, 3, {})
-        cluster = Cluster(site)
+        cluster = MemberCluster(site)
 
         async def scenario() -> tuple[bool, int]:
             cluster.start()

@@ -17,10 +17,10 @@ from tests.node.kit import (
     ECHO,
     LEDGER,
     Booked,
-    Cluster,
     ClusterNode,
     Echo,
     Ledger,
+    MemberCluster,
     SteppingServer,
     Watcher,
     connect,
@@ -31,7 +31,7 @@ from tests.node.test_remote import Raw, opened, said
 from tests.waiting import until
 
 
-async def two_machines(cluster: Cluster) -> ClusterNode:
+async def two_machines(cluster: MemberCluster) -> ClusterNode:
     cluster.machines = lambda number: [Ledger(), Echo()]
     cluster.serves = [LEDGER, ECHO]
     cluster.start()
@@ -44,7 +44,7 @@ def server_of(node: ClusterNode) -> LogServer:
     return node.server
 
 
-async def filled(cluster: Cluster, count: int) -> None:
+async def filled(cluster: MemberCluster, count: int) -> None:
     """So many names in each machine."""
     names = b";".join(b"%d=1" % number for number in range(count))
     await cluster.propose(1, names)
@@ -53,7 +53,7 @@ async def filled(cluster: Cluster, count: int) -> None:
 
 
 def test_processes_that_follow_different_machines_all_get_their_state() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await two_machines(cluster)
         await filled(cluster, 1000)
         joined = await asyncio.gather(*[connect(node, kind()) for kind in (Ledger, Echo) * 3])
@@ -66,7 +66,7 @@ def test_processes_that_follow_different_machines_all_get_their_state() -> None:
 def test_the_copies_of_one_process_stand_at_one_index() -> None:
     """Whenever its followers are notified, each copy holds all up to that index, and nothing of what comes after."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         node = await two_machines(cluster)
         await filled(cluster, 200)
         ledger, echo = Ledger(), Echo()
@@ -75,7 +75,7 @@ def test_the_copies_of_one_process_stand_at_one_index() -> None:
         class Beside(Watcher):
             def on_event(self, index: Index, event: Event) -> None:
                 assert isinstance(event, Booked)
-                seen.append(("heard", index, ledger.totals.get("a", 0), echo.totals.get("a", 0)))
+                seen.append(("received", index, ledger.totals.get("a", 0), echo.totals.get("a", 0)))
 
             def batch_done(self, index: Index) -> None:
                 seen.append(("done", index, ledger.totals.get("a", 0), echo.totals.get("a", 0)))
@@ -91,8 +91,8 @@ def test_the_copies_of_one_process_stand_at_one_index() -> None:
         for _ in range(20):
             await cluster.site.on(1, propose_both)
         await until(lambda: log.index == began + 40)
-        heard = [entry for entry in seen if entry[0] == "heard"]
-        assert [entry[1] for entry in heard] == list(range(began + 1, began + 40, 2)), "each at its own index"
+        delivered = [entry for entry in seen if entry[0] == "received"]
+        assert [entry[1] for entry in delivered] == list(range(began + 1, began + 40, 2)), "each at its own index"
         for kind, index, in_ledger, in_echo in seen:
             assert (in_ledger, in_echo) == ((index - began + 1) // 2, (index - began) // 2), (kind, index)
 
@@ -102,7 +102,7 @@ def test_the_copies_of_one_process_stand_at_one_index() -> None:
 def test_a_barrier_is_met_once_the_processs_own_copy_has_come_as_far() -> None:
     """The cluster has answered it, while the state that it speaks of is still to come."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.start()
         await cluster.until_led()
@@ -127,7 +127,7 @@ def test_a_barrier_is_met_once_the_processs_own_copy_has_come_as_far() -> None:
 def test_a_process_that_has_seen_more_than_its_cluster_waits_until_that_has_caught_up() -> None:
     """The cluster came back from an older snapshot, and has yet to learn what came after it."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.start()
         await cluster.until_led()
@@ -135,13 +135,13 @@ def test_a_process_that_has_seen_more_than_its_cluster_waits_until_that_has_caug
         await until(lambda: cluster.nodes[1].replica.index == 2)
         raw = Raw()
 
-        async def ask() -> None:
+        async def send_request() -> None:
             env = cluster.nodes[1].env
             assert env is not None
             transport, _ = await env.network.connect_local("log.sock", lambda: raw)
             transport.write(opened(seen=4))
 
-        await cluster.site.on(1, ask)
+        await cluster.site.on(1, send_request)
         _, copy, _ = await connect(cluster.nodes[1])
         assert copy.totals == {"a": 2}, "others do not wait for it"
         await cluster.propose(1, b"a=1")
@@ -207,7 +207,7 @@ def test_state_leaves_in_as_many_slices_a_turn_as_may_and_is_restored_in_steps_b
 ) -> None:
     """A simulated turn takes no time: what bounds it is what the socket holds, or else the test."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [Counting()]
         cluster.serves, cluster.server_kind = [LEDGER], kind
         cluster.start()

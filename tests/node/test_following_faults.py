@@ -11,7 +11,18 @@ import pytest
 
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index
-from tests.node.kit import ECHO, LEDGER, Cluster, ClusterNode, Echo, Ledger, SteppingLog, Watcher, connect_all, in_simulation
+from tests.node.kit import (
+    ECHO,
+    LEDGER,
+    ClusterNode,
+    Echo,
+    Ledger,
+    MemberCluster,
+    SteppingLog,
+    Watcher,
+    connect_all,
+    in_simulation,
+)
 from tests.waiting import until
 
 State = tuple[dict[str, int], dict[str, int]]
@@ -59,7 +70,7 @@ class Checking(Watcher):
         self._check()
 
 
-async def disturb(cluster: Cluster, draw: Random) -> None:
+async def disturb(cluster: MemberCluster, draw: Random) -> None:
     node = draw.choice([node for node in cluster.running() if node.server is not None])
     server = node.server
     assert server is not None
@@ -91,7 +102,7 @@ def test_copies_are_what_the_cluster_had_whatever_happens(seed: int) -> None:
         log.subscribe(LEDGER, checking)
         return log, checking
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [Ledger(), Echo()]
         cluster.serves = [LEDGER, ECHO]
         cluster.attach = lambda node: node.replica.subscribe(

@@ -6,23 +6,23 @@ from __future__ import annotations
 import asyncio
 
 from loggos.node.group_commit import EARLY_SLOT_BYTES, EARLY_SLOT_MS, GROUP_COMMIT_WAIT_MS
-from tests.node.kit import Cluster, ClusterNode, SimHosts, in_simulation
+from tests.node.kit import ClusterNode, MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
 
 
-def hang_all_disks(cluster: Cluster) -> None:
+def hang_all_disks(cluster: MemberCluster) -> None:
     assert isinstance(cluster.site, SimHosts)
     for host in cluster.site.hosts.values():
         host.device.hang()
 
 
-def heal_all_disks(cluster: Cluster) -> None:
+def heal_all_disks(cluster: MemberCluster) -> None:
     assert isinstance(cluster.site, SimHosts)
     for host in cluster.site.hosts.values():
         host.device.unhang()
 
 
-async def with_one_in_flight(cluster: Cluster) -> ClusterNode:
+async def with_one_in_flight(cluster: MemberCluster) -> ClusterNode:
     """A leader with one slot proposed that cannot be chosen, for no disk answers."""
     cluster.start()
     leader = await cluster.until_led()
@@ -35,7 +35,7 @@ async def with_one_in_flight(cluster: Cluster) -> ClusterNode:
 
 
 def test_what_waits_behind_a_slot_in_flight_leaves_together() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         slot = leader.replica.registry.slot
         for command in (b"b=1", b"b=2", b"b=3"):
@@ -50,7 +50,7 @@ def test_what_waits_behind_a_slot_in_flight_leaves_together() -> None:
 
 
 def test_a_large_batch_does_not_wait() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         count = EARLY_SLOT_BYTES // 4 + 1
         await cluster.propose(leader.number, b";".join([b"c=1"] * count))
@@ -62,7 +62,7 @@ def test_a_large_batch_does_not_wait() -> None:
 
 
 def test_slots_that_take_long_are_pipelined() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         for number in range(3):
             await asyncio.sleep(2 * EARLY_SLOT_MS / 1000)
@@ -74,7 +74,7 @@ def test_slots_that_take_long_are_pipelined() -> None:
     in_simulation(scenario)
 
 
-async def behind_a_slot_of_four(cluster: Cluster) -> ClusterNode:
+async def behind_a_slot_of_four(cluster: MemberCluster) -> ClusterNode:
     """A leader whose slot of four runs was chosen at this very moment."""
     cluster.start()
     leader = await cluster.until_led()
@@ -87,7 +87,7 @@ async def behind_a_slot_of_four(cluster: Cluster) -> ClusterNode:
 
 
 def test_when_a_slot_is_chosen_its_writers_are_awaited_but_not_for_long() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await behind_a_slot_of_four(cluster)
         await cluster.propose(leader.number, b"b=1", b"b=1")
         await asyncio.sleep(GROUP_COMMIT_WAIT_MS / 4_000)
@@ -101,7 +101,7 @@ def test_when_a_slot_is_chosen_its_writers_are_awaited_but_not_for_long() -> Non
 
 
 def test_a_client_that_does_not_come_back_is_not_awaited_for_long() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await behind_a_slot_of_four(cluster)
         began = asyncio.get_running_loop().time()
         await cluster.propose(leader.number, b"b=1")
@@ -115,7 +115,7 @@ def test_a_client_that_does_not_come_back_is_not_awaited_for_long() -> None:
 
 
 def test_a_lone_writer_does_not_wait() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         await cluster.until_equal()
@@ -132,7 +132,7 @@ def test_a_lone_writer_does_not_wait() -> None:
 def test_after_waits_in_vain_fewer_slots_wait() -> None:
     """Writers that never come back within the time: of the slots that follow, ever more leave at once."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await behind_a_slot_of_four(cluster)
         waits = []
         for number in range(12):
@@ -148,7 +148,7 @@ def test_after_waits_in_vain_fewer_slots_wait() -> None:
 
 
 def test_commands_that_join_a_growing_batch_cause_no_turn() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         await cluster.propose(leader.number, b"b=1")
         await asyncio.sleep(0)
@@ -165,7 +165,7 @@ def test_commands_that_join_a_growing_batch_cause_no_turn() -> None:
 
 
 def test_many_writers_gather_for_longer_but_not_without_limit() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         await cluster.propose(leader.number, *[b"b=1"] * 100)
         await asyncio.sleep(3 * EARLY_SLOT_MS / 1000)

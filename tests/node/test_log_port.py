@@ -13,7 +13,7 @@ import pytest
 from loggos.base.errors import OverloadedError
 from loggos.base.ids import Index, NodeId
 from loggos.base.interfaces import Log, Priority
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Watcher, connect, in_simulation, on_host
+from tests.node.kit import LEDGER, ClusterNode, MemberCluster, Watcher, connect, in_simulation, on_host
 from tests.waiting import until
 
 
@@ -42,7 +42,7 @@ class Service:
 class Near:
     """The replica itself is the log."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: MemberCluster) -> None:
         def attach(node: ClusterNode) -> None:
             watchers[node.number] = Watcher(node.replica)
             node.replica.subscribe(LEDGER, watchers[node.number])
@@ -58,7 +58,7 @@ class Near:
 class Far:
     """The log is followed through the socket."""
 
-    def prepare(self, cluster: Cluster) -> None:
+    def prepare(self, cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
 
     async def service(self, node: ClusterNode) -> Service:
@@ -66,7 +66,7 @@ class Far:
         return Service(node, log, copy, watcher)
 
 
-Scenario = Callable[[Cluster, list[Service]], Coroutine[Any, Any, None]]
+Scenario = Callable[[MemberCluster, list[Service]], Coroutine[Any, Any, None]]
 Run = Callable[[Scenario], None]
 
 
@@ -76,7 +76,7 @@ def run(request: pytest.FixtureRequest, tmp_path: Path) -> Run:
     place, env = request.param.split("-")
 
     def runs(scenario: Scenario) -> None:
-        async def whole(cluster: Cluster) -> None:
+        async def whole(cluster: MemberCluster) -> None:
             kind = Near() if place == "near" else Far()
             kind.prepare(cluster)
             cluster.start()
@@ -101,7 +101,7 @@ def roles(services: list[Service]) -> tuple[Service, Service, Service]:
 
 
 def test_outcomes_are_seen_everywhere_in_order(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         commands = [b"a=%d;b=1" % number for number in range(1, 51)]
         for service in services:
             await service.propose(*commands)
@@ -121,7 +121,7 @@ def test_outcomes_are_seen_everywhere_in_order(run: Run) -> None:
 
 
 def test_refused_operations_have_their_codes(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         await services[1].propose(b"a=5;a=-1;a=1")
         await until(lambda: all(s.watcher.of("applied") for s in services))
         for service in services:
@@ -132,7 +132,7 @@ def test_refused_operations_have_their_codes(run: Run) -> None:
 
 
 def test_a_batch_ends_after_its_commands(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         await services[0].propose(b"a=1", b"a=2", b"a=3")
         await until(lambda: all(s.log.index == 3 for s in services))
         for service in services:
@@ -148,7 +148,7 @@ def test_a_batch_ends_after_its_commands(run: Run) -> None:
 
 
 def test_a_barrier_sees_what_was_acknowledged_elsewhere(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         for _ in range(5):
             for writer in services:
                 before = writer.log.index
@@ -165,7 +165,7 @@ def test_a_barrier_sees_what_was_acknowledged_elsewhere(run: Run) -> None:
 
 
 def test_barriers_of_one_turn_are_all_answered(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         answers: list[Index | None] = []
         await services[2].on(lambda: [services[2].log.read_barrier(answers.append) for _ in range(100)])
         await until(lambda: len(answers) == 100)
@@ -175,7 +175,7 @@ def test_barriers_of_one_turn_are_all_answered(run: Run) -> None:
 
 
 def test_notes_reach_the_twin(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         one, two, _ = services
         await one.on(lambda: one.log.send_to_peer(NodeId(2), LEDGER, b"to two"))
         await one.on(lambda: one.log.send_to_peer(NodeId(1), LEDGER, b"to myself"))
@@ -188,7 +188,7 @@ def test_notes_reach_the_twin(run: Run) -> None:
 
 
 def test_the_clusters_clock_moves_and_is_the_entries(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         leading, following, _ = roles(services)
         await following.propose(b"a=1")
         await until(lambda: all(s.ledger.applied for s in services))
@@ -205,7 +205,7 @@ def test_the_clusters_clock_moves_and_is_the_entries(run: Run) -> None:
 
 
 def test_too_much_is_refused_whole_and_later_taken(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         service = roles(services)[1]
         big = b"a=1" + b"." * 1_000_000
 
@@ -236,7 +236,7 @@ def test_too_much_is_refused_whole_and_later_taken(run: Run) -> None:
 
 
 def test_a_proposer_that_was_refused_is_informed_when_there_is_room(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         service = roles(services)[1]
         reported: list[int] = []
 
@@ -258,7 +258,7 @@ def test_a_proposer_that_was_refused_is_informed_when_there_is_room(run: Run) ->
 
 
 def test_a_command_that_comes_after_its_end_does_nothing_and_its_service_hears_of_it(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         service, other = roles(services)[1:]
 
         def propose() -> None:
@@ -276,7 +276,7 @@ def test_a_command_that_comes_after_its_end_does_nothing_and_its_service_hears_o
 
 
 def test_the_fate_of_what_was_out_is_unknown_when_the_leader_is_lost(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         leading, one, two = roles(services)
         await one.propose(*[b"a=1"] * 20)
         await until(lambda: one.ledger.totals == {"a": 20})
@@ -302,7 +302,7 @@ def test_the_fate_of_what_was_out_is_unknown_when_the_leader_is_lost(run: Run) -
 
 
 def test_what_waits_for_a_leader_goes_to_the_next_one(run: Run) -> None:
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         leading, one, two = roles(services)
         await cluster.stop(leading.node.number)
         await until(lambda: one.log.leader not in (leading.node.number,))
@@ -320,7 +320,7 @@ def test_what_waits_for_a_leader_goes_to_the_next_one(run: Run) -> None:
 def test_a_node_that_was_away_for_long_is_restored(run: Run) -> None:
     """A snapshot takes the place of the entries in between; the state is the same, and later commands work."""
 
-    async def scenario(cluster: Cluster, services: list[Service]) -> None:
+    async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         leading, away, _ = roles(services)
         number = away.node.number
         await away.propose(b"a=1")
@@ -342,7 +342,7 @@ def test_a_node_that_was_away_for_long_is_restored(run: Run) -> None:
         if not cluster.serves:
             assert service.watcher.of("restored")
 
-    def _near(cluster: Cluster) -> Near:
+    def _near(cluster: MemberCluster) -> Near:
         near = Near.__new__(Near)
         near.watchers = {node.number: node.replica.registry.listeners.of[LEDGER].listeners[0] for node in cluster.running()}  # type: ignore[misc]
         return near

@@ -18,7 +18,7 @@ from loggos.node.disk_space import DISK_LOW_RESIGN_MS
 from loggos.node.persister import PendingReady, Persister
 from loggos.node.replica import Replica
 from loggos.storage.journal import Journal
-from tests.node.kit import Cluster, SimHosts, in_simulation
+from tests.node.kit import MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
 
 INCARNATION = Incarnation(1)
@@ -286,7 +286,7 @@ def held_bytes(replica: Any) -> int:
 
 
 def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_and_follows_again() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, replica=SmallReplica)
         site = cluster.site
         assert isinstance(site, SimHosts)
@@ -312,21 +312,21 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
 # --- the reserve -----------------------------------------------------------------------------------------------------------
 
 
-def leave(cluster: Cluster, number: int, free_bytes: int) -> None:
+def leave(cluster: MemberCluster, number: int, free_bytes: int) -> None:
     """So much room on one node's disk."""
     assert isinstance(cluster.site, SimHosts)
     platter = cluster.site.hosts[number].device
     platter.faults.quota_bytes -= platter.free_bytes() - free_bytes
 
 
-def calm(cluster: Cluster) -> None:
+def calm(cluster: MemberCluster) -> None:
     assert isinstance(cluster.site, SimHosts)
     for host in cluster.site.hosts.values():
         host.device.faults.reset()
 
 
 def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         leave(cluster, leader.number, DISK_RESERVE_BYTES - 1)
@@ -342,7 +342,7 @@ def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
 
 
 def test_the_only_voter_with_room_soon_leads_and_continues() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         last = max(number for number in cluster.nodes if number != leader.number)  # others would stand before it
@@ -360,7 +360,7 @@ def test_the_only_voter_with_room_soon_leads_and_continues() -> None:
 def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapshots_are_made() -> None:
     """What the cluster itself writes, sessions that come and go, continues: its log takes what it is given."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         for _ in range(20):
@@ -392,7 +392,7 @@ def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapsh
 def test_a_full_cluster_lives_on_the_room_that_its_snapshots_free() -> None:
     """Sessions come and go for ever, though not even a segment of the journal would find room."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         for number in cluster.nodes:
@@ -410,7 +410,7 @@ def test_a_full_cluster_lives_on_the_room_that_its_snapshots_free() -> None:
 
 
 def test_the_only_voter_keeps_its_lead_below_the_reserve() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         leave(cluster, 1, DISK_RESERVE_BYTES - 1)

@@ -12,7 +12,7 @@ from loggos.base.ids import NodeId
 from loggos.base.limits import PEER_HANDSHAKES_MAX
 from loggos.node.peers import PEER_HELLO_BYTES_MAX, PEER_HELLO_DEADLINE_MS
 from loggos.node.wire import PROTOCOL_OF_ENGINE, BootstrapState, FrameType, Hello, encode_hello, frame
-from tests.node.kit import CONSENSUS, PEER_PORT, Cluster, SimHosts, in_simulation
+from tests.node.kit import CONSENSUS, PEER_PORT, MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
 
 GOOD = Hello(PROTOCOL_OF_ENGINE[CONSENSUS], "kit", 2, 77, BootstrapState.ESTABLISHED, [1, 2, 3], 0)
@@ -64,7 +64,7 @@ BAD: dict[str, tuple[bytes, str]] = {
 def test_a_connection_that_is_no_peer_is_closed_and_the_cluster_continues(name: str) -> None:
     data, why = BAD[name]
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         site: Any = cluster.site
         assert isinstance(site, SimHosts)
         stranger = site.env.host("stranger")
@@ -92,7 +92,7 @@ def test_a_connection_that_is_no_peer_is_closed_and_the_cluster_continues(name: 
 def test_connections_without_a_hello_are_few_and_end_soon() -> None:
     """The oldest of them make room, so a peer that comes meanwhile gets in; the last ones end by their deadline."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         site: Any = cluster.site
         assert isinstance(site, SimHosts)
         stranger = site.env.host("stranger")

@@ -13,16 +13,16 @@ from loggos.base.limits import PEER_HELLO_RETRY_MS, SNAPSHOT_TRANSFER_STALL_MS
 from loggos.node.peers import PEER_SUSPECT_MS, PeerLink, PeerMesh
 from loggos.node.wire import PROTOCOL, BootstrapState, FrameReader, FrameType, Hello, decode_hello, encode_hello, frame
 from loggos.sim.environment.hosts import SimEnvironment
-from tests.node.kit import PEER_PORT, Cluster, ClusterNode, SimHosts, in_simulation
+from tests.node.kit import PEER_PORT, ClusterNode, MemberCluster, SimHosts, in_simulation
 from tests.waiting import until
 
 
-def site_of(cluster: Cluster) -> SimHosts:
+def site_of(cluster: MemberCluster) -> SimHosts:
     assert isinstance(cluster.site, SimHosts)
     return cluster.site
 
 
-async def settled(cluster: Cluster) -> tuple[ClusterNode, ClusterNode]:
+async def settled(cluster: MemberCluster) -> tuple[ClusterNode, ClusterNode]:
     """A leader and a follower whose connections are no longer young."""
     cluster.start()
     leader = await cluster.until_led()
@@ -41,7 +41,7 @@ def link(node: ClusterNode, peer: ClusterNode) -> PeerLink:
 def test_after_a_power_loss_a_voter_hears_the_leader_at_once(away_s: float) -> None:
     """The survivors' connections to its old life do not break: TCP backs off, and would try again too late."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         model = site_of(cluster).env.network.model
         model.retransmit_max_s, model.break_after_s = 120.0, 900.0
         leader, follower = await settled(cluster)
@@ -63,7 +63,7 @@ def test_after_a_power_loss_a_voter_hears_the_leader_at_once(away_s: float) -> N
 
 
 def test_when_one_way_breaks_both_are_dialled_again_once() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader, follower = await settled(cluster)
         one, other = link(follower, leader), link(leader, follower)
         before = other.transport
@@ -80,7 +80,7 @@ def test_when_one_way_breaks_both_are_dialled_again_once() -> None:
 
 
 def test_a_peer_that_takes_nothing_is_waited_for_as_long_as_a_transfer_may_stand_still() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader, follower = await settled(cluster)
         way = link(leader, follower)
         assert way._protocol is not None
@@ -95,7 +95,7 @@ def test_a_peer_that_takes_nothing_is_waited_for_as_long_as_a_transfer_may_stand
 
 
 def test_a_young_connection_is_kept() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader, follower = await settled(cluster)
         one, other = link(follower, leader), link(leader, follower)
 
@@ -116,13 +116,13 @@ def test_a_young_connection_is_kept() -> None:
     in_simulation(scenario)
 
 
-def connected(cluster: Cluster, node: ClusterNode) -> bool:
+def connected(cluster: MemberCluster, node: ClusterNode) -> bool:
     """Both ways to and from every other node stand."""
     others = [NodeId(number) for number in cluster.nodes if number != node.number]
     return node.runs and all(node.replica.mesh.is_up(other) for other in others)
 
 
-async def seconds_until_connected(cluster: Cluster, node: ClusterNode, limit_s: float) -> float:
+async def seconds_until_connected(cluster: MemberCluster, node: ClusterNode, limit_s: float) -> float:
     began = asyncio.get_running_loop().time()
     await until(lambda: connected(cluster, node), limit_s)
     return asyncio.get_running_loop().time() - began
@@ -132,7 +132,7 @@ async def seconds_until_connected(cluster: Cluster, node: ClusterNode, limit_s: 
 def test_after_a_partition_that_swallows_packets_all_are_connected_within_a_dial(away_s: float) -> None:
     """The system repeats the first packet of a connection after 1, 2, 4, 8, … s: nobody may wait for that."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         network = site_of(cluster).env.network
         network.model.break_after_s = 5.0
         _, follower = await settled(cluster)
@@ -150,7 +150,7 @@ def test_after_a_partition_that_swallows_packets_all_are_connected_within_a_dial
 def test_a_machine_that_is_back_is_dialled_as_soon_as_it_is_heard(away_s: float) -> None:
     """Whatever attempt to dial it is under way: the packet that it waits for is lost."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         site_of(cluster).env.network.model.break_after_s = 5.0
         _, follower = await settled(cluster)
         site_of(cluster).hosts[follower.number].power_cut()
@@ -211,12 +211,12 @@ class Silent(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.asked = 0
-        self._reader = FrameReader(self._hear)
+        self._reader = FrameReader(self._receive)
 
     def data_received(self, data: bytes) -> None:
         self._reader.feed(data)
 
-    def _hear(self, kind: FrameType, body: bytes) -> None:
+    def _receive(self, kind: FrameType, body: bytes) -> None:
         assert kind is FrameType.HELLO
         self.asked += decode_hello(body).requests_hello
 
@@ -228,7 +228,7 @@ def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:
         async def serve(ports: Environment) -> None:
             await ports.network.listen("", PEER_PORT, lambda: peer)
 
-        async def ask(ports: Environment) -> None:
+        async def send_request(ports: Environment) -> None:
             addresses = {NodeId(1): (one.address, PEER_PORT), NodeId(2): (two.address, PEER_PORT)}
             await PeerMesh(ports, Greeted(), HELLOS[1], addresses, print, print).start("", PEER_PORT)
 
@@ -238,7 +238,7 @@ def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:
 
         async def scenario() -> None:
             await two.start(serve)
-            await one.start(ask)
+            await one.start(send_request)
             await until(lambda: peer.asked == 4, 5 * PEER_HELLO_RETRY_MS / 1000)
             await two.start(answer)
             await asyncio.sleep(5 * PEER_HELLO_RETRY_MS / 1000)

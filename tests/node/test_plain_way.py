@@ -236,7 +236,7 @@ class RecordingFollower:
     def __init__(self) -> None:
         self.all = False
         self.then_all = False  # from what it receives next on
-        self.heard: list[tuple[str, int]] = []
+        self.received: list[tuple[str, int]] = []
 
     def wants_reply(self, command: bytes) -> bool:
         return True
@@ -248,15 +248,15 @@ class RecordingFollower:
         return self.all
 
     def applied_fast(self, index: Index, result: Any) -> None:
-        self.heard.append(("plainly", int(index)))
+        self.received.append(("plainly", int(index)))
         self.all = self.then_all
 
     def applied(self, index: Index, command: bytes, outcome: Outcome) -> None:
-        self.heard.append(("applied", int(index)))
+        self.received.append(("applied", int(index)))
         self.all = self.then_all
 
     def batch_done(self, index: Index) -> None:
-        self.heard.append(("done", int(index)))
+        self.received.append(("done", int(index)))
 
     def interrupted(self) -> None: ...
     def leader_changed(self, leader: NodeId, is_self: bool) -> None: ...
@@ -290,7 +290,7 @@ def test_own_commands_are_reported_plainly_and_others_not_at_all() -> None:
     reported = RecordingFollower()
     registry, session = registry_with(reported)
     registry.apply(Slot(3), sets(session, OTHER, ME, OTHER, ME))
-    assert reported.heard == [("plainly", 4), ("plainly", 6), ("done", 6)]
+    assert reported.received == [("plainly", 4), ("plainly", 6), ("done", 6)]
 
 
 def test_a_follower_that_needs_all_is_notified_of_everything() -> None:
@@ -298,7 +298,7 @@ def test_a_follower_that_needs_all_is_notified_of_everything() -> None:
     reported.all = reported.then_all = True
     registry, session = registry_with(reported)
     registry.apply(Slot(3), sets(session, OTHER, ME))
-    assert reported.heard == [("applied", 3), ("applied", 4), ("done", 4)]
+    assert reported.received == [("applied", 3), ("applied", 4), ("done", 4)]
 
 
 def test_it_is_asked_again_whenever_it_was_notified() -> None:
@@ -306,10 +306,10 @@ def test_it_is_asked_again_whenever_it_was_notified() -> None:
     reported.then_all = True
     registry, session = registry_with(reported)
     registry.apply(Slot(3), sets(session, OTHER, ME, OTHER, OTHER))
-    assert reported.heard == [("plainly", 4), ("applied", 5), ("applied", 6), ("done", 6)]
+    assert reported.received == [("plainly", 4), ("applied", 5), ("applied", 6), ("done", 6)]
     reported.then_all = False
     registry.apply(Slot(4), sets(session, OTHER, OTHER, ME, first=6))
-    assert reported.heard[4:] == [("applied", 7), ("plainly", 9), ("done", 9)]
+    assert reported.received[4:] == [("applied", 7), ("plainly", 9), ("done", 9)]
 
 
 def test_the_plain_way_stays_where_another_machine_hears_of_coordination() -> None:
@@ -319,10 +319,10 @@ def test_the_plain_way_stays_where_another_machine_hears_of_coordination() -> No
     hearer.CONSUMES = CoordinationStateMachine.EMITS
     registry, session = registry_with(reported, CountingRegistry, hearer)
     registry.apply(Slot(3), sets(session, OTHER, ME))
-    assert isinstance(registry, CountingRegistry) and registry.plainly == 3 and hearer.heard == []
+    assert isinstance(registry, CountingRegistry) and registry.plainly == 3 and hearer.received == []
     gone = encode_requests(session, 1, 4, [frame("delete", b"/a", b"")])
     registry.apply(Slot(4), encode_batch(Stamps(2, 2, NEWEST_LEVEL), [encode_run(MACHINE_ID, OTHER, 0, gone)]))
-    assert hearer.heard == [(5, LockReleased(b"/a", 2))]
+    assert hearer.received == [(5, LockReleased(b"/a", 2))]
 
 
 def test_without_a_follower_nobody_is_notified_and_the_state_is_the_same() -> None:

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from tests.node.kit import LEDGER, Cluster, connect, on_host
+from tests.node.kit import LEDGER, MemberCluster, connect, on_host
 from tests.waiting import until
 
 pytestmark = pytest.mark.process
 
 
-async def start(cluster: Cluster, count: int) -> asyncio.subprocess.Process:
+async def start(cluster: MemberCluster, count: int) -> asyncio.subprocess.Process:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     command = (sys.executable, "-m", "tests.node.following_process", cluster.site.socket(1), str(count))
     pipe = asyncio.subprocess.PIPE
@@ -40,7 +40,7 @@ async def end(process: asyncio.subprocess.Process) -> None:
 
 
 def test_a_process_follows_and_proposes(tmp_path: Path) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.start()
         await cluster.until_led()
@@ -56,7 +56,7 @@ def test_a_process_follows_and_proposes(tmp_path: Path) -> None:
 
 
 def test_a_paused_process_holds_nobody_back_and_syncs_again(tmp_path: Path) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.server_options = {"queue_bytes_max": 500_000}
         cluster.start()

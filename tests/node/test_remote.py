@@ -23,11 +23,11 @@ from loggos.node.remote import codec
 from loggos.node.remote.codec import PROPOSE, PROTOCOL, OpenRequest, RemoteFrameType, Subscription
 from loggos.node.remote.server import LogServer
 from loggos.node.wire import frame
-from tests.node.kit import ECHO, LEDGER, Booked, Cluster, Echo, Ledger, connect, in_simulation, on_host
+from tests.node.kit import ECHO, LEDGER, Booked, Echo, Ledger, MemberCluster, connect, in_simulation, on_host
 from tests.waiting import until
 
 
-async def one_node(cluster: Cluster) -> None:
+async def one_node(cluster: MemberCluster) -> None:
     cluster.serves = cluster.serves or [LEDGER]
     cluster.start()
     await cluster.until_led()
@@ -43,7 +43,7 @@ def connection_of(server: LogServer | None) -> Any:
 
 
 def test_a_broken_connection_interrupts_then_restores() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         log, copy, watcher = await connect(node)
@@ -79,7 +79,7 @@ def test_a_broken_connection_interrupts_then_restores() -> None:
 
 
 def test_what_was_not_sent_when_the_connection_broke_is_sent_on_the_next() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         log, copy, watcher = await connect(node)
@@ -98,7 +98,7 @@ def test_what_was_not_sent_when_the_connection_broke_is_sent_on_the_next() -> No
 def test_a_process_outlives_its_control_process(tmp_path: Path) -> None:
     """The node's process dies and comes back; a process with an environment of its own, as on a real machine, continues."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.start()
         await cluster.until_led()
@@ -120,7 +120,7 @@ def test_a_process_outlives_its_control_process(tmp_path: Path) -> None:
 
 
 def test_a_barrier_ends_at_its_deadline_while_the_control_process_is_away() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         log, _, _ = await connect(node)
@@ -137,7 +137,7 @@ def test_a_barrier_ends_at_its_deadline_while_the_control_process_is_away() -> N
 
 
 def test_a_process_that_joins_under_load_gets_exactly_the_state() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         first, _, _ = await connect(node)
@@ -167,7 +167,7 @@ def test_a_process_that_joins_under_load_gets_exactly_the_state() -> None:
 
 
 def test_what_is_applied_while_the_state_travels_comes_after_it() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         first, _, _ = await connect(node)
@@ -215,7 +215,7 @@ class Restless(Ledger):
 
 
 def test_the_nodes_own_snapshot_goes_first() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [Restless()]
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -234,7 +234,7 @@ def test_the_nodes_own_snapshot_goes_first() -> None:
 
 
 def test_a_process_that_connects_while_an_idle_node_installs_a_snapshot_gets_the_state() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         await asyncio.sleep(5)
         registry = cluster.nodes[1].replica.registry
@@ -249,7 +249,7 @@ def test_a_process_that_connects_while_an_idle_node_installs_a_snapshot_gets_the
 
 
 def test_a_machine_that_listens_hears_the_others_over_the_socket() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [Ledger(), Echo()]
         cluster.serves = [LEDGER, ECHO]
         cluster.start()
@@ -260,14 +260,14 @@ def test_a_machine_that_listens_hears_the_others_over_the_socket() -> None:
         await cluster.site.on(1, lambda: ledger_log.propose(LEDGER, b"a=1;b=2"))
         await cluster.site.on(1, lambda: echo_log.propose(ECHO, b"c=3"))
         await until(lambda: echo_log.index == 3)
-        assert copy.heard == node.machines[1].heard and [event for _, event in copy.heard] == [Booked([1, 2])]
+        assert copy.received == node.machines[1].received and [event for _, event in copy.received] == [Booked([1, 2])]
         assert copy.totals == {"c": 3}
 
     in_simulation(scenario, voters=1)
 
 
 def test_a_process_without_a_copy_sees_outcomes() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         await cluster.site.on(1, lambda: None)
         log, _, watcher = await connect(cluster.nodes[1], has_state=False)
@@ -279,7 +279,7 @@ def test_a_process_without_a_copy_sees_outcomes() -> None:
 
 
 def test_replies_can_be_declined() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         log, _, watcher = await connect(cluster.nodes[1], replies=False)
         await cluster.site.on(1, lambda: log.propose(LEDGER, b"a=1"))
@@ -295,7 +295,7 @@ class Wrong(Ledger):
 
 
 def test_a_copy_that_comes_to_another_result_stops_its_process() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         log, _, watcher = await connect(cluster.nodes[1], Wrong())
         await cluster.site.on(1, lambda: log.propose(LEDGER, b"a=1"))
@@ -310,7 +310,7 @@ def test_a_copy_that_comes_to_another_result_stops_its_process() -> None:
 
 
 def test_a_process_that_does_not_read_is_cut_off_and_the_control_process_continues() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.server_options = {"queue_bytes_max": 200_000}
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -334,7 +334,7 @@ def test_a_process_that_does_not_read_is_cut_off_and_the_control_process_continu
 
 
 def test_credit_bounds_what_one_process_has_out() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.server_options = {"credit_bytes": 1000}
         await one_node(cluster)
         log, copy, _ = await connect(cluster.nodes[1])
@@ -354,7 +354,7 @@ def test_credit_bounds_what_one_process_has_out() -> None:
 def test_what_the_log_cannot_take_yet_waits_in_the_control_process() -> None:
     """The node's own bound is full: the process's commands are held, in order, and none is lost."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.attach = lambda node: node.replica.outbox.limit(3000)
         await one_node(cluster)
         log, copy, watcher = await connect(cluster.nodes[1])
@@ -376,7 +376,7 @@ def test_what_was_given_up_is_nobodys_any_more() -> None:
     """The state comes again while commands are with the log and others are held: the held ones are dropped, the others' outcomes
     belong to nobody, and the connection continues."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.attach = lambda node: node.replica.outbox.limit(3000)
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -404,7 +404,7 @@ def test_what_was_given_up_is_nobodys_any_more() -> None:
 def test_what_was_proposed_under_a_lead_that_has_ended_goes_to_no_other_leader() -> None:
     """What a process still had to send, and what was on its way, when its node ceased to lead (rule 13)."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.serves = [LEDGER]
         cluster.start()
         node = await cluster.until_led()
@@ -430,7 +430,7 @@ def test_what_was_proposed_under_a_lead_that_has_ended_goes_to_no_other_leader()
 def test_news_of_a_lost_lead_that_waits_for_the_state_ends_what_was_judged_before_it_is_sent() -> None:
     """The state comes again while the lead is lost: the process learns of that only behind the state (rule 13)."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         log, _, watcher = await connect(node)
@@ -522,7 +522,7 @@ HOSTILE = {
 def test_a_hostile_connection_is_closed_with_a_word_and_harms_nobody(name: str) -> None:
     data, why = HOSTILE[name]
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.server_options = {"credit_bytes": 1000}
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -545,7 +545,7 @@ def test_a_hostile_connection_is_closed_with_a_word_and_harms_nobody(name: str) 
 
 
 def test_a_connection_that_says_nothing_is_closed() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         raw = Raw()
         node = cluster.nodes[1]
@@ -559,7 +559,7 @@ def test_a_connection_that_says_nothing_is_closed() -> None:
 def test_commands_of_an_earlier_epoch_are_given_up() -> None:
     """They were on the way when their process was informed that their fate is unknown."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
         raw = Raw()
@@ -584,7 +584,7 @@ def test_commands_of_an_earlier_epoch_are_given_up() -> None:
     [({"cluster": "other"}, "belongs to cluster 'other'"), ({"machine": Echo()}, f"machine {ECHO}")],
 )
 def test_a_process_that_can_never_follow_is_notified(options: dict[str, Any], why: str) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         machine = options.get("machine")
         rest = {key: value for key, value in options.items() if key != "machine"}

@@ -52,4 +52,4 @@ def test_an_event_that_cannot_be_read_ends_the_copy(event: bytes) -> None:
     copy = Echo()
     with pytest.raises(InternalError, match="cannot decode an event for state machine 8 at index 5"):
         StateMachineMirror(copy).handle_event(Index(5), Stamps(1, 1, NEWEST_LEVEL), event)
-    assert copy.heard == []
+    assert copy.received == []

@@ -19,7 +19,7 @@ from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.node import replay
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
-from tests.node.kit import Cluster, in_simulation
+from tests.node.kit import MemberCluster, in_simulation
 from tests.storage.memory_disk import MemoryDisk
 from tests.waiting import until
 
@@ -116,7 +116,7 @@ def test_steps_that_take_two_chunks_without_a_pause_are_refused() -> None:
 def test_a_long_journal_is_applied_as_it_is_read() -> None:
     """Of what is chosen only the newest entries are with the engine when the node continues; the state has them all."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         for number in range(40):

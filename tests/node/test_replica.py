@@ -17,16 +17,16 @@ from loggos.node.digests import DIGEST_EVERY
 from loggos.node.replica import DISK_ANSWER_TIMEOUT_MS, DISK_HANG_STOP_MS
 from loggos.node.wire import EPOCH, FrameType
 from loggos.sim.environment.hosts import SimHost
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, SimHosts, Watcher, in_simulation, on_host
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, SimHosts, Watcher, in_simulation, on_host
 from tests.waiting import until
 
 
-def host_of(cluster: Cluster, node: ClusterNode) -> SimHost:
+def host_of(cluster: MemberCluster, node: ClusterNode) -> SimHost:
     assert isinstance(cluster.site, SimHosts)
     return cluster.site.hosts[node.number]
 
 
-def watched(cluster: Cluster) -> dict[int, Watcher]:
+def watched(cluster: MemberCluster) -> dict[int, Watcher]:
     watchers: dict[int, Watcher] = {}
 
     def attach(node: ClusterNode) -> None:
@@ -38,7 +38,7 @@ def watched(cluster: Cluster) -> dict[int, Watcher]:
 
 
 def test_a_leader_whose_disk_hangs_steps_down_and_the_others_continue() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         loop = asyncio.get_running_loop()
@@ -61,7 +61,7 @@ def test_a_leader_whose_disk_hangs_steps_down_and_the_others_continue() -> None:
 
 
 def test_a_node_whose_disk_never_answers_stops() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         host_of(cluster, leader).device.hang()
@@ -76,7 +76,7 @@ def test_a_node_whose_disk_never_answers_stops() -> None:
 
 @pytest.mark.parametrize("copies", [False, True], ids=["usual", "btrfs"])
 def test_on_a_full_disk_writes_wait_and_continue_after(copies: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         hosts = [host_of(cluster, node) for node in cluster.running()]
@@ -123,7 +123,7 @@ class ThreeOff(Ledger):
         return outcome
 
 
-async def to_the_next_comparison(cluster: Cluster, number: int) -> None:
+async def to_the_next_comparison(cluster: MemberCluster, number: int) -> None:
     """Enough slots that digests are compared once more."""
     for _ in range(DIGEST_EVERY + 2):
         if not cluster.nodes[number].runs or cluster.nodes[number].replica.writes_stopped:
@@ -141,7 +141,7 @@ async def to_the_next_comparison(cluster: Cluster, number: int) -> None:
 def test_the_node_that_differs_from_the_majority_stops(which: str) -> None:
     """Codes differ, so the rolling digests do."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [TwoOff() if number == 2 else Ledger()]
         cluster.start()
         leader = await cluster.until_led()
@@ -167,7 +167,7 @@ def test_the_node_that_differs_from_the_majority_stops(which: str) -> None:
 
 
 def test_without_a_majority_writes_stop_and_nobody_dies() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [[Ledger(), TwoOff(), ThreeOff()][number - 1]]
         cluster.start()
         leader = await cluster.until_led()
@@ -185,7 +185,7 @@ def test_without_a_majority_writes_stop_and_nobody_dies() -> None:
 
 
 def test_agreement_is_noticed() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         await to_the_next_comparison(cluster, leader.number)
@@ -198,7 +198,7 @@ def test_agreement_is_noticed() -> None:
 
 
 def test_without_a_leader_a_node_takes_a_bounded_amount() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -229,7 +229,7 @@ def test_without_a_leader_a_node_takes_a_bounded_amount() -> None:
 def test_commands_that_only_look_like_runs_are_refused_by_a_leader() -> None:
     """A follower of another version, or a broken one: its forward is not proposed, and it is notified."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         sender = NodeId(leader.number % 3 + 1)
@@ -250,7 +250,7 @@ def test_commands_that_only_look_like_runs_are_refused_by_a_leader() -> None:
 
 
 def test_a_refused_forward_is_an_unknown_fate_for_its_sender() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -267,7 +267,7 @@ def test_a_refused_forward_is_an_unknown_fate_for_its_sender() -> None:
 
 
 def test_what_waited_for_the_disk_is_proposed_in_the_turn_after_its_relief() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         await cluster.until_equal()
@@ -288,7 +288,7 @@ def test_what_waited_for_the_disk_is_proposed_in_the_turn_after_its_relief() -> 
 
 
 def test_a_leader_that_resigns_is_followed_at_once() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         loop = asyncio.get_running_loop()
@@ -301,7 +301,7 @@ def test_a_leader_that_resigns_is_followed_at_once() -> None:
 
 
 def test_a_stopped_node_fails_its_barriers_and_does_nothing_more() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -324,7 +324,7 @@ def test_a_stopped_node_fails_its_barriers_and_does_nothing_more() -> None:
 
 
 def test_a_cluster_of_real_nodes_comes_back_with_everything(tmp_path: Path) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         await cluster.propose(leader.number, *[b"a=1"] * 100)
@@ -341,7 +341,7 @@ def test_a_cluster_of_real_nodes_comes_back_with_everything(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("stops", [False, True])
 def test_a_stop_aborts_the_snapshot_in_progress(stops: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         replica = leader.replica

@@ -9,21 +9,21 @@ import pytest
 from loggos.base.ids import Index
 from loggos.consensus.types import Role
 from loggos.node.pause_aware_clock import PauseAwareClock
-from tests.node.kit import Cluster, ClusterNode, SimHosts, Watcher, in_simulation
+from tests.node.kit import ClusterNode, MemberCluster, SimHosts, Watcher, in_simulation
 from tests.node.test_replica import host_of, watched
 from tests.waiting import until
 
 WRITES = 12
 
 
-def slow(cluster: Cluster, seconds: float, *numbers: int) -> None:
+def slow(cluster: MemberCluster, seconds: float, *numbers: int) -> None:
     """Every synced write of these nodes (default: all) takes so much longer."""
     assert isinstance(cluster.site, SimHosts)
     for number in numbers or cluster.nodes:
         cluster.site.hosts[number].device.faults.sync_s = seconds
 
 
-async def write(cluster: Cluster, node: ClusterNode, count: int, patience_s: float) -> None:
+async def write(cluster: MemberCluster, node: ClusterNode, count: int, patience_s: float) -> None:
     """One after another, each within that time."""
     for number in range(count):
         before = node.replica.index
@@ -37,7 +37,7 @@ def interruptions(watchers: dict[int, Watcher]) -> dict[int, int]:
 
 @pytest.mark.parametrize("sync_s", [0.45, 1.0, 3.0])
 def test_where_all_disks_are_equally_slow_the_leader_stays_and_writes_are_slow(sync_s: float) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -53,7 +53,7 @@ def test_where_all_disks_are_equally_slow_the_leader_stays_and_writes_are_slow(s
 def test_barriers_wait_for_slow_disks() -> None:
     """Each covers what the leader's disk has, which the others' may not have yet."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await cluster.until_led()
         slow(cluster, 3.0)
@@ -73,7 +73,7 @@ def test_barriers_wait_for_slow_disks() -> None:
 def test_a_cluster_with_slow_disks_starts_and_replaces_a_leader_that_is_lost(sync_s: float) -> None:
     """Three writes stand between two leaders: two promises, one after another, and the first entry of the term."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         slow(cluster, sync_s)
         cluster.start()
         await until(lambda: len(cluster.running()) == 3, limit_s=60 * sync_s)
@@ -93,7 +93,7 @@ def test_a_cluster_with_slow_disks_starts_and_replaces_a_leader_that_is_lost(syn
 def test_candidates_do_not_outbid_each_other_while_their_disks_are_at_it(seed: int) -> None:
     """At a first start all stand at once. Each new ballot is one more write for everybody, and the end of the one before it."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         slow(cluster, 1.0)
         cluster.start()
         await until(lambda: len(cluster.running()) == 3)
@@ -105,7 +105,7 @@ def test_candidates_do_not_outbid_each_other_while_their_disks_are_at_it(seed: i
 
 @pytest.mark.parametrize("sync_s", [1.0, 3.0])
 def test_a_leader_whose_disk_alone_is_slow_makes_way(sync_s: float) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         slow(cluster, sync_s, leader.number)
@@ -122,7 +122,7 @@ def test_a_leader_whose_disk_alone_is_slow_makes_way(sync_s: float) -> None:
 def test_values_of_a_megabyte_change_no_leader() -> None:
     """At 5 MB/s one takes a fifth of a second, and what gathers behind it a second and more."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -140,7 +140,7 @@ def test_values_of_a_megabyte_change_no_leader() -> None:
 
 
 def test_a_node_alone_leads_on_however_slow_its_disk_is() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -155,7 +155,7 @@ def test_a_node_alone_leads_on_however_slow_its_disk_is() -> None:
 def test_a_node_that_stood_still_accuses_nobody() -> None:
     """Its disk and its leader have answered meanwhile: it looks first."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = watched(cluster)
         cluster.start()
         leader = await cluster.until_led()

@@ -7,13 +7,13 @@ import asyncio
 import pytest
 
 from loggos.storage.snapshots import snapshot_path
-from tests.node.kit import Cluster, in_simulation
+from tests.node.kit import MemberCluster, in_simulation
 from tests.waiting import until
 
 
 @pytest.mark.parametrize("consensus", ["paxos", "raft"])
 def test_entries_that_a_peers_snapshot_replaced_are_never_applied(consensus) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.consensus = consensus
         cluster.start()
         old = await cluster.until_led()

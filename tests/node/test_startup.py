@@ -16,16 +16,16 @@ from loggos.base.interfaces import Buffer, Environment, WriteCallback
 from loggos.consensus.types import Role
 from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.sim.environment.inodes import FileNode
-from tests.node.kit import Cluster, ClusterNode, OlderJournal, SimHosts, in_simulation
+from tests.node.kit import ClusterNode, MemberCluster, OlderJournal, SimHosts, in_simulation
 from tests.waiting import until
 
 
-def site_of(cluster: Cluster) -> SimHosts:
+def site_of(cluster: MemberCluster) -> SimHosts:
     assert isinstance(cluster.site, SimHosts)
     return cluster.site
 
 
-def host_of(cluster: Cluster, number: int) -> SimHost:
+def host_of(cluster: MemberCluster, number: int) -> SimHost:
     return site_of(cluster).hosts[number]
 
 
@@ -34,7 +34,7 @@ def incarnation(node: ClusterNode) -> int:
     return node.member.mesh.hello.incarnation
 
 
-async def writes(cluster: Cluster, count: int = 5, command: bytes = b"w=1") -> None:
+async def writes(cluster: MemberCluster, count: int = 5, command: bytes = b"w=1") -> None:
     """The cluster takes writes, and all that run agree."""
     leader = await cluster.until_led()
     before = leader.replica.index
@@ -43,7 +43,7 @@ async def writes(cluster: Cluster, count: int = 5, command: bytes = b"w=1") -> N
     await cluster.until_equal()
 
 
-async def all_vote(cluster: Cluster) -> None:
+async def all_vote(cluster: MemberCluster) -> None:
     await until(
         lambda: all(node.replica.status.role is not Role.LEARNER for node in cluster.running()) and len(cluster.running()) == 3
     )
@@ -53,7 +53,7 @@ async def all_vote(cluster: Cluster) -> None:
 
 
 def test_all_voters_at_once_are_founders() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await writes(cluster)
         assert [incarnation(node) for node in cluster.nodes.values()] == [1, 1, 1]
@@ -62,7 +62,7 @@ def test_all_voters_at_once_are_founders() -> None:
 
 
 def test_a_voter_that_is_late_is_waited_for() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start(1, 2)
         await asyncio.sleep(20)
         assert not any(node.runs for node in cluster.nodes.values()), "nobody begins before all are there"
@@ -77,7 +77,7 @@ def test_a_voter_that_is_late_is_waited_for() -> None:
 
 
 def test_a_voter_that_comes_and_goes_before_the_others() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start(1)
         await asyncio.sleep(1)
         await cluster.stop(1)
@@ -92,7 +92,7 @@ def test_a_voter_that_comes_and_goes_before_the_others() -> None:
 
 
 def test_a_single_voter_needs_nobody() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await writes(cluster)
         await cluster.stop()
@@ -155,7 +155,7 @@ class DyingSite(SimHosts):
     def __init__(self, env: SimEnvironment, nodes: int, last: int, power_cut: bool) -> None:
         super().__init__(env, nodes)
         self.left, self.power_cut, self.died = last, power_cut, False
-        self.cluster: Cluster | None = None
+        self.cluster: MemberCluster | None = None
         self.promised = 0  # durably, when it died
 
     def begin(self, node: ClusterNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None:
@@ -194,7 +194,7 @@ def test_a_crash_at_any_step_of_birth_gives_one_first_incarnation_and_a_living_c
     for last in range(1, 46):
         with SimEnvironment(last) as env:
             site = DyingSite(env, 3, last, power_cut)
-            cluster = Cluster(site)
+            cluster = MemberCluster(site)
             site.cluster = cluster
             boots: list[int] = []
 
@@ -204,7 +204,7 @@ def test_a_crash_at_any_step_of_birth_gives_one_first_incarnation_and_a_living_c
 
             cluster.attach = attach
 
-            async def scenario(cluster: Cluster = cluster, site: DyingSite = site) -> str:
+            async def scenario(cluster: MemberCluster = cluster, site: DyingSite = site) -> str:
                 cluster.start()
                 while not site.died:
                     if cluster.nodes[1].runs:
@@ -229,7 +229,7 @@ def test_a_crash_at_any_step_of_birth_gives_one_first_incarnation_and_a_living_c
 # --- lost and damaged directories --------------------------------------------------------------------------------------------
 
 
-async def began(cluster: Cluster) -> None:
+async def began(cluster: MemberCluster) -> None:
     cluster.start()
     await writes(cluster)
 
@@ -261,7 +261,7 @@ def contents(host: SimHost) -> set[tuple[str, str, bytes]]:
     return found
 
 
-async def failure(cluster: Cluster) -> str:
+async def failure(cluster: MemberCluster) -> str:
     """What the next start fails with."""
     failures = site_of(cluster).env.failures
     before = len(failures)
@@ -271,7 +271,7 @@ async def failure(cluster: Cluster) -> str:
 
 @pytest.mark.parametrize("lost", ["everything", "the journal", "the identity", "a bit of the identity"])
 def test_a_voter_that_lost_its_data_comes_back_as_a_lost_voter(lost: str) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, journal=OlderJournal)
         await began(cluster)
         number = (await cluster.until_led()).number % 3 + 1
@@ -303,7 +303,7 @@ def test_a_voter_that_lost_its_data_comes_back_as_a_lost_voter(lost: str) -> Non
     in_simulation(scenario)
 
 
-def first_segment_stands(cluster: Cluster, number: int) -> bool:
+def first_segment_stands(cluster: MemberCluster, number: int) -> bool:
     directory = host_of(cluster, number).device.directory("journal")
     return directory is not None and "0000000000000001.log" in directory.entries
 
@@ -313,7 +313,7 @@ def first_segment_stands(cluster: Cluster, number: int) -> bool:
 def test_a_node_without_its_identity_continues_by_the_copy_in_its_journal(voters: int, lost: str) -> None:
     """Also where an older release made the journal, and after the segments of that time are gone."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parts, cluster.parts = cluster.parts, replace(cluster.parts, journal=OlderJournal)
         await began(cluster)
         before = cluster_id_of(cluster.nodes[1])
@@ -342,7 +342,7 @@ def test_a_node_without_its_identity_continues_by_the_copy_in_its_journal(voters
 
 
 def test_the_only_voter_refuses_to_start_without_its_identity() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, journal=OlderJournal)
         await began(cluster)
         host = host_of(cluster, 1)
@@ -359,7 +359,7 @@ def test_the_only_voter_refuses_to_start_without_its_identity() -> None:
 def test_a_directory_of_another_cluster_with_the_same_name_is_refused(strangers: int) -> None:
     """One among three stops. Where two are, the third cannot know that they are in the wrong place, and stops."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         await cluster.stop()
         placed = [3, 2][:strangers]
@@ -380,7 +380,7 @@ def test_a_directory_of_another_cluster_with_the_same_name_is_refused(strangers:
 def test_a_cluster_keeps_its_voters() -> None:
     """Restarted with fewer, a node would be its own quorum and acknowledge what the others never hear of."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         await cluster.stop()
         cluster.voters = 1
@@ -398,7 +398,7 @@ def test_a_cluster_keeps_its_voters() -> None:
 def test_a_lost_voter_alone_with_one_other_decides_nothing() -> None:
     """Two of three, one of them without memory: no quorum that could forget what was chosen."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         leader = await cluster.until_led()
         wiped, third = [number for number in cluster.nodes if number != leader.number]
@@ -427,7 +427,7 @@ def damage_journal(host: SimHost) -> None:
 
 
 def test_a_damaged_journal_is_set_aside_and_its_voter_rejoins() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         number = (await cluster.until_led()).number % 3 + 1
         for _ in range(5):
@@ -446,7 +446,7 @@ def test_a_damaged_journal_is_set_aside_and_its_voter_rejoins() -> None:
 
 
 def test_the_only_voter_refuses_to_start_on_damage_and_overwrites_nothing() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         for _ in range(5):
             await writes(cluster)
@@ -470,7 +470,7 @@ def test_the_only_voter_refuses_to_start_on_damage_and_overwrites_nothing() -> N
 
 
 def test_a_configured_learner_follows_and_never_votes() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await writes(cluster)
         learner = cluster.nodes[4]
@@ -498,7 +498,7 @@ def test_a_configured_learner_follows_and_never_votes() -> None:
 def test_a_learner_added_after_the_first_snapshot_is_supplied() -> None:
     """The membership in a snapshot is older than the configuration, on disk and when it comes from another node."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         learner = cluster.nodes.pop(4)
         await began(cluster)
         leader = await cluster.until_led()
@@ -522,7 +522,7 @@ def test_a_learner_added_after_the_first_snapshot_is_supplied() -> None:
 
 @pytest.mark.parametrize("gone", ["stopped", "damaged"])
 def test_nodes_say_why_nobody_leads(gone: str) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         for _ in range(5):
             await writes(cluster)
@@ -549,7 +549,7 @@ def test_nodes_say_why_nobody_leads(gone: str) -> None:
 
 
 def test_a_node_says_which_peers_are_connected_and_hang() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         for number in (1, 2):
             host_of(cluster, number).pause()
@@ -564,7 +564,7 @@ def test_a_node_says_which_peers_are_connected_and_hang() -> None:
 
 @pytest.mark.parametrize("is_torn", [False, True])
 def test_a_torn_tail_is_logged_and_counted(is_torn: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         await writes(cluster)
         await cluster.stop(1)

@@ -113,25 +113,27 @@ def test_several_followers_of_one_machine_are_each_notified_of_everything() -> N
 # --- events ------------------------------------------------------------------------------------------------------------------
 
 
-class Hearer(Echo):
+class Subscriber(Echo):
     """Writes down who heard what, in order."""
 
-    heard_by_all: list[tuple[int, int, Event]]
+    received_by_all: list[tuple[int, int, Event]]
     takes = True
 
     def handle_event(self, index: Index, stamps: Any, event: Event) -> bool:
-        self.heard_by_all.append((self.ID, index, event))
+        self.received_by_all.append((self.ID, index, event))
         return self.takes
 
 
 def hearers(*machines: int, **attributes: Any) -> tuple[StateMachineRegistry, list[tuple[int, int, Event]]]:
-    heard: list[tuple[int, int, Event]] = []
-    made = [type("Hearer", (Hearer,), {"ID": machine, "heard_by_all": heard, **attributes})() for machine in machines]
-    return StateMachineRegistry([*made, Ledger()], lambda origin, epoch: False), heard
+    received: list[tuple[int, int, Event]] = []
+    made = [
+        type("Subscriber", (Subscriber,), {"ID": machine, "received_by_all": received, **attributes})() for machine in machines
+    ]
+    return StateMachineRegistry([*made, Ledger()], lambda origin, epoch: False), received
 
 
 def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines_before_followers() -> None:
-    made, heard = hearers(12, 3, 9)
+    made, received = hearers(12, 3, 9)
     reported: list[Any] = []
 
     class Follower(Watcher):
@@ -145,12 +147,12 @@ def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines
         made.subscribe(machine, Follower())
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1;b=2"), (9, ME, b"c=1"), (LEDGER, ME, b"a=1")))
     first, second = Booked([1, 2]), Booked([2])
-    assert heard == [(3, 2, first), (9, 2, first), (12, 2, first), (3, 4, second), (9, 4, second), (12, 4, second)]
+    assert received == [(3, 2, first), (9, 2, first), (12, 2, first), (3, 4, second), (9, 4, second), (12, 4, second)]
     assert reported == [(2, first), b"a=1;b=2", b"c=1", (4, second), b"a=1"]
 
 
 def test_followers_are_not_notified_of_events_that_changed_nothing() -> None:
-    made, heard = hearers(9, takes=False)
+    made, received = hearers(9, takes=False)
     reported: list[Any] = []
 
     class Follower(Watcher):
@@ -159,7 +161,7 @@ def test_followers_are_not_notified_of_events_that_changed_nothing() -> None:
 
     made.subscribe(9, Follower())
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1")))
-    assert heard and not reported
+    assert received and not reported
 
 
 def test_events_are_made_only_where_another_machine_hears_them() -> None:
@@ -182,7 +184,7 @@ class TwoLevels(StateMachineRegistry):
 
 
 def later() -> Any:
-    return type("Later", (Hearer,), {"LEVEL": OLDEST_LEVEL + 1, "heard_by_all": []})()
+    return type("Later", (Subscriber,), {"LEVEL": OLDEST_LEVEL + 1, "received_by_all": []})()
 
 
 def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> None:
@@ -190,7 +192,7 @@ def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> No
     made = TwoLevels([Ledger(), machine], lambda origin, epoch: False)
     assert made.active == {LEDGER} and made.inactive == {ECHO: OLDEST_LEVEL + 1}
     made.apply(Slot(1), batch((LEDGER, ME, b"a=1"), stamps=Stamps(1, 1, OLDEST_LEVEL)))
-    assert not machine.heard_by_all and made.inactive
+    assert not machine.received_by_all and made.inactive
     with pytest.raises(NotReadyError, match="machine 8 requires feature level 4, but level 3 is active"):
         made.check_active(ECHO)
     with pytest.raises(NotReadyError, match="a command with a deadline requires feature level 4"):
@@ -199,7 +201,7 @@ def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> No
     older.restore(list(made.snapshot()))
     assert (older.full_digest(), older.rolling_digest) == (made.full_digest(), made.rolling_digest)
     made.apply(Slot(2), batch((LEDGER, ME, b"a=1"), stamps=Stamps(1, 1, OLDEST_LEVEL + 1)))
-    assert machine.heard_by_all == [(ECHO, 2, Booked([2]))] and made.active == {LEDGER, ECHO} and not made.inactive
+    assert machine.received_by_all == [(ECHO, 2, Booked([2]))] and made.active == {LEDGER, ECHO} and not made.inactive
     again = TwoLevels([Ledger(), later()], lambda origin, epoch: False)
     again.restore(list(made.snapshot()))
     assert again.active == {LEDGER, ECHO}, "a snapshot brings its level"

@@ -9,7 +9,7 @@ from typing import Any
 from loggos.base.ids import NodeId
 from loggos.base.limits import ELECTION_TIMEOUT_MS
 from loggos.node.group_commit import EARLY_SLOT_MS
-from tests.node.kit import LEDGER, Cluster, ClusterNode, SimHosts, Watcher, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, MemberCluster, SimHosts, Watcher, in_simulation
 from tests.waiting import until
 
 
@@ -27,7 +27,7 @@ class Clocked(Watcher):
             self.began_at.append(self.log.cluster_ms)
 
 
-def clocked(cluster: Cluster) -> dict[int, Clocked]:
+def clocked(cluster: MemberCluster) -> dict[int, Clocked]:
     watchers: dict[int, Clocked] = {}
 
     def attach(node: ClusterNode) -> None:
@@ -38,7 +38,7 @@ def clocked(cluster: Cluster) -> dict[int, Clocked]:
     return watchers
 
 
-def site_of(cluster: Cluster) -> SimHosts:
+def site_of(cluster: MemberCluster) -> SimHosts:
     assert isinstance(cluster.site, SimHosts)
     return cluster.site
 
@@ -47,7 +47,7 @@ def test_a_new_leaders_clock_continues_from_what_it_adopted() -> None:
     """Its predecessor's last batch is chosen only by the new leader, together with its own first entry. Leases that it grants at
     that moment must count from the time of that batch."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = clocked(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -73,7 +73,7 @@ def test_a_new_leaders_clock_continues_from_what_it_adopted() -> None:
 
 
 def test_a_follower_that_is_not_heard_interrupts_and_is_notified_of_no_leader() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = clocked(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -104,7 +104,7 @@ def test_a_follower_that_is_not_heard_interrupts_and_is_notified_of_no_leader() 
 def test_what_is_on_its_way_is_not_given_up_before_another_leads() -> None:
     """A leader that steps down and leads again at once has chosen what it had proposed: nobody is interrupted meanwhile."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = clocked(cluster)
         cluster.start()
         leader = await cluster.until_led()
@@ -130,7 +130,7 @@ def test_what_is_on_its_way_is_not_given_up_before_another_leads() -> None:
 def test_what_a_leader_queued_is_not_forwarded_to_the_next_one() -> None:
     """It judged by its own clock (rule 13): another leader must not carry it out."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers = clocked(cluster)
         cluster.start()
         leader = await cluster.until_led()

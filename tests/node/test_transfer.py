@@ -21,13 +21,13 @@ from loggos.node.state_machine_registry import SNAPSHOT_HEAD, StateMachineRegist
 from loggos.node.wire import CHUNK, SLOT, FrameType
 from loggos.storage.journal import Journal
 from loggos.storage.snapshots import SnapshotStore
-from tests.node.kit import LEDGER, Cluster, ClusterNode, Ledger, SimHosts, Watcher, in_simulation
+from tests.node.kit import LEDGER, ClusterNode, Ledger, MemberCluster, SimHosts, Watcher, in_simulation
 from tests.waiting import until
 
 VALUE = b"." * 500
 
 
-async def write(cluster: Cluster, number: int, rounds: int, keys: int = 5) -> None:
+async def write(cluster: MemberCluster, number: int, rounds: int, keys: int = 5) -> None:
     """`rounds` batches through one node, each seen applied there."""
     node = cluster.nodes[number]
     for round_number in range(rounds):
@@ -36,7 +36,7 @@ async def write(cluster: Cluster, number: int, rounds: int, keys: int = 5) -> No
         await until(lambda b=before: node.replica.index >= b + keys)
 
 
-async def with_a_laggard(cluster: Cluster) -> tuple[ClusterNode, int]:
+async def with_a_laggard(cluster: MemberCluster) -> tuple[ClusterNode, int]:
     """A cluster whose third node was away until the log that it needs was compacted; it is started by the caller."""
     cluster.start()
     leader = await cluster.until_led()
@@ -47,7 +47,7 @@ async def with_a_laggard(cluster: Cluster) -> tuple[ClusterNode, int]:
     return leader, away
 
 
-async def caught_up(cluster: Cluster, number: int) -> None:
+async def caught_up(cluster: MemberCluster, number: int) -> None:
     await until(lambda: cluster.nodes[number].runs and len(cluster.running()) == 3)
     await cluster.until_equal()
     digests = [node.replica.registry.full_digest() for node in cluster.running()]
@@ -83,7 +83,7 @@ class SlowInstaller(Replica):
 def test_an_install_that_takes_longer_than_a_transfer_may_stand_still_is_waited_for() -> None:
     """Its sender keeps the log behind the snapshot until it is installed."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader, away = await with_a_laggard(cluster)
         cluster.parts_of[away] = replace(cluster.parts, registry=SlowRegistry, replica=SlowInstaller)
         cluster.start(away)
@@ -103,7 +103,7 @@ def test_an_install_that_takes_longer_than_a_transfer_may_stand_still_is_waited_
 
 
 def test_a_laggard_gets_a_snapshot_and_then_the_log_under_load() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         leader, away = await with_a_laggard(cluster)
         cluster.start(away)
         await write(cluster, leader.number, 40)
@@ -117,7 +117,7 @@ def test_a_laggard_gets_a_snapshot_and_then_the_log_under_load() -> None:
 
 
 def test_a_restored_node_starts_from_its_snapshot_again() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         _, away = await with_a_laggard(cluster)
         cluster.start(away)
         await caught_up(cluster, away)
@@ -136,7 +136,7 @@ def test_a_restored_node_starts_from_its_snapshot_again() -> None:
 def test_nodes_make_their_snapshots_at_moments_of_their_own() -> None:
     """Their journals grow alike."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         while min(len(node.logged("snapshot")) for node in cluster.nodes.values()) < 6:
@@ -149,14 +149,14 @@ def test_nodes_make_their_snapshots_at_moments_of_their_own() -> None:
     in_simulation(scenario)
 
 
-def slow_disk(cluster: Cluster, number: int) -> None:
+def slow_disk(cluster: MemberCluster, number: int) -> None:
     """So slow that a transfer can be caught in the middle."""
     site = cluster.site
     assert isinstance(site, SimHosts)
     site.hosts[number].device.faults.latency_s = 0.02
 
 
-async def in_the_middle(cluster: Cluster, away: int) -> ClusterNode:
+async def in_the_middle(cluster: MemberCluster, away: int) -> ClusterNode:
     """Start the laggard on a slow disk; return the sender once a transfer is on its way."""
     slow_disk(cluster, away)
     cluster.start(away)
@@ -167,30 +167,30 @@ async def in_the_middle(cluster: Cluster, away: int) -> ClusterNode:
     return cluster.nodes[arrival.sender]
 
 
-def calm(cluster: Cluster) -> None:
+def calm(cluster: MemberCluster) -> None:
     site = cluster.site
     assert isinstance(site, SimHosts)
     for host in site.hosts.values():
         host.device.faults.reset()
 
 
-Disturbance = Callable[[Cluster, ClusterNode, int], Coroutine[None, None, None]]
+Disturbance = Callable[[MemberCluster, ClusterNode, int], Coroutine[None, None, None]]
 
 
-async def sender_dies(cluster: Cluster, sender: ClusterNode, away: int) -> None:
+async def sender_dies(cluster: MemberCluster, sender: ClusterNode, away: int) -> None:
     number = sender.number
     await cluster.stop(number)
     calm(cluster)
     cluster.start(number)
 
 
-async def receiver_dies(cluster: Cluster, sender: ClusterNode, away: int) -> None:
+async def receiver_dies(cluster: MemberCluster, sender: ClusterNode, away: int) -> None:
     await cluster.stop(away)
     calm(cluster)
     cluster.start(away)
 
 
-async def receiver_loses_power(cluster: Cluster, sender: ClusterNode, away: int) -> None:
+async def receiver_loses_power(cluster: MemberCluster, sender: ClusterNode, away: int) -> None:
     site = cluster.site
     assert isinstance(site, SimHosts)
     cluster.up.pop(away)
@@ -200,14 +200,14 @@ async def receiver_loses_power(cluster: Cluster, sender: ClusterNode, away: int)
     cluster.start(away)
 
 
-async def link_breaks(cluster: Cluster, sender: ClusterNode, away: int) -> None:
+async def link_breaks(cluster: MemberCluster, sender: ClusterNode, away: int) -> None:
     site = cluster.site
     assert isinstance(site, SimHosts)
     assert site.env.network.reset_connections(f"n{sender.number}", f"n{away}")
     calm(cluster)
 
 
-async def disk_is_full_for_a_while(cluster: Cluster, sender: ClusterNode, away: int) -> None:
+async def disk_is_full_for_a_while(cluster: MemberCluster, sender: ClusterNode, away: int) -> None:
     site = cluster.site
     assert isinstance(site, SimHosts)
     host = site.hosts[away]
@@ -221,7 +221,7 @@ async def disk_is_full_for_a_while(cluster: Cluster, sender: ClusterNode, away: 
 
 @pytest.mark.parametrize("disturb", [sender_dies, receiver_dies, receiver_loses_power, link_breaks, disk_is_full_for_a_while])
 def test_a_transfer_that_breaks_is_made_again(disturb: Disturbance) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         _, away = await with_a_laggard(cluster)
         sender = await in_the_middle(cluster, away)
         await disturb(cluster, sender, away)
@@ -234,7 +234,7 @@ def test_a_transfer_that_breaks_is_made_again(disturb: Disturbance) -> None:
     in_simulation(scenario)
 
 
-def _names(cluster: Cluster, number: int) -> list[str]:
+def _names(cluster: MemberCluster, number: int) -> list[str]:
     site = cluster.site
     assert isinstance(site, SimHosts)
     directory = site.hosts[number].device.directory("snapshots")
@@ -242,7 +242,7 @@ def _names(cluster: Cluster, number: int) -> list[str]:
 
 
 def test_two_snapshots_are_kept_and_the_journal_from_the_older_one() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         await write(cluster, leader.number, 150)
@@ -269,7 +269,7 @@ class FineLedger(Ledger):
 def test_a_snapshot_says_of_itself_where_the_state_in_it_stood_not_where_the_log_is_when_it_ends() -> None:
     """By that a node starts again: with a later place the entries in between would never be applied."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [FineLedger()]
         cluster.start()
         leader = await cluster.until_led()
@@ -298,7 +298,7 @@ def test_a_snapshot_says_of_itself_where_the_state_in_it_stood_not_where_the_log
 def test_a_cluster_that_is_restarted_again_and_again_makes_snapshots_all_the_same() -> None:
     """Before each life has written enough for one: what lives before it wrote counts, and what a snapshot covers does not."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         for _ in range(12):  # 10 kB each, where a snapshot is made after 16 to 32
             cluster.start()
             leader = await cluster.until_led()
@@ -316,7 +316,7 @@ def test_a_cluster_that_is_restarted_again_and_again_makes_snapshots_all_the_sam
 def test_what_a_node_waits_for_is_unknown_when_a_snapshot_takes_its_place() -> None:
     """Its commands may lie among the entries that it never sees: it is notified, and its outbox is whole again."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         watchers: dict[int, Watcher] = {}
 
         def attach(node: ClusterNode) -> None:
@@ -354,7 +354,7 @@ def test_what_a_node_waits_for_is_unknown_when_a_snapshot_takes_its_place() -> N
 def test_a_snapshot_without_a_sound_meta_is_never_stored(meta: bytes) -> None:
     """It would be found at the next start, as the newest."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
         sender = NodeId(leader.number % 3 + 1)
@@ -380,7 +380,7 @@ def test_a_snapshot_without_a_sound_meta_is_never_stored(meta: bytes) -> None:
 )
 @pytest.mark.parametrize("body", [b"", b"\0" * 7, b"\xff" * 12, b"\0" * 40])
 def test_frames_of_a_transfer_that_make_no_sense_harm_nobody(kind: FrameType, body: bytes) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
 

@@ -7,7 +7,7 @@ from loggos.files.blocks.table_rows import Block, DataNode
 from loggos.node.membership.messages import MemberStatus
 from loggos.operations.members.spare_check import SpareCheck
 from loggos.streams.topics.table_rows import Setting
-from tests.streams.topics.test_commands import Cluster
+from tests.streams.topics.test_commands import TopicsDriver
 
 
 def verdict(check):
@@ -31,7 +31,7 @@ def test_a_majority_of_caught_up_voters_must_remain(voters, lagging, absent, exp
      ((1, 2), 1, 2, "wait"), ((1, 2), 2, 4, "warn"), ((1,), 2, 4, "warn"), ((2, 3), 2, 3, "go")],
 )  # fmt: skip
 def test_partitions_must_keep_enough_in_sync_replicas(replicas, min_insync, down, expected):
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(*replicas, settings=(Setting("min.insync.replicas", str(min_insync)),))
     cluster.stop(down)
     check = SpareCheck(1)

@@ -16,7 +16,7 @@ from loggos.operations.backup.messages import FrameType, ReadBlock
 from loggos.operations.backup.source import BackupSource
 from loggos.operations.erasure.messages import RemoveValues, Request, decode
 from loggos.operations.erasure.worker import ErasureWorker
-from tests.admin.test_http_server import ask
+from tests.admin.test_http_server import send_request
 from tests.coordination.raw_client import in_loop
 from tests.coordination.secured_kit import SecuredCluster
 from tests.own_logs import own_records
@@ -32,7 +32,7 @@ async def exchange(directory, listen, request):
     failed = asyncio.get_running_loop().create_future()
     env = HostEnvironment(directory, lambda name, error: failed.set_result(None))
     server, port = await listen(env)
-    asking = asyncio.ensure_future(ask(port, request))
+    asking = asyncio.ensure_future(send_request(port, request))
     await asyncio.wait([asking, failed], return_when=asyncio.FIRST_COMPLETED)
     server.close()
     await env.close()
@@ -71,7 +71,7 @@ def test_kafka_closes_a_connection_whose_raw_sasl_message_fails():
         broker.loop.set_exception_handler(lambda loop, context: reported.append(context))
         broker.access.sign_in = fail
         client = broker.connect()
-        client.ask("SaslHandshake", 0, {"mechanism": "PLAIN"})
+        client.request("SaslHandshake", 0, {"mechanism": "PLAIN"})
 
         async def sign_in():
             client.send(framed(b"\0ann\0secret"))

@@ -34,18 +34,18 @@ def test_a_user_cannot_move_what_it_may_not_read_into_a_public_prefix(secured, l
     rights = [(each, ResourceType.FILE, "/lent") for each in (Operation.CREATE, Operation.WRITE, Operation.DELETE)]
     mover = secured.add_user("blind-mover", *rights)
 
-    def ask(method, path, op, **parameters):
+    def send_request(method, path, op, **parameters):
         return send(secured, method, f"/webhdfs/v1/lent/{path}", params={"op": op, **parameters}, auth=(mover.user, mover.secret))
 
     def rename(source, target):
-        return ask("PUT", source, "RENAME", destination=f"/lent/{target}")
+        return send_request("PUT", source, "RENAME", destination=f"/lent/{target}")
 
     lender.put_object(**BUCKET, Key="hidden/pub/secret", Body=b"classified")
     assert "the right READ" in rename("hidden", "site").text
-    assert ask("PUT", "site/pub/own", "CREATE", data="true").ok
+    assert send_request("PUT", "site/pub/own", "CREATE", data="true").ok
     for target in ("site/pub", "site/pub/a", "site/pub/.loggos-object"):
         assert "the right READ" in rename("hidden/pub/secret", target).text
-    assert "the right READ" in ask("POST", "site/pub/own", "CONCAT", sources="/lent/hidden/pub/secret").text
+    assert "the right READ" in send_request("POST", "site/pub/own", "CONCAT", sources="/lent/hidden/pub/secret").text
     assert rename("site/pub/own", "site/pub/b").json() == rename("hidden/pub/secret", "site/public").json() == {"boolean": True}
 
 

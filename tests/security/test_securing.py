@@ -21,7 +21,7 @@ from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, consume, create_topic, file_system, produce, wait_brokers
 from tests.chaos.test_released import start_released
 from tests.cli.kit import error_line, loggos, loggos_json
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.operations.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 from tests.skip_ledger import has_released_commit
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.process
 @pytest.mark.full
 @pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
 def test_a_cluster_of_the_last_release_is_upgraded_and_secured_while_it_serves(tmp_path):
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     first = cluster[1]
     secrets = tmp_path / "secrets"

@@ -36,7 +36,7 @@ CREDENTIAL = Credential(hash_secret(b"secret"))
 READS = Grant("user:eve", ResourceType.ZNODE, "/shared", Operation.READ)
 
 
-class Cluster(SimCluster):
+class SecuredSimCluster(SimCluster):
     mode = "mixed"
 
     def config(self, host):
@@ -64,7 +64,7 @@ class Cluster(SimCluster):
 def run_cluster(nodes, scenario):
     """Run `scenario(cluster)` with node 1 or 2 as the leader, and return the errors that stopped nodes."""
     with SimEnvironment(1) as env:
-        cluster = Cluster(env, nodes, Components(services=()), LogRecorder(env.loop.time))
+        cluster = SecuredSimCluster(env, nodes, Components(services=()), LogRecorder(env.loop.time))
 
         def has_users(node):
             return node.is_serving and node.member.replica.level >= UsersStateMachine.LEVEL

@@ -68,7 +68,7 @@ class LockRun(ScenarioRun):
 
         return main
 
-    async def ask(self, client, rng, request):
+    async def request(self, client, rng, request):
         """Return the reply, resuming the session as needed. A create in doubt abandons the session instead."""
         while True:
             with suppress(Disconnected):
@@ -81,15 +81,15 @@ class LockRun(ScenarioRun):
 
     async def contend(self, client, rng, lock):
         """Take the lock once. Then release it, or fall silent."""
-        await self.ask(client, rng, Request("create", lock))
+        await self.request(client, rng, Request("create", lock))
         prefix = f"{lock}/{client.session:032x}{rng.choice(('__lock__', '__rlock__'))}"
-        path = (await self.ask(client, rng, Request("create", prefix, ephemeral=True, sequential=True))).path
+        path = (await self.request(client, rng, Request("create", prefix, ephemeral=True, sequential=True))).path
         name = (path or "").rpartition("/")[2]
-        while name in (queue := (await self.ask(client, rng, Request("children", lock))).children or ()):
+        while name in (queue := (await self.request(client, rng, Request("children", lock))).children or ()):
             if predecessor(queue, name) is None:
                 self.holds.append(Hold(lock, name, client.session, client.now()))
                 if rng.chance(0.3):
-                    await self.ask(client, rng, Request("delete", path))
+                    await self.request(client, rng, Request("delete", path))
                 break
             await asyncio.sleep(0.1)
         await asyncio.sleep(0.1)

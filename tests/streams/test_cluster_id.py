@@ -15,7 +15,7 @@ from tests.chaos.services import add_data_services, kafka, wait_brokers
 from tests.chaos.test_recovery import recover
 from tests.chaos.test_released import start_released
 from tests.cli.kit import DEADLINE_S, loggos
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.operations.backup.test_end_to_end import running
 from tests.skip_ledger import has_released_commit
 from tests.streams.kafka.raw import Raw
@@ -44,7 +44,7 @@ def test_the_first_id_outlasts_several_recoveries_but_no_restore():
 
 @contextmanager
 def two_brokers(folder, source=None):
-    cluster = Cluster(folder, nodes=2)
+    cluster = ProcessCluster(folder, nodes=2)
     add_data_services(cluster)
     try:
         start_released(cluster, source, 1, 2)
@@ -59,7 +59,7 @@ def reported_ids(cluster):
     for node in cluster.nodes.values():
         wait_brokers(node, 2)
         with Raw(kafka(node)["bootstrap.servers"]) as raw:
-            found |= {raw.ask("Metadata", 9, {"topics": []}).cluster_id, raw.ask("DescribeCluster", 0, {}).cluster_id}
+            found |= {raw.request("Metadata", 9, {"topics": []}).cluster_id, raw.request("DescribeCluster", 0, {}).cluster_id}
     return found
 
 

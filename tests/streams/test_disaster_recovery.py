@@ -34,10 +34,10 @@ def recover(log: Log, floor: RecoveryFloor, voters: tuple[int, ...] = (1,)) -> l
 def test_a_transactional_producer_can_start_after_a_recovery(year: int) -> None:
     """Its id and epoch travel to the data process as one 64-bit number."""
     log = Log()
-    issued = log.ask(ReserveProducerIds()) + PRODUCER_ID_BLOCK
+    issued = log.request(ReserveProducerIds()) + PRODUCER_ID_BLOCK
     recover(log, floor_in(year))
-    fresh = log.ask(ReserveProducerIds())
-    mark = log.ask(InitProducer("x", 60_000, fresh))
+    fresh = log.request(ReserveProducerIds())
+    mark = log.request(InitProducer("x", 60_000, fresh))
     outcome = Outcome([0], [mark])
     assert TableOutcomeCodec().decode(TableOutcomeCodec().encode(outcome, True)) == outcome
     assert fresh > issued and mark <= INT64_MAX
@@ -48,7 +48,7 @@ def test_recovering_one_copy_twice_repeats_no_producer_id_or_epoch() -> None:
     first, second = Log(), Log()
     recover(first, floor_in(2026, day=1))
     recover(second, floor_in(2026, day=2))
-    assert second.ask(ReserveProducerIds()) > first.ask(ReserveProducerIds()) + 10**9
+    assert second.request(ReserveProducerIds()) > first.request(ReserveProducerIds()) + 10**9
     earlier, later = first.machine.topics.partitions[P0], second.machine.topics.partitions[P0]
     assert later.leader_epoch > earlier.leader_epoch + 50_000
     assert later.epoch > earlier.epoch + 50_000
@@ -57,10 +57,10 @@ def test_recovering_one_copy_twice_repeats_no_producer_id_or_epoch() -> None:
 def test_counters_rise_and_epochs_fit_32_bits_although_the_clock_went_back() -> None:
     log = Log()
     recover(log, floor_in(2087))
-    producer, before = log.ask(ReserveProducerIds()), log.machine.topics.partitions[P0]
+    producer, before = log.request(ReserveProducerIds()), log.machine.topics.partitions[P0]
     recover(log, floor_in(2026))
     after = log.machine.topics.partitions[P0]
-    assert log.ask(ReserveProducerIds()) > producer + 10**9
+    assert log.request(ReserveProducerIds()) > producer + 10**9
     assert before.leader_epoch < after.leader_epoch <= INT32_MAX
     assert before.epoch < after.epoch <= INT32_MAX
 
@@ -94,10 +94,10 @@ def test_an_idle_transactional_id_gets_a_fresh_producer_id() -> None:
 def test_an_open_transaction_cannot_be_committed_because_it_may_have_lost_records() -> None:
     log = Log()
     old = log.producer()
-    assert log.ask(AddToTxn("x", old, (P0,))) == 0
+    assert log.request(AddToTxn("x", old, (P0,))) == 0
     recover(log, floor_in(2026))
     assert not log.transactions.may_write(*P0, old)
-    assert log.ask(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
+    assert log.request(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
     assert log.begin() == ABORTED_FIRST
     log.marked(P0)
     assert log.state is TransactionState.ABORTED
@@ -107,9 +107,9 @@ def test_an_open_transaction_cannot_be_committed_because_it_may_have_lost_record
 def test_a_decided_transaction_is_completed() -> None:
     log = Log()
     old = log.producer()
-    assert log.ask(AddToTxn("x", old, (P0,))) == log.ask(EndTxn("x", old, True)) == 0
+    assert log.request(AddToTxn("x", old, (P0,))) == log.request(EndTxn("x", old, True)) == 0
     recover(log, floor_in(2026))
-    assert old.producer < log.transactions.first_live_producer <= log.ask(ReserveProducerIds())
+    assert old.producer < log.transactions.first_live_producer <= log.request(ReserveProducerIds())
     assert log.transactions.ids["x"].marker == old
     log.marked(P0)
     assert log.state is TransactionState.COMMITTED

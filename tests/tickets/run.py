@@ -52,7 +52,7 @@ class Client(asyncio.Protocol):
         if not self.answer.done():
             self.answer.set_exception(ConnectionResetError())
 
-    async def ask(self, desk: int) -> str:
+    async def request(self, desk: int) -> str:
         return await self.say(b"take %d" % desk)
 
     async def say(self, line: bytes) -> str:
@@ -116,7 +116,7 @@ class Run(ServiceRun):
         for _ in range(draws.randint(1, 40)):
             desk, asked_s = draws.choice(list(DESKS)), now()
             try:
-                answer = await client.ask(desk)
+                answer = await client.request(desk)
             except OSError:  # TimeoutError is one
                 return
             if not answer.startswith("-"):

@@ -110,7 +110,7 @@ def test_a_nodes_console_shows_what_its_data_process_measures_while_that_says_so
             host, metrics = env.hosts[name], play.cluster.nodes[name].member.metrics
             await ports.network.connect(host.address, PORT, lambda: client)
             for _ in range(3):
-                await client.ask(1)
+                await client.request(1)
             await until(lambda: b"\nloggos_tickets_given_total 3.0\n" in metrics.render())
             host.children[DATA_PROCESS].pause()
             await until(lambda: b"tickets_given" not in metrics.render())

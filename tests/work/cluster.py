@@ -34,7 +34,7 @@ class SteadyEnvironment(SimEnvironment):
         return _Constant(self.trace, self.seed, name) if name.startswith(("network", "disk/")) else super().rng(name)
 
 
-class Cluster:
+class MeteredCluster:
     def __init__(self, env: SimEnvironment, consensus: str, services: Collection[str], components: Components) -> None:
         self.hosts = [env.host(f"n{number}") for number in (1, 2, 3)]
         self.client_host = env.host("client")

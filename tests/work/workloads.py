@@ -16,7 +16,7 @@ from loggos.sim.scenarios.client import ClientHistory, SimClient
 from loggos.sim.scenarios.cluster import ZOOKEEPER_PORT
 from tests.files.simulation import kit as webhdfs
 from tests.streams.simulation import client as kafka
-from tests.work.cluster import SECTIONS, Cluster, SteadyEnvironment
+from tests.work.cluster import SECTIONS, MeteredCluster, SteadyEnvironment
 from tests.work.meter import COLUMNS, Meter
 
 START_S: Final = 5.0  # for the election and the data processes
@@ -28,7 +28,7 @@ CREATE: Final = Request("create", "/a/", bytes(100), sequential=True)
 Round = Callable[[], Awaitable[object]]
 
 
-async def write_znodes(request: Request, writers: int, cluster: Cluster, env: Environment) -> Round:
+async def write_znodes(request: Request, writers: int, cluster: MeteredCluster, env: Environment) -> Round:
     """The first writer is connected to the leader, and the others to each node in turn."""
     servers = [(address, ZOOKEEPER_PORT) for address in cluster.addresses.values()]
     clients = [SimClient(number, servers, 30_000, ClientHistory(), env.loop.time, env.spawner) for number in range(writers)]
@@ -43,23 +43,23 @@ async def write_znodes(request: Request, writers: int, cluster: Cluster, env: En
     return write
 
 
-async def produce(cluster: Cluster, env: Environment, producers: int = 1) -> Round:
+async def produce(cluster: MeteredCluster, env: Environment, producers: int = 1) -> Round:
     """One record with acks=all from each producer in quick succession, to a partition with three replicas."""
     clients = [kafka.Client(env, cluster.addresses) for _ in range(producers)]
-    await clients[0].ask(1, "CreateTopics", {"topics": [{"name": TOPIC, "num_partitions": 1, "replication_factor": 3}]})
+    await clients[0].request(1, "CreateTopics", {"topics": [{"name": TOPIC, "num_partitions": 1, "replication_factor": 3}]})
     await asyncio.sleep(1)
     leader, _ = (await clients[0].leaders(1, TOPIC))[0]
 
     async def send(number: int) -> None:
         await asyncio.sleep(number * PRODUCER_INTERVAL_S)
         data = [{"name": TOPIC, "partition_data": [{"index": 0, "records": kafka.batch([bytes(50)], env.clock.wall_ms())}]}]
-        answer = await clients[number].ask(leader, "Produce", {"acks": -1, "timeout_ms": 1_000, "topic_data": data})
+        answer = await clients[number].request(leader, "Produce", {"acks": -1, "timeout_ms": 1_000, "topic_data": data})
         assert not answer.responses[0].partition_responses[0].error_code, answer
 
     return lambda: asyncio.gather(*map(send, range(producers)))
 
 
-async def fetch(cluster: Cluster, env: Environment) -> Round:
+async def fetch(cluster: MeteredCluster, env: Environment) -> Round:
     """One record that is already committed."""
     send = await produce(cluster, env)
     await send()
@@ -68,39 +68,39 @@ async def fetch(cluster: Cluster, env: Environment) -> Round:
     topics = [{"topic": TOPIC, "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]
 
     async def read() -> None:
-        answer = await client.ask(leader, "Fetch", {"replica_id": -1, "max_wait_ms": 500, "min_bytes": 1, "topics": topics})
+        answer = await client.request(leader, "Fetch", {"replica_id": -1, "max_wait_ms": 500, "min_bytes": 1, "topics": topics})
         assert answer.responses[0].partitions[0].records, answer
 
     return read
 
 
-async def upload(cluster: Cluster, env: Environment) -> Round:
+async def upload(cluster: MeteredCluster, env: Environment) -> Round:
     """A file of 10 KB through WebHDFS, on a connection of its own to the leader's node."""
     client = webhdfs.Client(env, cluster, lambda: cluster.leader)
     numbers = itertools.count()
 
     async def put() -> None:
-        answer = await client.ask("PUT", f"/f{next(numbers)}", "CREATE", bytes(10_000), blocksize=128 << 20)
+        answer = await client.request("PUT", f"/f{next(numbers)}", "CREATE", bytes(10_000), blocksize=128 << 20)
         assert answer.is_done, answer
 
     return put
 
 
-async def rename(cluster: Cluster, env: Environment) -> Round:
+async def rename(cluster: MeteredCluster, env: Environment) -> Round:
     """A rename within one directory through WebHDFS, on a connection of its own to the leader's node."""
     client = webhdfs.Client(env, cluster, lambda: cluster.leader)
     numbers = itertools.count()
-    await client.ask("PUT", "/a/b/f0", "CREATE", b"x", blocksize=128 << 20)
+    await client.request("PUT", "/a/b/f0", "CREATE", b"x", blocksize=128 << 20)
 
     async def move() -> None:
         number = next(numbers)
-        answer = await client.ask("PUT", f"/a/b/f{number}", "RENAME", destination=f"/a/b/f{number + 1}", renameoptions="NONE")
+        answer = await client.request("PUT", f"/a/b/f{number}", "RENAME", destination=f"/a/b/f{number + 1}", renameoptions="NONE")
         assert answer.is_done, answer
 
     return move
 
 
-async def idle(cluster: Cluster, env: Environment) -> Round:
+async def idle(cluster: MeteredCluster, env: Environment) -> Round:
     """One second without clients."""
     return partial(asyncio.sleep, 1)
 
@@ -108,7 +108,7 @@ async def idle(cluster: Cluster, env: Environment) -> Round:
 class Workload(NamedTuple):
     """`operations` is their number in one round."""
 
-    prepare: Callable[[Cluster, Environment], Awaitable[Round]]
+    prepare: Callable[[MeteredCluster, Environment], Awaitable[Round]]
     rounds: int
     operations: int = 1
     services: tuple[str, ...] = ()
@@ -154,7 +154,7 @@ def measure(workload: Workload, components: Components | None = None) -> Work:
         await cluster.client_host.start(run_client)
 
     with SteadyEnvironment(seed=0) as simulation:
-        cluster = Cluster(simulation, workload.consensus, workload.services, components or Components())
+        cluster = MeteredCluster(simulation, workload.consensus, workload.services, components or Components())
         meter = Meter({host.name for host in cluster.hosts}, simulation.loop.time)
         simulation.run(scenario(), limit_s=120)
     assert not simulation.failures, simulation.failures

@@ -124,8 +124,8 @@ async def run(farm: Farm, session: aiohttp.ClientSession | BalancedSession, step
         url = farm.url(url).replace("USER", farm.service.replace("://", "://me:secret@"))
         url = url if "://" in url.partition("?")[0] else farm.service + url
         try:
-            ask = getattr(session, method) if method.islower() else partial(session.request, method)
-            async with ask(url, **made) as answer:
+            send_request = getattr(session, method) if method.islower() else partial(session.request, method)
+            async with send_request(url, **made) as answer:
                 got.append(shown(answer, await answer.text()))
         except Exception as error:
             got.append((type(error), getattr(error, "status", None), type(error.__cause__)))

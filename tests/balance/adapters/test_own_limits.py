@@ -30,7 +30,7 @@ async def taken(get: Get, server: Backend) -> AsyncIterator[None]:
     await asyncio.wait([first])
 
 
-async def ask_httpx(server: Backend, pool: Pool, limits: dict[str, Any]) -> None:
+async def get_with_httpx(server: Backend, pool: Pool, limits: dict[str, Any]) -> None:
     below = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_connections=1))
     client = httpx.AsyncClient(transport=AsyncBalancedTransport(pool, below), base_url="http://users")
     async with httpx.AsyncClient(transport=below, timeout=None) as plain, taken(plain.get, server):
@@ -42,7 +42,7 @@ async def read(session: aiohttp.ClientSession, url: str) -> None:
     await session.get(url)
 
 
-async def ask_aiohttp(server: Backend, pool: Pool, limits: dict[str, Any]) -> None:
+async def get_with_aiohttp(server: Backend, pool: Pool, limits: dict[str, Any]) -> None:
     connector = aiohttp.TCPConnector(limit=1)
     async with aiohttp.ClientSession(connector=connector) as plain, taken(lambda url: read(plain, url), server):
         with pytest.raises(asyncio.TimeoutError):
@@ -50,23 +50,23 @@ async def ask_aiohttp(server: Backend, pool: Pool, limits: dict[str, Any]) -> No
 
 
 @pytest.mark.parametrize(
-    ("ask", "limits", "plan"),
+    ("send_request", "limits", "plan"),
     [
-        (ask_httpx, {"pool": 0.05}, CallPlan()),
-        (ask_httpx, {}, CallPlan(try_timeout_s=0.05)),
-        (ask_httpx, {}, CallPlan(deadline_s=0.05)),
-        (ask_aiohttp, {"total": 0.05}, CallPlan()),
-        (ask_aiohttp, {"connect": 0.05}, CallPlan()),
-        (ask_aiohttp, {}, CallPlan(try_timeout_s=0.05)),
-        (ask_aiohttp, {}, CallPlan(deadline_s=0.05)),
+        (get_with_httpx, {"pool": 0.05}, CallPlan()),
+        (get_with_httpx, {}, CallPlan(try_timeout_s=0.05)),
+        (get_with_httpx, {}, CallPlan(deadline_s=0.05)),
+        (get_with_aiohttp, {"total": 0.05}, CallPlan()),
+        (get_with_aiohttp, {"connect": 0.05}, CallPlan()),
+        (get_with_aiohttp, {}, CallPlan(try_timeout_s=0.05)),
+        (get_with_aiohttp, {}, CallPlan(deadline_s=0.05)),
     ],
 )
-def test_no_server_is_blamed(ask: Get, limits: dict[str, float], plan: CallPlan) -> None:
+def test_no_server_is_blamed(send_request: Get, limits: dict[str, float], plan: CallPlan) -> None:
     async def scenario() -> None:
         async with Backend() as server:
             server.behaviour.hang = True
             pool = Pool([server.address], plan=plan)
-            await ask(server, pool, limits)
+            await send_request(server, pool, limits)
             status = pool.status()[0]
             assert (status.succeeded, status.failed, status.given_up) == (0, 0, 1)
             assert len(server.behaviour.served) == 1

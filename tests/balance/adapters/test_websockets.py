@@ -67,11 +67,11 @@ def test_sockets_are_spread_and_count_until_they_are_closed() -> None:
             first = await session.ws_connect("/chat", protocols=["chat"])
             async with session.ws_connect("ws://users/chat") as second:
                 assert counts(pool) == [1, 1], "the second goes where the first is not"
-                heard = []
+                received = []
                 for socket in (first, second):
                     await socket.send_str("hello")
-                    heard.append(await socket.receive_str())
-                assert sorted(heard) == sorted(f"{chat.address} hello" for chat in (one, other))
+                    received.append(await socket.receive_str())
+                assert sorted(received) == sorted(f"{chat.address} hello" for chat in (one, other))
             assert sum(counts(pool)) == 1 and first.protocol == "chat"
             await first.close()
             assert counts(pool) == [0, 0] and one.hosts == other.hosts == ["users"]

@@ -132,11 +132,11 @@ def test_in_a_call(send: Send, blamed: bool) -> None:
         async with Backend() as server:
             pool = Pool([server.address])
 
-            async def ask(endpoint: Endpoint) -> None:
+            async def send_request(endpoint: Endpoint) -> None:
                 await send(f"http://{endpoint.name}/")
 
             with pytest.raises(Exception):  # noqa: B017
-                await pool.call(ask)
+                await pool.call(send_request)
             status = pool.status()[0]
             assert (status.failed, status.given_up) == ((1, 0) if blamed else (0, 1))
 

@@ -39,32 +39,32 @@ class Noted(Policy):
     """Takes turns, asks for probes as instructed, and notes all it hears."""
 
     def __init__(self, probes: Sequence[str] = ()) -> None:
-        self.probes, self.turn, self.heard = probes, 0, list[tuple[object, ...]]()
+        self.probes, self.turn, self.received = probes, 0, list[tuple[object, ...]]()
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
-        self.heard.append(("update", *(endpoint.name for endpoint in endpoints)))
+        self.received.append(("update", *(endpoint.name for endpoint in endpoints)))
 
     def pick(self, now_s: float, among: Sequence[Endpoint], key: bytes | None = None) -> Endpoint | None:
         self.turn += 1
         return among[self.turn % len(among)] if among else None
 
     def started(self, name: str, now_s: float) -> None:
-        self.heard.append(("started", name, now_s))
+        self.received.append(("started", name, now_s))
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
-        self.heard.append(("finished", name, now_s, latency_s, ok, report))
+        self.received.append(("finished", name, now_s, latency_s, ok, report))
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         return self.probes
 
     def probed(self, name: str, now_s: float, report: Report) -> None:
-        self.heard.append(("probed", name, now_s, report))
+        self.received.append(("probed", name, now_s, report))
 
 
 def replayed(scenario: FarmScenario, noted: Noted) -> list[tuple[object, ...]]:
     result = run(scenario, lambda _: noted, streams(1))
     assert result.failed + len(result.latencies) + result.unanswered == scenario.arrivals
-    return noted.heard
+    return noted.received
 
 
 def recording(
@@ -76,8 +76,8 @@ def recording(
 
 def test_a_recording_is_replayed_with_the_life_of_every_request() -> None:
     """Two servers, the second at half speed; by turns s1, s0, s1."""
-    heard = replayed(recording([10.0, 11.0, 11.5], [1.0, 1.0, 1.0], (FarmServer("s0"), FarmServer("s1", 0.5))), Noted())
-    assert heard == [
+    delivered = replayed(recording([10.0, 11.0, 11.5], [1.0, 1.0, 1.0], (FarmServer("s0"), FarmServer("s1", 0.5))), Noted())
+    assert delivered == [
         ("update", "s0", "s1"),
         ("started", "s1", 0.0),
         ("started", "s0", 1.0),
@@ -90,8 +90,8 @@ def test_a_recording_is_replayed_with_the_life_of_every_request() -> None:
 
 def test_probes_are_answered_with_the_load_halfway_and_cost_work() -> None:
     scenario = recording([0.0, 0.5], [2.0, 0.0], equal_servers(1), probe_delay_s=0.2, probe_work_s=0.25)
-    heard = [event for event in replayed(scenario, Noted(["s0"])) if event[0] in ("probed", "finished")]
-    assert heard == [
+    delivered = [event for event in replayed(scenario, Noted(["s0"])) if event[0] in ("probed", "finished")]
+    assert delivered == [
         ("probed", "s0", 0.2, Report(1, 0.0)),
         ("probed", "s0", 0.7, Report(2, 0.0)),
         ("finished", "s0", 2.0, 2.0, True, Report(1, 2.0)),
@@ -101,29 +101,31 @@ def test_probes_are_answered_with_the_load_halfway_and_cost_work() -> None:
 
 def test_a_server_that_dies_answers_with_errors_and_comes_back_empty() -> None:
     dies = ServerFailure("s0", FailureKind.DIES, 1.5, 3.0)
-    heard = replayed(recording([0.0, 1.25, 2.0, 4.0], [1.0, 1.0, 1.0, 1.0], equal_servers(1), failures=(dies,)), Noted(["s0"]))
-    assert [event for event in heard if event[0] == "finished"] == [
+    delivered = replayed(
+        recording([0.0, 1.25, 2.0, 4.0], [1.0, 1.0, 1.0, 1.0], equal_servers(1), failures=(dies,)), Noted(["s0"])
+    )
+    assert [event for event in delivered if event[0] == "finished"] == [
         ("finished", "s0", 1.0, 1.0, True, Report(0, 1.0)),
         ("finished", "s0", 1.5, 0.25, False, None),  # lost
         ("finished", "s0", 2.0, 0.0, False, None),  # refused
         ("finished", "s0", 5.0, 1.0, True, Report(0, 1.0)),
     ]
-    assert [event[2] for event in heard if event[0] == "probed"] == [0.0, 1.25, 4.0]
+    assert [event[2] for event in delivered if event[0] == "probed"] == [0.0, 1.25, 4.0]
 
 
 def test_a_server_that_stalls_continues_later_and_one_that_slows_is_late() -> None:
     stalls = ServerFailure("s0", FailureKind.STALLS, 0.5, 3.0)
-    heard = replayed(recording([0.0, 1.0], [1.0, 1.0], equal_servers(1), failures=(stalls,)), Noted(["s0"]))
-    assert [event[2] for event in heard if event[0] == "finished"] == [3.5, 4.5]
-    assert [event[2] for event in heard if event[0] == "probed"] == [0.0], "who stalls answers no probe"
+    delivered = replayed(recording([0.0, 1.0], [1.0, 1.0], equal_servers(1), failures=(stalls,)), Noted(["s0"]))
+    assert [event[2] for event in delivered if event[0] == "finished"] == [3.5, 4.5]
+    assert [event[2] for event in delivered if event[0] == "probed"] == [0.0], "who stalls answers no probe"
     slows = ServerFailure("s0", FailureKind.SLOWS, 0.5, 2.5, factor=0.25)
-    heard = replayed(recording([0.0], [2.0], equal_servers(1), failures=(slows,)), Noted())
-    assert heard[-1] == ("finished", "s0", 3.5, 3.5, True, Report(0, 3.5))
+    delivered = replayed(recording([0.0], [2.0], equal_servers(1), failures=(slows,)), Noted())
+    assert delivered[-1] == ("finished", "s0", 3.5, 3.5, True, Report(0, 3.5))
 
 
 def test_what_takes_too_long_is_given_up_and_the_server_does_not_know() -> None:
-    heard = replayed(recording([0.0, 1.0], [3.0, 0.5], equal_servers(1), timeout_s=2.5), Noted())
-    assert heard[2:] == [
+    delivered = replayed(recording([0.0, 1.0], [3.0, 0.5], equal_servers(1), timeout_s=2.5), Noted())
+    assert delivered[2:] == [
         ("started", "s0", 1.0),
         ("finished", "s0", 2.5, 2.5, False, None),
         ("finished", "s0", 3.5, 2.5, False, None),  # behind the first one

@@ -68,9 +68,9 @@ def test_the_load_is_offered_work_over_capacity() -> None:
 
 def test_a_result_of_next_to_nothing_gives_no_figures() -> None:
     result = FarmResult(array("d", [1.0, 2.0]), array("d", [0.0, 1.0]), (), (), failed=0, unanswered=0, probes=0, events=0)
-    for ask in (result.row, lambda: result.mean, lambda: result.quantile(0.5)):
+    for send_request in (result.row, lambda: result.mean, lambda: result.quantile(0.5)):
         with pytest.raises(InputError, match="2 requests succeeded"):
-            ask()
+            send_request()
     whole = FarmResult(array("d", range(1, 102)), array("d", range(101)), (), (), failed=0, unanswered=0, probes=0, events=0)
     assert whole.row() == pytest.approx((51.0, 51.0, 100.0, 100.9))
     assert list(whole.during(10.0, 13.0)) == [11.0, 12.0, 13.0] and list(whole.during(99.5, 1e9)) == [101.0]

@@ -34,9 +34,9 @@ async def stays(env: Environment, given: bytes) -> None:
         client.transport.close()
 
 
-async def until_said(heard: Recorder, said: bytes) -> None:
-    await heard.until_bytes(len(said))
-    assert bytes(heard.received) == said
+async def until_said(delivered: Recorder, said: bytes) -> None:
+    await delivered.until_bytes(len(said))
+    assert bytes(delivered.received) == said
 
 
 @pytest.fixture
@@ -46,12 +46,12 @@ def path(tmp_path: object) -> str:
 
 async def start_staying(env: Environment, path: str) -> tuple[ChildProcess, Recorder]:
     """The child, and what it says."""
-    heard = Recorder()
-    server = await env.network.listen_local(path, lambda: heard)
+    delivered = Recorder()
+    server = await env.network.listen_local(path, lambda: delivered)
     child = await env.children.start(stays, path.encode(), "a")
-    await until_said(heard, b"here")
+    await until_said(delivered, b"here")
     server.close()
-    return child, heard
+    return child, delivered
 
 
 def test_a_child_runs_its_program_on_a_directory_of_its_own(site: Platform) -> None:
@@ -73,21 +73,21 @@ def test_what_ended_a_child_is_reported(site: Platform) -> None:
 
 def test_a_child_that_is_stopped_puts_its_things_in_order(site: Platform, path: str) -> None:
     async def program(env: Environment) -> None:
-        child, heard = await start_staying(env, path)
+        child, delivered = await start_staying(env, path)
         child.stop()
         await child.wait()
-        await until_said(heard, b"here, and gone")
+        await until_said(delivered, b"here, and gone")
 
     site.run(program)
 
 
 def test_a_child_that_is_killed_does_not(site: Platform, path: str) -> None:
     async def program(env: Environment) -> None:
-        child, heard = await start_staying(env, path)
+        child, delivered = await start_staying(env, path)
         child.kill()
         assert "killed" in await child.wait()
-        await heard.until("lost")
-        assert bytes(heard.received) == b"here"
+        await delivered.until("lost")
+        assert bytes(delivered.received) == b"here"
         child.kill()
 
     site.run(program)

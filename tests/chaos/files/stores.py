@@ -4,15 +4,15 @@ import http.client
 import json
 
 from loggos.node.ports import WEBHDFS
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 
 
-class Stores(Cluster):
+class Stores(ProcessCluster):
     def configuration(self, node, coordination):
         section = f'[files]\nport = {node.ports.zookeeper + WEBHDFS}\nsuperuser = "admin"\nscrub_bytes_per_s = 1000000000\n'
         return super().configuration(node, coordination) + section
 
-    def ask(self, node, method, path, op, body=None):
+    def request(self, node, method, path, op, body=None):
         """Status and body; 0 where no answer came."""
         connection = http.client.HTTPConnection(HOST, self[node].ports.zookeeper + WEBHDFS, timeout=120)
         try:
@@ -25,7 +25,7 @@ class Stores(Cluster):
             connection.close()
 
     def is_recovered(self):
-        (status, nodes), (other, fsck) = self.ask(1, "GET", "/", "GETNODES"), self.ask(1, "GET", "/", "FSCK")
+        (status, nodes), (other, fsck) = self.request(1, "GET", "/", "GETNODES"), self.request(1, "GET", "/", "FSCK")
         if (status, other) != (200, 200):
             return False
         report, live = json.loads(fsck)["Fsck"], sum(each["capacity"] > 0 for each in json.loads(nodes)["Nodes"])

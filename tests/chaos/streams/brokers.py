@@ -10,11 +10,11 @@ import psutil
 
 from loggos.node.ports import DATA, KAFKA
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
-from tests.interop.cluster import HOST, Cluster, Node
+from tests.interop.cluster import HOST, Node, ProcessCluster
 from tests.waiting import wait_for
 
 
-class Brokers(Cluster):
+class Brokers(ProcessCluster):
     """A `Cluster` with streams."""
 
     def configuration(self, node: Node, coordination: Mapping[str, object]) -> str:

@@ -25,7 +25,7 @@ def cluster():
 
 def test_a_producer_sends_offsets_after_it_has_dropped_the_groups_coordinator(cluster):
     with Raw(cluster.nodes[0]["kafka"]) as raw:
-        coordinator = raw.ask("FindCoordinator", 1, {"key": "g"}).node_id
+        coordinator = raw.request("FindCoordinator", 1, {"key": "g"}).node_id
     reader = consumer(cluster.kafka, "g")
     group = reader.consumer_group_metadata()
     reader.close()
@@ -68,7 +68,7 @@ def test_a_producer_leaves_a_leader_whose_control_process_is_stopped(nodes):
 
     def leader(node):
         with Raw(nodes[node - 1]["kafka"]) as raw:
-            return raw.ask("Metadata", 8, {"topics": [{"name": "t"}]}).topics[0].partitions[0].leader_id
+            return raw.request("Metadata", 8, {"topics": [{"name": "t"}]}).topics[0].partitions[0].leader_id
 
     produce()
     former = leader(1)

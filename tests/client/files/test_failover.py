@@ -36,17 +36,17 @@ def test_a_machine_that_is_gone_is_given_up_by_tcp_and_not_by_the_timeout(hears_
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as thread:
         connections, origin = ConnectionPool(), f"http://127.0.0.1:{server.getsockname()[1]}"
 
-        def ask():
+        def send_request():
             with connections.exchange(origin, "GET", "/", None, 120) as reply:
                 reply.read()
 
-        first = thread.submit(ask)
+        first = thread.submit(send_request)
         with server.accept()[0] as link:
             link.recv(1000)
             link.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
             first.result()
             hears_request or deafen(link)
-            second = thread.submit(ask)
+            second = thread.submit(send_request)
             if hears_request:
                 link.recv(1000)
                 deafen(link)

@@ -58,7 +58,7 @@ def test_learners_keep_no_leader_in_office_and_confirm_no_read() -> None:
     script = Script(learners=[4, 5])
     script.isolate(2)
     script.isolate(3)
-    context = script.ask_read(script[1])
+    context = script.request_read(script[1])
     script.run(ELECTION_TIMEOUT_MS)
     assert not script[1].engine.is_leading()
     assert script[1].reads == [(context, REFUSED)]
@@ -104,7 +104,7 @@ def test_the_last_voter_leads_without_learning_that_the_removal_was_committed() 
 def test_a_sole_voter_answers_the_read_of_a_learner() -> None:
     """etcd-io/etcd#10589: the leader took the request for its own."""
     script = Script(voters=1, learners=[2])
-    context = script.ask_read(script[2])
+    context = script.request_read(script[2])
     script.flush()
     assert script[2].reads == [(context, 1)] and script[1].reads == []
 
@@ -115,7 +115,7 @@ def test_a_waiting_read_is_answered_when_a_removal_lowers_the_quorum(voters: int
     script = Script(voters=voters)
     for node in range(voters // 2 + 1, voters + 1):
         script.isolate(node)
-    context = script.ask_read(script[1])
+    context = script.request_read(script[1])
     script.flush()
     assert script[1].reads == []
     assert script.change(1, range(1, voters))
@@ -126,13 +126,13 @@ def test_a_waiting_read_is_answered_when_a_removal_lowers_the_quorum(voters: int
 def test_a_repeated_request_and_old_replies_confirm_no_later_read() -> None:
     """etcd-io/etcd#20418: they released the reads that were queued before the repetition, at a replaced leader."""
     script = Script()
-    script.ask_read(script[2])
+    script.request_read(script[2])
     (request,) = script.network
     replies = script.exchange(1, 2, 3, only=lambda message: not isinstance(message, AppendReply))
     script.deliver(replies.pop())
     assert script.campaign(2, term=2, asking=[3])
     script.replicate(2, to=[3])
-    context = script.ask_read(script[1])
+    context = script.request_read(script[1])
     for packet in [request, *replies]:
         script.deliver(packet)
     script.flush()

@@ -31,7 +31,7 @@ def test_a_node_that_cannot_campaign_gives_up_a_silent_leader(obstacle: str) -> 
     script.replicate(1, to=[2, 3])
     assert script[3].engine.status().leader == 1
     script.isolate(3)
-    context = script.ask_read(script[3])
+    context = script.request_read(script[3])
     script.run(ELECTION_TIMEOUT_MS + ELECTION_JITTER_MS)
     assert script[3].engine.status().leader == NO_NODE
     assert script[3].reads == [(context, REFUSED)]

@@ -246,7 +246,7 @@ def read_at_a_leader_that_lacks_the_commit_index(engine: type[Raft]) -> None:
     script.write(1, b"acknowledged")
     script.commit_unannounced(1, 2, 3)
     assert script.campaign(2, term=2, asking=[3, 4])
-    context = script.ask_read(script[2])
+    context = script.request_read(script[2])
     script.replicate(2, to=[3, 4])
     assert script[2].reads == [(context, 3)]
 
@@ -256,7 +256,7 @@ def read_at_a_replaced_leader(engine: type[Raft]) -> None:
     script = diverged(engine)
     script.write(2, b"four", b"five")
     script.replicate(2, to=[3])
-    context = script.ask_read(script[1])
+    context = script.request_read(script[1])
     script.replicate(1, to=[2, 3])
     assert script[1].reads == [(context, -1)]
 
@@ -268,7 +268,7 @@ def read_after_a_follower_has_committed_first(engine: type[Raft]) -> None:
     for packet in [packet for packet in script.network if packet.to == 2]:
         script.deliver(packet)
     assert script[2].state and not script[1].state
-    context = script.ask_read(script[1])
+    context = script.request_read(script[1])
     script.replicate(1, to=[3])
     assert script[1].reads == [(context, 2)]
 

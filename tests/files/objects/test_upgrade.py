@@ -11,7 +11,7 @@ from tests.chaos.services import add_data_services, file_system, webhdfs_url
 from tests.chaos.test_released import start_released
 from tests.files.s3.kit import boto_client
 from tests.files.webhdfs.asking import SUPERUSER
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.operations.members.test_mixed_releases import responding_stores
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for
@@ -32,7 +32,7 @@ def upgrade(cluster, node):
 @pytest.mark.full
 @pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
 def test_released_files_are_objects_and_writes_wait_for_the_upgrade(tmp_path):
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     s3 = boto_client(webhdfs_url(cluster[1]).removesuffix("/webhdfs/v1"), SUPERUSER)
     try:
@@ -58,7 +58,7 @@ def test_released_files_are_objects_and_writes_wait_for_the_upgrade(tmp_path):
 @pytest.mark.full
 @pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
 def test_reserved_names_wait_for_the_upgrade(tmp_path):
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     refusals = {"a/b": "KeyConflict", "d": "KeyConflict", "/a": "level 7", "c/": "level 7"}
 

@@ -67,7 +67,7 @@ async def test_a_part_copied_from_a_single_replica_is_acknowledged_with_two(play
 async def test_a_large_put_is_invisible_until_its_end_and_leaves_no_block_if_it_loses(play):
     finish = await start(play, "PUT", "/box/k", data(9_000), {"If-None-Match": "*"})
     await play.until(lambda: len(play.machine.blocks.all))
-    assert (await play.ask("GET", "/box/k", "GETFILESTATUS")).status == 404
+    assert (await play.request("GET", "/box/k", "GETFILESTATUS")).status == 404
     await play.ok("PUT", "/box/k")
     assert (await finish()).status == 412
     await play.until(lambda: not len(play.machine.blocks.all) and not len(play.machine.leases.all))

@@ -141,5 +141,5 @@ async def test_the_age_of_a_restored_object_counts_from_its_restore(play):
         await play.ok("PUT", f"/box/{key}")
     jump(play, 2 * DAY_MS)
     await play.do("PUT", "/box/restored", "RESTORES3METADATA", stored.encode({}))
-    assert (await play.ask("PUT", "/box", "RESTORES3METADATA", stored.encode({stored.LIFECYCLE: b"?"}))).status == 400
+    assert (await play.request("PUT", "/box", "RESTORES3METADATA", stored.encode({stored.LIFECYCLE: b"?"}))).status == 400
     assert await left_by(play, rule()) == ["restored"]

@@ -14,7 +14,7 @@ from tests.files.s3.test_public_reads import DENIED, PUBLIC, policy, statement, 
 
 
 async def is_restored(play, path, name, value):
-    return (await play.ask("PUT", path, "RESTORES3METADATA", stored.encode({name: value}))).status == 200
+    return (await play.request("PUT", path, "RESTORES3METADATA", stored.encode({name: value}))).status == 200
 
 
 @s3_story()

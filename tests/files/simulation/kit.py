@@ -153,13 +153,13 @@ class Client:
         exchange.say(h11.Request(method=method, target=f"/webhdfs/v1{quote(path)}?{query}", headers=list(lines.items())))
         return exchange
 
-    async def ask(self, method, path, op, body=b"", **parameters):
+    async def request(self, method, path, op, body=b"", **parameters):
         exchange = await self.begin(method, path, op, len(body), **parameters)
         exchange.send(body)
         return await exchange.end(self.patience_s)
 
     async def insist(self, method, path, op, **parameters):
         """For what may be done twice."""
-        while not (answer := await self.ask(method, path, op, **parameters)).is_done:  # noqa: ASYNC110
+        while not (answer := await self.request(method, path, op, **parameters)).is_done:  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         return answer

@@ -49,7 +49,7 @@ class Play(Client):
                 await asyncio.sleep(0.05)
 
     async def do(self, *request, **parameters):
-        answer = await self.ask(*request, **parameters)
+        answer = await self.request(*request, **parameters)
         assert answer.is_done, answer
         return answer
 

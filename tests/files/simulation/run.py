@@ -96,7 +96,7 @@ class Run(ServiceRun):
             user.client = client
             for path in user.known:
                 await user.check(path, must_answer=True)
-        shared = await client.ask("GET", SHARED, "OPEN")
+        shared = await client.request("GET", SHARED, "OPEN")
         for what in judge_shared(shared.body if shared.is_done else b"", self.users):
             self.violate("shared", what)
         if not (await client.insist("GET", "/", "FSCK")).json["healthy"]:

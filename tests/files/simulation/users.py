@@ -27,7 +27,7 @@ class User:
     async def work(self):
         await self.client.insist("PUT", f"{self.home}/d", "MKDIRS")
         await self.client.insist("PUT", self.home, "ALLOWSNAPSHOT")
-        await self.client.ask("PUT", SHARED, "CREATE")
+        await self.client.request("PUT", SHARED, "CREATE")
         steps = [self.create] * 3 + [self.append, self.share, self.read] * 2 + [self.truncate, self.rename, self.delete]
         steps += [self.break_off, self.snapshot, self.replicate, self.intrude, self.lose_lock]
         while not self.run.is_ending:
@@ -62,7 +62,7 @@ class User:
     async def upload(self, method, path, op, data, **parameters):
         """At once, or so slowly that faults come between its packets."""
         if self.draws.chance(0.6):
-            return await self.client.ask(method, path, op, data, **parameters)
+            return await self.client.request(method, path, op, data, **parameters)
         exchange = await self.client.begin(method, path, op, **parameters)
         for at in range(0, len(data), 5_000):
             exchange.send(data[at : at + 5_000])
@@ -71,7 +71,7 @@ class User:
 
     async def check(self, path, must_answer=False):
         """An upload that has failed may stand as an empty file until its lease is over."""
-        answer, may = await self.client.ask("GET", path, "OPEN"), self.known[path]
+        answer, may = await self.client.request("GET", path, "OPEN"), self.known[path]
         found = answer.body if answer.is_done else None
         if not answer.is_done and answer.status != 404:
             if must_answer:
@@ -102,27 +102,27 @@ class User:
         await self.check(self.draws.choice(list(self.known)))
         path, content = self.existing()
         start, size = self.draws.randint(0, len(content)), self.draws.randint(0, len(content))
-        answer = await self.client.ask("GET", path, "OPEN", offset=start, length=size)
+        answer = await self.client.request("GET", path, "OPEN", offset=start, length=size)
         if answer.is_done and answer.body != content[start : start + size]:
             self.run.violate("content", f"{size} bytes of {path} at {start} are others")
 
     async def truncate(self):
         path, old = self.existing()
         length = self.draws.randint(0, len(old))
-        self.note(await self.client.ask("POST", path, "TRUNCATE", newlength=length), {path: old[:length]})
+        self.note(await self.client.request("POST", path, "TRUNCATE", newlength=length), {path: old[:length]})
 
     async def rename(self):
         (path, content), (target, _) = self.existing(), self.fresh()
-        answer = await self.client.ask("PUT", path, "RENAME", destination=target, renameoptions="NONE")
+        answer = await self.client.request("PUT", path, "RENAME", destination=target, renameoptions="NONE")
         self.note(answer, {path: None, target: content})
 
     async def delete(self):
         path, _ = self.existing()
-        self.note(await self.client.ask("DELETE", path, "DELETE"), {path: None})
+        self.note(await self.client.request("DELETE", path, "DELETE"), {path: None})
 
     async def replicate(self):
-        await self.client.ask("PUT", self.existing()[0], "SETREPLICATION", replication=self.draws.choice((2, 3)))
-        await self.client.ask("PUT", "/", self.draws.choice(("BALANCE", "SCRUB")), threshold=0)
+        await self.client.request("PUT", self.existing()[0], "SETREPLICATION", replication=self.draws.choice((2, 3)))
+        await self.client.request("PUT", "/", self.draws.choice(("BALANCE", "SCRUB")), threshold=0)
 
     async def break_off(self):
         path, _ = self.draws.choice((self.existing, self.fresh))()
@@ -133,14 +133,14 @@ class User:
 
     async def snapshot(self):
         self.count += 1
-        answer = await self.client.ask("PUT", self.home, "CREATESNAPSHOT", snapshotname=f"s{self.count}")
+        answer = await self.client.request("PUT", self.home, "CREATESNAPSHOT", snapshotname=f"s{self.count}")
         if answer.is_done:
             self.snapshots.append(f"s{self.count}")
             self.known |= {answer.json + path.removeprefix(self.home): self.known[path] for path in self.certain()}
         if len(self.snapshots) > 2:
             name = self.snapshots.pop(0)
             self.known = {path: may for path, may in self.known.items() if f"/{name}/" not in path}
-            await self.client.ask("DELETE", self.home, "DELETESNAPSHOT", snapshotname=name)
+            await self.client.request("DELETE", self.home, "DELETESNAPSHOT", snapshotname=name)
 
     async def intrude(self):
         """A second writer, once the first is seen to have the lease."""
@@ -148,7 +148,7 @@ class User:
         first = await self.client.begin("PUT", path, "CREATE")
         first.send(data)
         await asyncio.sleep(0.2)
-        second = await self.client.ask("POST", path, "APPEND", b"intruder")
+        second = await self.client.request("POST", path, "APPEND", b"intruder")
         self.note(await first.end(self.client.patience_s), {path: data})
         if second.is_done:
             self.run.violate("writer", f"{path} had two at once")

@@ -24,7 +24,7 @@ def request(method, url, body=None, follows=True):
     return reply.status, json.loads(text) if text.startswith("{") else text, location
 
 
-def ask(server, op, path, user=SUPERUSER, **parameters):
+def send_request(server, op, path, user=SUPERUSER, **parameters):
     """Status, and the body or the exception's name. An upload has three bytes."""
     url = f"{server}/webhdfs/v1{path}?{urlencode({'op': op, 'user.name': user, **parameters})}"
     status, body, _ = request(METHODS[op], url, b"abc" if op in ("CREATE", "APPEND") else None)

@@ -41,7 +41,7 @@ class SecuredPlay(Play):
         await self.change(ChangeGrants(add=tuple(grant(f"user:{name}") for grant in grants)))
 
     async def send(self, user, op, path, body=b"", **parameters):
-        return await self.ask(METHODS[op], path, op, body, headers=basic(user), **parameters)
+        return await self.request(METHODS[op], path, op, body, headers=basic(user), **parameters)
 
     async def may(self, user, op, path, body=b"", **parameters):
         """Whether the request succeeds. It must not fail for any reason but a missing right."""

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.client.files.servers import file_server, hdfs
-from tests.files.webhdfs.asking import SUPERUSER, ask
+from tests.files.webhdfs.asking import SUPERUSER, send_request
 
 __all__ = ["file_server", "hdfs"]
 
@@ -30,16 +30,16 @@ def drawn(rng, top):
 
 def state(server, path):
     found = {}
-    for each in ask(server, "LISTSTATUS", path)[1]["FileStatuses"]["FileStatus"]:
+    for each in send_request(server, "LISTSTATUS", path)[1]["FileStatuses"]["FileStatus"]:
         child = f"{path}/{each['pathSuffix']}"
-        acl = ask(server, "GETACLSTATUS", child)[1]["AclStatus"]["entries"]
-        found[child] = each["owner"], each["permission"], each["length"], acl, ask(server, "LISTXATTRS", child)
+        acl = send_request(server, "GETACLSTATUS", child)[1]["AclStatus"]["entries"]
+        found[child] = each["owner"], each["permission"], each["length"], acl, send_request(server, "LISTXATTRS", child)
         found |= state(server, child) if each["type"] == "DIRECTORY" else {}
     return found
 
 
 def changed(server, top):
-    report = ask(server, "GETSNAPSHOTDIFF", top, oldsnapshotname="half", snapshotname="")[1]["SnapshotDiffReport"]
+    report = send_request(server, "GETSNAPSHOTDIFF", top, oldsnapshotname="half", snapshotname="")[1]["SnapshotDiffReport"]
     return {(each["type"], each["sourcePath"], each.get("targetPath")) for each in report["diffList"]}
 
 
@@ -47,13 +47,17 @@ def steps(servers, seed):
     """Each operation with both answers, and both states after it."""
     rng, top = random.Random(seed), f"/{seed}"
     for server in servers:
-        ask(server, "MKDIRS", top, permission=777)
-        ask(server, "ALLOWSNAPSHOT", top)
+        send_request(server, "MKDIRS", top, permission=777)
+        send_request(server, "ALLOWSNAPSHOT", top)
     for number in range(40):
         for server in servers if number == 20 else ():
-            ask(server, "CREATESNAPSHOT", top, snapshotname="half")
+            send_request(server, "CREATESNAPSHOT", top, snapshotname="half")
         op, path, user, given = step = drawn(rng, top)
-        yield step, [ask(server, op, path, user, **given) for server in servers], [state(server, top) for server in servers]
+        yield (
+            step,
+            [send_request(server, op, path, user, **given) for server in servers],
+            [state(server, top) for server in servers],
+        )
 
 
 def outcome(answer):

@@ -3,7 +3,7 @@
 import pytest
 
 from loggos.testing import start_cluster
-from tests.files.webhdfs.asking import METHODS, SUPERUSER, ask
+from tests.files.webhdfs.asking import METHODS, SUPERUSER, send_request
 
 pytestmark = pytest.mark.process
 GOOD = {
@@ -41,17 +41,17 @@ def test_odd_paths_and_parameters_are_answered(server):
     for op in METHODS:
         good = next((given for ops, given in GOOD.items() if op in ops.split()), {})
         for step, path in (("CREATE", "/s/f"), ("ALLOWSNAPSHOT", "/s"), ("CREATESNAPSHOT", "/s")):
-            ask(server, step, path, snapshotname="one")
+            send_request(server, step, path, snapshotname="one")
         usual = "/s" if "SNAPSHOT" in op or op in ("SETQUOTA", "LISTSTATUS_BATCH") else "/s/f"
         odd = [(usual, good | {name: value}) for name in good for value in VALUES]
         for path, given in (*odd, (usual, {}), *[(path, {} if op == "MKDIRS" else good) for path in PATHS]):
-            status, said = ask(server, op, path, **given)
+            status, said = send_request(server, op, path, **given)
             assert status in (200, 201, 400, 403, 404) and said != "RetriableException", (op, path, given)
 
 
 def test_a_sticky_folder_protects_its_files_from_a_delete_above(server):
-    ask(server, "MKDIRS", "/open/tmp", permission=1777)
-    assert ask(server, "CREATE", "/open/tmp/hers", "ann")[0] == 201
-    assert ask(server, "DELETE", "/open/tmp", "bob", recursive="true") == (403, "AccessControlException")
-    assert ask(server, "RENAME", "/open/tmp", "bob", destination="/open/t", renameoptions="TO_TRASH")[0] == 403
-    assert ask(server, "DELETE", "/open/tmp", "ann", recursive="true") == (200, {"boolean": True})
+    send_request(server, "MKDIRS", "/open/tmp", permission=1777)
+    assert send_request(server, "CREATE", "/open/tmp/hers", "ann")[0] == 201
+    assert send_request(server, "DELETE", "/open/tmp", "bob", recursive="true") == (403, "AccessControlException")
+    assert send_request(server, "RENAME", "/open/tmp", "bob", destination="/open/t", renameoptions="TO_TRASH")[0] == 403
+    assert send_request(server, "DELETE", "/open/tmp", "ann", recursive="true") == (200, {"boolean": True})

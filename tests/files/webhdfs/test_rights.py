@@ -56,7 +56,7 @@ async def test_every_operation_is_refused_without_its_right(play):
         await play.add_user(exact, *[allow("/d", Operation[right]) for right in rights], roles=("admin",) * (needs == "admin"))
         lacking = ["all"] if needs == "admin" else ["nobody", *[f"no-{right}" for right in rights]] if needs else []
         for op in ops.split():
-            assert (await play.ask(METHODS[op], "/d/f", op, **PARAMETERS)).status == 401, op
+            assert (await play.request(METHODS[op], "/d/f", op, **PARAMETERS)).status == 401, op
             assert [user for user in [*lacking, exact] if await lacks_right(user, op)] == lacking, op
 
 

@@ -14,7 +14,7 @@ from tests.files.webhdfs.secured_play import DENIED, allow, basic, credential, d
 
 async def home(play, **parameters):
     """The caller's home directory, which shows who it is, or the exception."""
-    answer = await play.ask("GET", "/", "GETHOMEDIRECTORY", **parameters)
+    answer = await play.request("GET", "/", "GETHOMEDIRECTORY", **parameters)
     return answer.exception or answer.json
 
 
@@ -50,13 +50,13 @@ async def test_a_token_works_on_every_node_until_it_expires_or_its_secret_is_rem
     parsed = parse_token(token)
     for altered in (replace(parsed, user="boss"), replace(parsed, expires_ms=1 << 60), replace(parsed, password=b"")):
         assert await home(play, delegation=altered.to_url_string()) == "InvalidToken"
-    assert (await play.ask("GET", "/", "GETDELEGATIONTOKEN", delegation=token)).exception == DENIED
+    assert (await play.request("GET", "/", "GETDELEGATIONTOKEN", delegation=token)).exception == DENIED
     assert (await play.send("alice", "RENEWDELEGATIONTOKEN", "/", token=token)).json == parsed.expires_ms
     assert (await play.send("alice", "CANCELDELEGATIONTOKEN", "/", token=token)).exception == "UnsupportedOperationException"
     redirect = await play.do("PUT", "/data/f", "CREATE", delegation=token, data="false", noredirect="true")
     assert f"delegation={token}&" in redirect.json and "user.name" not in redirect.json
     await asyncio.sleep(5)
-    expired = await play.ask("GET", "/", "GETHOMEDIRECTORY", delegation=short)
+    expired = await play.request("GET", "/", "GETHOMEDIRECTORY", delegation=short)
     assert (expired.status, expired.exception) == (403, "InvalidToken")
     assert b"has expired" in expired.body and short.encode() not in expired.body
     assert (await play.send("alice", "RENEWDELEGATIONTOKEN", "/", token=short)).exception == "InvalidToken"

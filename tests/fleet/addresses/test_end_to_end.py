@@ -32,7 +32,7 @@ class Client:
         self.socket = socket.create_connection(("127.0.0.1", port), DEADLINE_S)
         self.close = self.socket.close
 
-    def ask(self):
+    def request(self):
         self.socket.sendall(b"\n")
         return int(self.socket.recv(100))
 
@@ -59,24 +59,24 @@ def test_an_address_follows_the_primary_without_an_agent(fleet, loggos, tmp_path
     assert listening == {("127.0.0.1", port), ("127.0.0.1", int(variables["STORE_PORT_API"]))}
 
     with closing(Client(port)) as old:
-        assert old.ask() == first
+        assert old.request() == first
         fleet.cluster.faults.kill(1)
-        assert old.ask() == first
+        assert old.request() == first
         leader.write_text("")
         with pytest.raises(ConnectionResetError):
             old.socket.recv(1)
     with closing(Client(port)) as held:
         leader.write_text(str(second))
-        assert held.ask() == second
+        assert held.request() == second
         fleet.cluster.faults.heal()
         fleet.ready("user")
-        assert held.ask() == second
+        assert held.request() == second
 
     killed = relay_of(user)
     killed.kill()
     wait_for(lambda: not is_alive(killed))
     with closing(Client(port)) as later:
-        assert later.ask() == second
+        assert later.request() == second
     relay = relay_of(user)
     fleet.stop("user")
     wait_for(lambda: not is_alive(relay), "the exit of the unused relay")

@@ -64,7 +64,7 @@ def test_the_route_keeps_the_history_over_a_change_of_the_count_but_not_of_the_c
     async def query(call, arguments):
         return History(start_s, start_s + 60, 10, 10, [1], {2: "its agent is down"}, series)
 
-    async def ask(name):
+    async def send_request(name):
         env = SimpleNamespace(loop=asyncio.get_running_loop())
         agent = SimpleNamespace(machine=world.machine, section=SimpleNamespace(sample_s=10), env=env)
         api = HeadroomApi(agent, SimpleNamespace(routes={"history.query": Route(FleetRight.VIEW, object, query)}))
@@ -72,9 +72,9 @@ def test_the_route_keeps_the_history_over_a_change_of_the_count_but_not_of_the_c
         return await api.routes[ROUTE].handler(Call(user, Client("fleet", "::1")), OfService(name))
 
     world.apply(service(count=2, routes=("api.test",)), ticks=5)
-    found = asyncio.run(ask("api"))
+    found = asyncio.run(send_request("api"))
     assert (found.basis, found.replicas) == ("estimated", 2) and "node 2 are not counted" in found.evidence
     world.apply(service(command="other", routes=("api.test",)), ticks=5)
-    assert asyncio.run(ask("api")).basis == "unknown"
+    assert asyncio.run(send_request("api")).basis == "unknown"
     with pytest.raises(ApiError, match="has no route"):
-        asyncio.run(ask("worker"))
+        asyncio.run(send_request("worker"))

@@ -235,10 +235,10 @@ class DrawnCluster(GrowingCluster):
 
         async def use(client, web):
             async def done(method, path, op, body=b"", **parameters):
-                return (await web.ask(method, path, op, body, **parameters)).is_done
+                return (await web.request(method, path, op, body, **parameters)).is_done
 
             async def read(path):
-                return (await web.ask("GET", path, "OPEN")).body == self.files[path]
+                return (await web.request("GET", path, "OPEN")).body == self.files[path]
 
             now_ms = self.env.clock.wall_ms()
             await asyncio.gather(
@@ -259,10 +259,10 @@ class DrawnCluster(GrowingCluster):
             return False
         data = [{"index": number, "records": kafka.batch([CONTENT], self.env.clock.wall_ms())}]
         request = {"acks": -1, "timeout_ms": 900, "topic_data": [{"name": topic, "partition_data": data}]}
-        if (await client.ask(leader, "Produce", request)).responses[0].partition_responses[0].error_code != Code.NONE:
+        if (await client.request(leader, "Produce", request)).responses[0].partition_responses[0].error_code != Code.NONE:
             return False
         wanted = [{"topic": topic, "partitions": [{"partition": number, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]
-        answer = await client.ask(leader, "Fetch", {"replica_id": -1, "max_wait_ms": 0, "min_bytes": 0, "topics": wanted})
+        answer = await client.request(leader, "Fetch", {"replica_id": -1, "max_wait_ms": 0, "min_bytes": 0, "topics": wanted})
         return any(kafka.records_of(answer.responses[0].partitions[0].records or memoryview(b"")))
 
 

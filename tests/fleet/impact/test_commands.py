@@ -15,7 +15,7 @@ FILE = '[service.store]\ncommand = "sleep 600"\ncode = false\nhealthy_after = 0\
 def test_each_command_knows_the_quorum_and_the_only_volume(tmp_path):
     with running_fleet(3, secure=True) as fleet:
 
-        def ask(*words):
+        def run_json(*words):
             done = fleet.cli(*words, "--json", cwd=tmp_path, check=False)
             assert done.stdout, done.stderr
             return done.returncode, json.loads(done.stdout)
@@ -26,22 +26,22 @@ def test_each_command_knows_the_quorum_and_the_only_volume(tmp_path):
         others = [str(node) for node in (1, 2, 3) if node != home]
 
         def verdicts():
-            return {each["node"]: each["verdict"] for each in ask("plan", "what-if")[1]["losses"]}
+            return {each["node"]: each["verdict"] for each in run_json("plan", "what-if")[1]["losses"]}
 
         wait_for(lambda: verdicts() == {node: "fails" if node == home else "survives" for node in (1, 2, 3)})
-        code, found = ask("plan", "what-if", "--without-node", others[0], "--add-node", "--without-node", others[1])
+        code, found = run_json("plan", "what-if", "--without-node", others[0], "--add-node", "--without-node", others[1])
         assert code == 1 and ("quorum", "stops") in [(each["name"], each["fate"]) for each in found["impact"]["effects"]]
 
-        code, found = ask("members", "remove", str(home), "--dry-run")
+        code, found = run_json("members", "remove", str(home), "--dry-run")
         assert code == 1 and [each["kind"] for each in found["impact"]["lost"]] == ["volume"]
-        code, found = ask("members", "remove", others[0], "--dry-run", "--reduce-replication")
+        code, found = run_json("members", "remove", others[0], "--dry-run", "--reduce-replication")
         assert code == 0 and [each["fits"] for each in found["losses"]] == [False, False]
-        assert [each["is_draining"] for each in ask("members", "ls")[1]["members"]] == [False] * 3
+        assert [each["is_draining"] for each in run_json("members", "ls")[1]["members"]] == [False] * 3
 
         (tmp_path / "fleet.toml").write_text(FILE % 192)
         said = " ".join(fleet.cli("fleet", "apply", "--dry-run", cwd=tmp_path).stdout.split())
         assert "128 MiB → 0.1 cores, 192 MiB" in said and f"Without node {home}: store stops" in said
-        assert ask("plan", "what-if", "--file", ".")[1]["changes"][0]["differences"][0]["setting"] == "resources"
+        assert run_json("plan", "what-if", "--file", ".")[1]["changes"][0]["differences"][0]["setting"] == "resources"
 
         with add_user(fleet, "tenant", "submit", "mine") as tenant:
             fit = tenant.call("plan.release", specs=[service("mine", "true")], changed=["mine"])

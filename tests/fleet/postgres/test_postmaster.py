@@ -46,12 +46,12 @@ def start(data):
         server.wait()
 
 
-def ask(data, sql="SELECT 1"):
+def run_sql(data, sql="SELECT 1"):
     return query(f"host={data} user=postgres", sql)
 
 
 def connected(data):
-    ask(data)
+    run_sql(data)
     return closing(psycopg.connect(host=str(data), user="postgres"))
 
 
@@ -74,7 +74,7 @@ def test_a_busy_orphan_is_killed(data, start):
         backend = psutil.Process(connection.info.backend_pid)
         try:
             connection.pgconn.send_query(b"DO 'BEGIN LOOP END LOOP; END'")
-            wait_for(lambda: ask(data, f"SELECT 1 FROM pg_stat_activity WHERE pid = {backend.pid} AND state = 'active'"))
+            wait_for(lambda: run_sql(data, f"SELECT 1 FROM pg_stat_activity WHERE pid = {backend.pid} AND state = 'active'"))
             server.kill()
             server.wait()
             assert start().wait() == 1
@@ -84,7 +84,7 @@ def test_a_busy_orphan_is_killed(data, start):
             with suppress(psutil.NoSuchProcess):
                 backend.kill()
     start()
-    assert ask(data)
+    assert run_sql(data)
 
 
 def test_an_empty_lock_file_is_removed_on_linux(data, start):
@@ -94,13 +94,13 @@ def test_an_empty_lock_file_is_removed_on_linux(data, start):
     remove_stale_lock(data)
     if sys.platform == "linux":
         start()
-        assert ask(data)
+        assert run_sql(data)
 
 
 def test_a_standby_awaits_wal_only_if_it_lacks_the_next_segment(data, start):
     assert awaited_position(data) == 0
     server = start()
-    ((last,),) = ask(data, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+    ((last,),) = run_sql(data, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
     assert awaited_position(data) == 0
     server.terminate()
     server.wait()

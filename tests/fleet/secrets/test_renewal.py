@@ -18,7 +18,7 @@ from loggos.node import ports
 from loggos.operations.workloads.renewal import is_replaced_unnoticed
 from tests.chaos.services import add_data_services
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, service
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.operations.members import web_service
 from tests.waiting import wait_for
 
@@ -118,7 +118,7 @@ def test_a_rotation_fails_no_request_and_names_the_batch_task_that_it_would_cut_
 
 @pytest.mark.full
 def test_securing_a_running_cluster_fails_no_request_and_encrypts_its_secrets(tmp_path):
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     nodes = []
     with ExitStack() as stack:

@@ -197,7 +197,7 @@ class Run(ServiceRun):
         while not self.violations:
             await asyncio.sleep(0.2)
             if self.is_served_since(self._healed_s) and not any(more()):
-                self._tell(f"settled after {after}")
+                self._log_step(f"settled after {after}")
                 return
             if self.env.loop.time() > deadline_s:
                 self._note([Violation("progress", f"after {after}, {'; '.join(chain(self.checker.shortfalls(), more()))}")])
@@ -216,7 +216,7 @@ class Run(ServiceRun):
         self.env.loop.call_later(after_s, undo, *arguments, context=self.env.context)
 
     def _inject(self, fault: Fault, site: SimMachine, for_s: float) -> None:
-        self._tell(f"{fault.__name__} on node {site.node} for {for_s:.2f} s")
+        self._log_step(f"{fault.__name__} on node {site.node} for {for_s:.2f} s")
         fault(self, site, for_s)
 
     def _take_aim(self, part: str) -> None:
@@ -242,16 +242,16 @@ class Run(ServiceRun):
         self._note(self.checker.check_process(step, process))
 
     def _on_step(self, step: str, task: Task, detail: str) -> None:
-        self._tell(f"task {task.id} of {task.workload} on node {task.node}: {step}, {detail}")
+        self._log_step(f"task {task.id} of {task.workload} on node {task.node}: {step}, {detail}")
         if self._aim is not None and (step, task.workload) == (self._aim.step, self._target.name):
             self.env.loop.call_soon(self._hit, self._aim, task.node, context=self.env.context)
             self._aim = None
 
     def _note(self, violations: Iterable[Violation]) -> None:
         for violation in violations:
-            self._tell(f"VIOLATION of {violation.rule}")
+            self._log_step(f"VIOLATION of {violation.rule}")
             self.violations.append(violation)
 
-    def _tell(self, what: str) -> None:
+    def _log_step(self, what: str) -> None:
         self.env.trace.event(self.env.loop.time(), "fleet", what)
         self.story.append(f"{self.env.simulated_s:8.3f}  {what}")

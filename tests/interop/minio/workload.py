@@ -10,7 +10,7 @@ from tests.interop.minio.messages import Request
 # How often a seed takes each step. The order is random.
 STEPS = {
     "put": 50, "read": 100, "attributes": 8, "copy": 25, "delete": 8, "delete_many": 4, "list_objects": 50, "multipart": 10,
-    "tags": 15, "lifecycle": 3, "policy": 4, "folder": 2, "ask_bucket": 1, "send_unusual": 1,
+    "tags": 15, "lifecycle": 3, "policy": 4, "folder": 2, "head_bucket": 1, "send_unusual": 1,
 }  # fmt: skip
 PAGES_MAX = 2 * len(inputs.KEYS)
 
@@ -284,7 +284,7 @@ class Workload:
         method = self.pick(("PUT", "DELETE"))
         self.send(f"{method.title()}Object", method, self.key(), signing="unsigned")
 
-    def ask_bucket(self):
+    def head_bucket(self):
         self.send("HeadBucket", "HEAD")
         self.comparison.send(Request("ListBuckets", "GET"))
         self.send("ListObjectVersions", "GET", query={"versions": ""})

@@ -32,7 +32,7 @@ from loggos.node.registrations.state_machine import (
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 from loggos.node.remote.server import LogServer
-from tests.node.kit import Cluster, ClusterNode, Ledger, in_simulation
+from tests.node.kit import ClusterNode, Ledger, MemberCluster, in_simulation
 from tests.waiting import until
 
 LEASE_S = REGISTRATION_LEASE_MS / 1000
@@ -43,7 +43,7 @@ AT = (Address("trial", "somewhere:1"),)
 class Parted:
     """A cluster of which each node runs a process that is a part, and what those processes think."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: MemberCluster) -> None:
         self.cluster = cluster
         self.judges: dict[int, FailureDetector] = {}
         self.registrations: dict[int, RegistrationManager] = {}
@@ -117,7 +117,7 @@ class Parted:
 
 
 def test_parts_register_serve_and_continue_over_an_election() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         parts = [await parted.until_live(number) for number in (1, 2, 3)]
@@ -140,7 +140,7 @@ def test_parts_register_serve_and_continue_over_an_election() -> None:
 
 @pytest.mark.parametrize("what", ["hangs", "is cut off"])
 def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with_another_epoch(what: str) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         assert cluster.leader is not None
@@ -171,7 +171,7 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
 
 @pytest.mark.parametrize("is_inherited", [False, True])
 def test_a_short_lease_expires_on_time_among_longer_ones(is_inherited: bool) -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         for number in cluster.nodes:
@@ -196,7 +196,7 @@ def test_a_short_lease_expires_on_time_among_longer_ones(is_inherited: bool) -> 
 def test_a_pause_of_the_leader_does_not_delay_a_later_fence() -> None:
     """A heartbeat that is read before the first tick after the pause gets a lease that is too long. The next one shortens it."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         heartbeat = encode(LeaseHeartbeat(1, "data", (await parted.until_live(1)).epoch, 0))
@@ -216,7 +216,7 @@ def test_a_pause_of_the_leader_does_not_delay_a_later_fence() -> None:
 def test_a_leader_that_others_have_replaced_confirms_nothing() -> None:
     """It stood still, and finds what its part said meanwhile. The next leader has not heard that, and judges by itself."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         assert cluster.leader is not None
@@ -238,7 +238,7 @@ def test_a_leader_that_others_have_replaced_confirms_nothing() -> None:
 
 
 def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         await parted.until_live(2)
@@ -256,7 +256,7 @@ def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
 def test_what_a_node_ran_before_it_restarted_counts_until_the_next_process_has_its_place() -> None:
     """It may be paused, and not know that its node is gone."""
 
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
         before = await parted.until_live(2)
@@ -278,7 +278,7 @@ def test_the_next_heartbeat_is_due_within_a_period_whatever_the_wall_clock_shows
 
 
 def test_the_heartbeats_of_processes_that_started_apart_share_a_read_barrier() -> None:
-    async def scenario(cluster: Cluster) -> None:
+    async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         cluster.start()
         leader = await cluster.until_led()

@@ -101,28 +101,28 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_again
     machine = driver.machine
     assert isinstance(machine, MembersStateMachine)
 
-    def heard(command: Register | ChangeState | Fence) -> tuple[Outcome, list[object]]:
+    def events_of(command: Register | ChangeState | Fence) -> tuple[Outcome, list[object]]:
         outcome = driver.run(command.encoded())
         return outcome, [*machine.events(outcome, MembersStateMachine.EMITS)]
 
-    assert heard(register()) == (Outcome([0], [1]), [])
+    assert events_of(register()) == (Outcome([0], [1]), [])
     assert machine.registrations[1, "data"].state is RegistrationState.STARTING
     at = (Address("kafka", "10.0.0.1:9092"),)
-    assert heard(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[1] == [RegistrationLive(1, "data", 1, 99)]
+    assert events_of(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[1] == [RegistrationLive(1, "data", 1, 99)]
     assert machine.registrations[1, "data"].addresses == at
-    assert not heard(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[0].is_done, "it is that already"
-    assert heard(register(1, life=8)) == (Outcome([0], [4]), [RegistrationFenced(1, "data", 1)]), (
+    assert not events_of(ChangeState(1, "data", 1, RegistrationState.LIVE, at))[0].is_done, "it is that already"
+    assert events_of(register(1, life=8)) == (Outcome([0], [4]), [RegistrationFenced(1, "data", 1)]), (
         "a new epoch ends the one before"
     )
-    assert not heard(register(1))[0].is_done, "a late one does nothing"
-    assert heard(Fence(1, "data", 1, FenceReason.SILENT)) == (
+    assert not events_of(register(1))[0].is_done, "a late one does nothing"
+    assert events_of(Fence(1, "data", 1, FenceReason.SILENT)) == (
         Outcome([-1], [-1], "node 1 has no registration 'data' with epoch 1, or it is fenced"),
         [],
     )
-    assert heard(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]
-    assert heard(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
+    assert events_of(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]
+    assert events_of(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
     assert (machine.current(1, "data", 4), machine.registrations[1, "data"].fence_reason) == (None, FenceReason.STOPPED)
-    assert heard(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be notified twice"
+    assert events_of(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be notified twice"
 
 
 def test_a_removed_node_is_fenced_then_announced_and_cannot_register_again() -> None:

@@ -35,7 +35,7 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
     lives_s = ["0"] * 12 + [str(PROCESS_STEADY_MS / 1000), "0", "1000"]
     given: list[int] = []
 
-    def tell(life: int) -> bytes:
+    def make_arguments(life: int) -> bytes:
         given.append(life)
         return lives_s[len(given) - 1].encode()
 
@@ -44,7 +44,7 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
 
         def start(life: int) -> bytes:
             crash_looping.append(supervisor.is_crash_looping)
-            return tell(life)
+            return make_arguments(life)
 
         log = lambda event, **fields: logged.append({"event": event, **fields})
         supervisor = ProcessSupervisor(sim, judge, "data", runs_as_instructed, start, log)  # type: ignore[arg-type]

@@ -16,7 +16,7 @@ from loggos.testing import start_cluster
 from tests.chaos.test_disks import ended
 from tests.chaos.volumes import fill, small_volume
 from tests.cli.forked import run_loggos
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.operations.receivers import MailServer, Webhook
 
 pytestmark = pytest.mark.process
@@ -155,7 +155,7 @@ def test_the_only_node_hangs(hook):
 
 def test_a_disk_without_a_free_byte(hook, tmp_path):
     folder = tmp_path / "cluster"
-    with small_volume(folder, 600), ended(cluster := Cluster(folder, 1)):
+    with small_volume(folder, 600), ended(cluster := ProcessCluster(folder, 1)):
         node = cluster[1]
         node.config.write_text(node.config.read_text() + "\n[security]\nanonymous_admin = true\n")
         node.start()

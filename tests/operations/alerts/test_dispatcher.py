@@ -25,7 +25,7 @@ A = problem("a")
 B = problem("b")
 
 
-class Cluster:
+class DispatcherCluster:
     def __init__(self, after_s=None):
         self.nodes = {node: Dispatcher(node, after_s) for node in (1, 2, 3)}
         self.shared: dict[str, Notice] = {}
@@ -64,7 +64,7 @@ class Cluster:
 
 @pytest.mark.parametrize("fault", [{}, {"dead": [1]}, {"offline": [1]}, {"offline": [1, 2]}])
 def test_problems_and_their_ends_are_one_message_each(fault):
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(10, A, **fault) + cluster.run(100, A, B, **fault) == []
     assert cluster.run(600, A, B, **fault) == ["firing a, firing b"]
     assert cluster.run(600, A, B, leader=2, **fault) == []
@@ -73,16 +73,16 @@ def test_problems_and_their_ends_are_one_message_each(fault):
 
 
 def test_four_deployments_raise_no_alert_unless_the_waiting_time_is_replaced():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     for _ in range(4):
         assert cluster.run(110, A) + cluster.run(60) == []
-    assert Cluster(after_s=0).run(10, A) == ["firing a"]
-    assert Cluster(after_s=900).run(800, A) == []
+    assert DispatcherCluster(after_s=0).run(10, A) == ["firing a"]
+    assert DispatcherCluster(after_s=900).run(800, A) == []
 
 
 @pytest.mark.parametrize(("present_s", "absent_s"), [(20, 20), (60, 300), (200, 200), (10, 60)])
 def test_a_flapping_problem_is_neither_lost_nor_a_flood(present_s, absent_s):
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     messages = []
     while cluster.now_s < 3 * HOUR_S:
         messages += cluster.run(present_s, A) + cluster.run(absent_s)
@@ -92,11 +92,11 @@ def test_a_flapping_problem_is_neither_lost_nor_a_flood(present_s, absent_s):
 
 
 def test_nodes_that_disagree_do_not_flood():
-    assert 1 <= len(Cluster().run(3 * HOUR_S, A, blind=[1])) <= 15
+    assert 1 <= len(DispatcherCluster().run(3 * HOUR_S, A, blind=[1])) <= 15
 
 
 def test_a_problem_has_not_ended_while_it_is_unchecked_or_beneath_another():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(300, A) == ["firing a"]
     assert cluster.run(300, unchecked=("a",)) + cluster.run(300, leader=0) == []
     assert cluster.run(300, problem("b", consequences=(A, problem("c")))) == ["firing b"]
@@ -104,7 +104,7 @@ def test_a_problem_has_not_ended_while_it_is_unchecked_or_beneath_another():
 
 
 def test_retries_back_off_and_deliver_a_problem_that_has_ended_since():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(HOUR_S, A, offline=[1], dead=[2, 3]) + cluster.run(100, offline=[1], dead=[2, 3]) == []
     gaps = [later - earlier for earlier, later in pairwise(cluster.failed_at)]
     assert gaps == sorted(gaps)
@@ -114,7 +114,7 @@ def test_retries_back_off_and_deliver_a_problem_that_has_ended_since():
 
 
 def test_the_end_is_sent_after_a_restart_without_a_quorum():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(300, A, leader=0, dead=[1, 2]) == ["firing a"]
     cluster.restart(3, has_disk=True)
     assert cluster.run(300, A, leader=0, dead=[1, 2]) == []
@@ -123,7 +123,7 @@ def test_the_end_is_sent_after_a_restart_without_a_quorum():
 
 @pytest.mark.parametrize("start", [{"leader": 0}, {"blind": [1]}])
 def test_a_single_node_that_keeps_restarting_sends_its_alert(start):
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     messages = []
     for _ in range(8):
         cluster.restart(1, has_disk=True)
@@ -133,7 +133,7 @@ def test_a_single_node_that_keeps_restarting_sends_its_alert(start):
 
 @pytest.mark.parametrize(("down_s", "quiet_s"), [(600, 60), (HOUR_S, 120)])
 def test_the_time_that_a_node_is_down_is_no_waiting_time(down_s, quiet_s):
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(60, A, dead=[2, 3]) + cluster.run(down_s, dead=[1, 2, 3]) == []
     cluster.restart(1, has_disk=True)
     assert cluster.run(quiet_s, A, dead=[2, 3]) == []
@@ -141,7 +141,7 @@ def test_the_time_that_a_node_is_down_is_no_waiting_time(down_s, quiet_s):
 
 
 def test_a_problem_that_was_sent_causes_no_further_writes():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     cluster.run(300, A)
     saved = msgspec.json.encode(cluster.nodes[1].memory)
     cluster.run(300, A)
@@ -149,7 +149,7 @@ def test_a_problem_that_was_sent_causes_no_further_writes():
 
 
 def test_escalations_reminders_and_silences():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     assert cluster.run(600, problem("a", severity=Severity.WARNING), B, silence="b") == ["firing a"]
     assert cluster.run(600, A, B, silence="b") == ["firing a"]
     assert cluster.run(4 * HOUR_S, A, B) == ["firing b", "reminder a, reminder b"]
@@ -159,7 +159,7 @@ def test_escalations_reminders_and_silences():
 @pytest.mark.parametrize("seed", range(25))
 def test_after_any_faults_the_receiver_knows_what_is_open(seed):
     rng = random.Random(seed)
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     problems = [problem(kind) for kind in "abcde"]
     messages = []
     for _ in range(30):

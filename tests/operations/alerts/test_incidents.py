@@ -25,7 +25,7 @@ from loggos.operations.monitor.context import Setting
 from loggos.operations.problems.model import ProblemList, Severity
 from tests.operations.alerts.on_call import SHORT_TOKEN, TOKEN, OnCall
 from tests.operations.alerts.test_delivery_tls import PrivateCa
-from tests.operations.alerts.test_dispatcher import HOUR_S, A, B, Cluster, problem
+from tests.operations.alerts.test_dispatcher import HOUR_S, A, B, DispatcherCluster, problem
 from tests.operations.receivers import Webhook
 
 # The options of these URLs would give all problems one key, or one action.
@@ -185,7 +185,7 @@ def test_a_long_problem_fits_the_limits_of_the_service(url, service, send):
 
 
 def on_call_cluster():
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     cluster.nodes = {node: Dispatcher(node, has_incidents=True) for node in cluster.nodes}
     return cluster
 

@@ -46,7 +46,7 @@ class ObservedStreams(StreamsNodeService):
         return broker
 
 
-class Cluster(SimCluster):
+class BackupCluster(SimCluster):
     def config(self, host):
         services = {"streams": {}, "files": SECTION}
         return msgspec.structs.replace(super().config(host), services=services, security=SecurityConfig(anonymous_admin=True))
@@ -96,7 +96,7 @@ class Scene:
         self._actions = []
         ObservedStreams.started = lambda broker: self.brokers.update({broker.node: broker})
         components = Components(services=(ObservedStreams, SmallFiles))
-        self.cluster = Cluster(env, nodes, components, LogRecorder(env.loop.time), consensus)
+        self.cluster = BackupCluster(env, nodes, components, LogRecorder(env.loop.time), consensus)
 
     def run(self, coroutine, env=None, timeout_s=60):
         """Run a coroutine in the process with this environment, or outside all hosts, and return its result."""
@@ -171,7 +171,7 @@ class Scene:
 
     def files(self, method, path, op, body=b"", **parameters):
         env = self.cluster.nodes["n1"].env
-        assert self.run(FilesClient(env, self.cluster).ask(method, path, op, body, **parameters), env).is_done
+        assert self.run(FilesClient(env, self.cluster).request(method, path, op, body, **parameters), env).is_done
 
     def stored(self, pieces):
         return b"".join(map(self.repository.read_piece, pieces))

@@ -41,7 +41,7 @@ def account(world):
     return Account(Node(world, 1), world.plan)
 
 
-def ask_for_account_key(world):
+def request_account_key(world):
     name = account_name(world.ca.directory)
     Node(world, 1).put(ACCOUNT, name, replace(account(world).state, is_requested=True), None, world.rows[name].version)
 
@@ -98,7 +98,7 @@ def test_failures_at_the_ca_are_problems_until_a_later_attempt_succeeds(world):
     working = replace(world.plan, hosts=())
     world.plan = replace(working, acme=replace(working.acme, ca=""))
     withdraw(world, "cessation-of-operation")
-    ask_for_account_key(world)
+    request_account_key(world)
     world.run()
     assert ["not trusted" in each.cause for each in problems()] == [True, True]
     world.plan = working
@@ -109,7 +109,7 @@ def test_failures_at_the_ca_are_problems_until_a_later_attempt_succeeds(world):
 @pytest.mark.parametrize("writes", [1, 2])
 def test_the_former_key_loses_the_account_even_if_the_leader_fails_after_the_change(world, writes):
     former = account(world)
-    ask_for_account_key(world)
+    request_account_key(world)
     with suppress(NotReadyError):
         world.run(node=Node(world, 1, writes))
     account(world).open().close()
@@ -123,7 +123,7 @@ def test_an_account_that_was_taken_over_is_reported_and_its_certificates_are_sti
     former = account(world)
     with closing(former.open()) as ca:
         ca.change_key(create_key())
-    ask_for_account_key(world)
+    request_account_key(world)
     withdraw(world, "superseded")
     world.run(lambda: is_finished(world))
     assert account(world).state.lost_url == former.state.url
@@ -140,6 +140,6 @@ def test_the_loss_of_an_account_from_before_its_url_was_stored_is_reported(world
     Node(world, 1).put(ACCOUNT, name, {"directory": world.ca.directory}, None, world.rows[name].version)
     if orders_first:
         account(world).open().close()
-    ask_for_account_key(world)
+    request_account_key(world)
     world.run(lambda: not account(world).state.is_pending)
     assert bool(account(world).state.lost_url) == is_taken

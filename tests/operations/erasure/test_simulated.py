@@ -267,7 +267,7 @@ def test_refusals_and_quarantined_directories(one):
 
 def content_of(scene, path):
     env = scene.cluster.nodes["n1"].env
-    return scene.run(FilesClient(env, scene.cluster).ask("GET", path, "OPEN"), env).body
+    return scene.run(FilesClient(env, scene.cluster).request("GET", path, "OPEN"), env).body
 
 
 def move_to_trash(scene, path, target):

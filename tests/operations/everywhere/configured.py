@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 from loggos.node.ports import KAFKA, WEBHDFS
 from tests.chaos.test_disks import ended
-from tests.interop.cluster import HOST, Cluster, Node
+from tests.interop.cluster import HOST, Node, ProcessCluster
 from tests.operations.everywhere.harness import Watch, watching
 
 
@@ -16,7 +16,7 @@ def configure(node: Node, text: str) -> None:
     node.config.write_text(node.config.read_text() + text)
 
 
-def addresses(cluster: Cluster, profile: str = "") -> SimpleNamespace:
+def addresses(cluster: ProcessCluster, profile: str = "") -> SimpleNamespace:
     """The cluster as `watching` takes it."""
     scheme = "https" if profile else "http"
     nodes = [{"zookeeper": node.address, "console": f"{scheme}://{HOST}:{node.ports.console}"} for node in cluster.nodes.values()]
@@ -24,7 +24,7 @@ def addresses(cluster: Cluster, profile: str = "") -> SimpleNamespace:
 
 
 @contextmanager
-def started(cluster: Cluster, *, stores_data: bool = False) -> Iterator[Watch]:
+def started(cluster: ProcessCluster, *, stores_data: bool = False) -> Iterator[Watch]:
     """Run and watch the nodes, without security."""
     with ended(cluster):
         for node in cluster.nodes.values():

@@ -26,7 +26,7 @@ from loggos.security.secrets_directory import SecretsDirectory
 from loggos.testing import start_cluster
 from tests.chaos.test_disks import ended
 from tests.chaos.volumes import small_volume
-from tests.interop.cluster import HOST, Cluster
+from tests.interop.cluster import HOST, ProcessCluster
 from tests.operations.everywhere.configured import addresses, configure, started
 from tests.operations.everywhere.harness import until_passes, watching
 from tests.ui.consoles import fetch, running_console
@@ -96,7 +96,7 @@ def leave_free(filler, share):
 
 def test_a_disk_fills_up(tmp_path):
     volume = tmp_path / "volume"
-    with small_volume(volume, 600), started(Cluster(volume, 1), stores_data=True) as watch:
+    with small_volume(volume, 600), started(ProcessCluster(volume, 1), stores_data=True) as watch:
         leave_free(volume / "filler", 0.22)
         watch.appears("disk_nearly_full:1")
         leave_free(volume / "filler", 0.14)
@@ -117,7 +117,7 @@ def data_process(node):
 
 
 def test_a_data_process_hangs_and_so_does_its_successor(tmp_path):
-    cluster = Cluster(tmp_path, 1)
+    cluster = ProcessCluster(tmp_path, 1)
     with started(cluster, stores_data=True) as watch:
         watch.cli("topic", "create", "orders")
         first = wait_for(lambda: data_process(cluster[1]), "a data process")
@@ -141,7 +141,7 @@ def test_a_data_process_hangs_and_so_does_its_successor(tmp_path):
 
 
 def test_a_data_process_finds_its_port_taken(tmp_path):
-    cluster = Cluster(tmp_path, 1)
+    cluster = ProcessCluster(tmp_path, 1)
     with started(cluster, stores_data=True) as watch:
         watch.cli("topic", "create", "orders")
         process = wait_for(lambda: data_process(cluster[1]), "a data process")
@@ -157,7 +157,7 @@ def test_a_data_process_finds_its_port_taken(tmp_path):
 
 
 def test_two_followers_have_wrong_addresses_of_each_other(tmp_path):
-    cluster = Cluster(tmp_path)
+    cluster = ProcessCluster(tmp_path)
 
     def restart(number, configuration):
         cluster[number].stop()
@@ -191,7 +191,7 @@ def corrupt_memory(node, value):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux's /proc")
 def test_the_memory_of_one_of_two_nodes_is_corrupted(tmp_path):
-    cluster = Cluster(tmp_path, 2)
+    cluster = ProcessCluster(tmp_path, 2)
     with started(cluster) as watch:
         with loggos.connect(cluster[2].address) as client:
             client.kazoo.create("/value", MARK)
@@ -228,7 +228,7 @@ def test_certificates_expire_and_security_is_unfinished(tmp_path):
         (tmp_path / "next.pem").replace(tmp_path / "own.pem")
 
     install_certificate(5)
-    cluster = Cluster(tmp_path, 1)
+    cluster = ProcessCluster(tmp_path, 1)
     configure(cluster[1], f'[security]\nmode = "mixed"\nsecrets = "{secrets.path}"\n')
     configure(cluster[1], f'certificate = "{tmp_path}/own.pem"\nca = "{tmp_path}/ca.pem"\n')
     with ended(cluster):
@@ -258,7 +258,7 @@ def test_a_check_has_a_bug_until_the_node_is_upgraded(tmp_path):
     shutil.copytree(Path(loggos.__file__).parent, source / "loggos")
     with (source / "loggos/operations/problems/nodes.py").open("a") as module:
         module.write("FREE_SHARE_MIN = None\n")
-    cluster = Cluster(tmp_path, 1)
+    cluster = ProcessCluster(tmp_path, 1)
     cluster[1].source = source
     with started(cluster) as watch:
         (found,) = watch.appears("check_failed:1/node").values()

@@ -8,7 +8,7 @@ from loggos.fleet.state.table_rows import FleetNode, NodeOffer
 from loggos.operations.logs.retention import log_topic_changes, topic_settings
 from loggos.security.log_topics import log_topic
 from loggos.streams.topics.creation import TopicSpec, plan_topic
-from tests.streams.topics.test_rebalancing import Cluster
+from tests.streams.topics.test_rebalancing import ZonedBrokers
 
 SETTINGS = topic_settings(DEFAULT_RETENTION)
 
@@ -20,7 +20,7 @@ def create(cluster, application, settings):
 
 
 def test_the_leader_corrects_the_retention_and_deletes_only_the_nodes_own_topics_of_removed_applications():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     create(cluster, "shop", SETTINGS | {"retention.ms": "1", "min.insync.replicas": "3"})
     create(cluster, "removed", SETTINGS)
     create(cluster, "of-a-user", {"retention.ms": "1"})
@@ -36,7 +36,7 @@ def test_the_leader_corrects_the_retention_and_deletes_only_the_nodes_own_topics
 
 
 def test_all_topics_of_logs_share_a_tenth_of_the_smallest_disk():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     fleet = FleetStateMachine()
     for node, disk_mib in enumerate([0, 90_000, 30_000], 1):
         fleet.nodes.put(FleetNode(node, 1, NodeOffer("host", 1_000, 1_024, disk_mib=disk_mib)))
@@ -50,7 +50,7 @@ def test_all_topics_of_logs_share_a_tenth_of_the_smallest_disk():
 
 
 def test_a_drain_needs_no_consent_to_reduce_the_replicas_of_logs():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     create(cluster, "shop", SETTINGS)
     assert not cluster.survey(3).refusal
     cluster.drain(3)

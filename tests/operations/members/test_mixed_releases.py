@@ -7,7 +7,7 @@ from tests.chaos.releases import released, run
 from tests.chaos.services import add_data_services, create_topic, produce, wait_brokers, webhdfs_url
 from tests.chaos.test_released import start_released
 from tests.cli.kit import DEADLINE_S
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for
 
@@ -21,7 +21,7 @@ def responding_stores(node):
 @pytest.mark.full
 @pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
 def test_replica_and_block_connections_work_both_ways_during_an_upgrade(tmp_path):
-    cluster = Cluster(tmp_path / "cluster")
+    cluster = ProcessCluster(tmp_path / "cluster")
     add_data_services(cluster)
     try:
         start_released(cluster, released(tmp_path / "released", "c2ea9b6"), *cluster.nodes)

@@ -23,7 +23,7 @@ from loggos.testing import start_cluster
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
 from tests.client.proxy import Proxy
 from tests.interop import maven, zookeeper
-from tests.interop.cluster import Cluster
+from tests.interop.cluster import ProcessCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -60,7 +60,7 @@ def server(tmp_path_factory):
         if name not in started:
             folder = tmp_path_factory.mktemp("server")
             settings = {"superuser_digest": zookeeper.SUPER_DIGEST}
-            started[name] = ApacheServer(folder, name) if name[0].isdigit() else Cluster(folder, 1, settings)[1]
+            started[name] = ApacheServer(folder, name) if name[0].isdigit() else ProcessCluster(folder, 1, settings)[1]
             started[name].start()
             wait_for(started[name].serves, "a session")
         return started[name]

@@ -7,7 +7,7 @@ from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.messages import NodeReport
 from loggos.operations.problems.model import Severity
 from loggos.operations.problems.nodes import Peer, status_problems, unchecked_by
-from tests.operations.alerts.test_dispatcher import Cluster
+from tests.operations.alerts.test_dispatcher import DispatcherCluster
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from tests.operations.alerts.test_dispatcher import Cluster
     ],
 )
 def test_a_problem_is_not_resolved_by_getting_worse(mild, severe):
-    cluster = Cluster(after_s=0)
+    cluster = DispatcherCluster(after_s=0)
     cluster.run(100, problem(mild, 1, "", "", ""), problem(mild, 2, "", "", ""))
     assert cluster.run(100, problem(severe, 1, "", "", "")) == [f"firing {severe}:1, resolved {mild}:2"]
     assert cluster.run(100) == [f"resolved {mild}:1, resolved {severe}:1"]
@@ -43,7 +43,7 @@ def outage(*keys):
 
 @pytest.mark.parametrize("known", [0, 1, 300])
 def test_a_late_critical_consequence_is_sent_once_after_its_delay(known):
-    cluster = Cluster()
+    cluster = DispatcherCluster()
     first = [f"partitions_offline:{number}" for number in range(known)]
     assert cluster.run(330, outage(*first)) == ["firing node_down:3"]
     worse = outage(*first, "service_down:web")
@@ -53,7 +53,7 @@ def test_a_late_critical_consequence_is_sent_once_after_its_delay(known):
 
 
 def test_only_a_consequence_that_is_worse_and_not_silenced_is_news():
-    cluster = Cluster(after_s=0)
+    cluster = DispatcherCluster(after_s=0)
     cluster.run(100, problem("service_down", "web", "", "", ""), outage("partitions_offline:a"))
     assert cluster.run(100, outage("service_down:web", "partitions_under_min_isr:a", "service_degraded:b")) == []
     worse = outage("service_down:web", "partitions_offline:b")
@@ -73,7 +73,7 @@ def test_only_a_consequence_that_is_worse_and_not_silenced_is_news():
 )
 def test_a_problem_is_not_resolved_by_an_outage_that_hides_it(first, second):
     before, after = (replace(problem(*key.split(":"), "", "", ""), severity=Severity.CRITICAL) for key in (first, second))
-    cluster = Cluster(after_s=0)
+    cluster = DispatcherCluster(after_s=0)
     cluster.run(100, before)
     assert cluster.run(100, after) == [f"firing {second}"]
     assert cluster.run(100) == [f"resolved {first}, resolved {second}"]

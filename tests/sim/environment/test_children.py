@@ -29,13 +29,13 @@ async def ticks(env: Environment, given: bytes) -> None:
         await asyncio.sleep(0.1)
 
 
-class Heard(asyncio.Protocol):
+class Recorder(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
-        TICKS["heard"] = TICKS.get("heard", 0) + len(data)
+        TICKS["received"] = TICKS.get("received", 0) + len(data)
 
 
 async def parent(env: Environment) -> None:
-    await env.network.listen_local("parent.sock", Heard)
+    await env.network.listen_local("parent.sock", Recorder)
     await env.children.start(ticks, b"", "a")
     while True:
         TICKS["parent"] = TICKS.get("parent", 0) + 1
@@ -49,7 +49,7 @@ async def changes(seconds: float = 1.0) -> dict[str, bool]:
     return {name: TICKS[name] > before[name] for name in TICKS}
 
 
-EVERYBODY = {"parent": True, "child": True, "heard": True}
+EVERYBODY = {"parent": True, "child": True, "received": True}
 
 
 def test_one_process_is_paused_or_cut_off_and_the_other_continues(env: SimEnvironment) -> None:
@@ -59,15 +59,15 @@ def test_one_process_is_paused_or_cut_off_and_the_other_continues(env: SimEnviro
         await asyncio.sleep(1)
         assert await changes() == EVERYBODY
         host.children["a"].pause()
-        assert await changes() == {"parent": True, "child": False, "heard": False}
+        assert await changes() == {"parent": True, "child": False, "received": False}
         host.children["a"].resume()
         assert await changes() == EVERYBODY
         host.pause()
-        assert await changes() == {"parent": False, "child": True, "heard": False}
+        assert await changes() == {"parent": False, "child": True, "received": False}
         host.resume()
         env.network.cut("one/a", "one")
         await asyncio.sleep(0.1)
-        assert await changes() == {"parent": True, "child": True, "heard": False}
+        assert await changes() == {"parent": True, "child": True, "received": False}
         env.network.restore_link("one/a", "one")
         assert await changes(5) == EVERYBODY
 

@@ -30,7 +30,7 @@ def hunt_apart(name: str, first: int, seeds: int) -> tuple[Any, ...]:
     return hunt_by_name(name, first, seeds)[1:]
 
 
-def tell(catch: Catch) -> None:
+def report(catch: Catch) -> None:
     bug = catch.bug
     if catch.seed is None:
         line = f"{bug.name:28} rule {bug.rule:2}  NOT FOUND in {catch.tried} seeds from {catch.first}"
@@ -85,7 +85,7 @@ def main() -> int:
         apart = ProcessPoolExecutor(options.jobs).map(hunt_apart, names, repeat(first), repeat(options.seeds))
         catches = (Catch(ALL[name], *rest) for name, rest in zip(names, apart, strict=True))
     for catch in catches:
-        tell(catch)
+        report(catch)
         caught.append(catch)
     found = sum(catch.seed is not None for catch in caught)
     if options.write:

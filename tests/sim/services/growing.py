@@ -216,14 +216,14 @@ class GrowingCluster:
             wanted = {"name": name, "num_partitions": -1 if replicas else partitions, "replication_factor": replication_factor}
             wanted["assignments"] = [{"partition_index": 0, "broker_ids": list(replicas)}] if replicas else []
             wanted["configs"] = [{"name": key, "value": value} for key, value in settings]
-            assert (await client.ask(self.first.id, "CreateTopics", {"topics": [wanted]})).topics[0].error_code == Code.NONE
+            assert (await client.request(self.first.id, "CreateTopics", {"topics": [wanted]})).topics[0].error_code == Code.NONE
 
         await self.as_client(create)
 
     async def put(self, path, size, **parameters):
         async def put(_, client):
             content = self._random.randbytes(size)
-            assert (await client.ask("PUT", path, "CREATE", content, at=self.first.id, **parameters)).is_done
+            assert (await client.request("PUT", path, "CREATE", content, at=self.first.id, **parameters)).is_done
             self.files[path] = content
 
         await self.as_client(put)
@@ -251,7 +251,7 @@ class GrowingCluster:
                 leader, _ = (await client.leaders(self._pick(), topic))[number]
                 if leader < 1:
                     continue
-                answer = await client.ask(leader, "Produce", {"acks": -1, "timeout_ms": 900, "topic_data": data})
+                answer = await client.request(leader, "Produce", {"acks": -1, "timeout_ms": 900, "topic_data": data})
             except (OSError, LookupError):
                 continue
             result = answer.responses[0].partition_responses[0]
@@ -267,7 +267,9 @@ class GrowingCluster:
             await asyncio.sleep(2 * PACE_S)
             serial += 1
             path, content = f"/load/{serial}", self._random.randbytes(self._random.choice((100, 5_000)))
-            answer = await client.ask("PUT", path, "CREATE", content, replication=1 if serial % 3 in self.single_copies else 3)
+            answer = await client.request(
+                "PUT", path, "CREATE", content, replication=1 if serial % 3 in self.single_copies else 3
+            )
             assert answer.is_done or answer.is_unknown or answer.status < 0 or answer.exception == "RetriableException", answer
             if answer.is_done:
                 self.files[path] = content
@@ -281,7 +283,7 @@ class GrowingCluster:
 
     async def _verify(self, client, web):
         for path, content in self.files.items():
-            assert (await web.ask("GET", path, "OPEN")).body == content, path
+            assert (await web.request("GET", path, "OPEN")).body == content, path
         found = {}
         for topic, number in dict.fromkeys([key[:2] for key in self.records]):
             leader, _ = (await client.leaders(self._pick(), topic))[number]
@@ -293,7 +295,9 @@ class GrowingCluster:
                         "partitions": [{"partition": number, "fetch_offset": offset, "partition_max_bytes": 1 << 20}],
                     }
                 ]
-                answer = await client.ask(leader, "Fetch", {"replica_id": -1, "max_wait_ms": 0, "min_bytes": 0, "topics": wanted})
+                answer = await client.request(
+                    leader, "Fetch", {"replica_id": -1, "max_wait_ms": 0, "min_bytes": 0, "topics": wanted}
+                )
                 records = list(kafka.records_of(answer.responses[0].partitions[0].records or memoryview(b"")))
                 if not records:
                     break

@@ -109,9 +109,9 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
         await site.remove(1)
 
         async def delete_missing(_, web):
-            assert [each["path"] for each in (await web.ask("GET", "/", "FSCK")).json["missing"]] == ["/alone"]
-            assert [each["node"] for each in (await web.ask("GET", "/", "GETNODES")).json] == [2, 3, 4]
-            assert (await web.ask("DELETE", "/alone", "DELETE")).is_done
+            assert [each["path"] for each in (await web.request("GET", "/", "FSCK")).json["missing"]] == ["/alone"]
+            assert [each["node"] for each in (await web.request("GET", "/", "GETNODES")).json] == [2, 3, 4]
+            assert (await web.request("DELETE", "/alone", "DELETE")).is_done
             del site.files["/alone"]
 
         await site.as_client(delete_missing)

@@ -32,8 +32,8 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> str:
 def test_a_group_reads_and_commits_what_was_written(program: str, servers: str, library: str) -> None:
     with Raw(servers.split(",")[0]) as raw:
         topic = {"name": library, "num_partitions": 3, "replication_factor": -1}
-        assert raw.ask("CreateTopics", 7, {"topics": [topic], "timeout_ms": 60_000}).topics[0].error_code == 0
+        assert raw.request("CreateTopics", 7, {"topics": [topic], "timeout_ms": 60_000}).topics[0].error_code == 0
         catch_up(servers)
         assert said(program, library, servers, library) == ["map[kept:50]"]
-        (committed,) = raw.ask("OffsetFetch", 7, {"group_id": library, "topics": None}).topics
+        (committed,) = raw.request("OffsetFetch", 7, {"group_id": library, "topics": None}).topics
     assert sum(each.committed_offset for each in committed.partitions) >= 50

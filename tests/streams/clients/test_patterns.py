@@ -66,7 +66,7 @@ def test_a_faststream_application(kafka_bootstrap_servers: str) -> None:
         return f"hello {name}"
 
     @broker.subscriber("greetings", auto_offset_reset="earliest")
-    async def hear(greeting: str) -> None:
+    async def receive(greeting: str) -> None:
         seen.append(greeting)
         if len(seen) == 2:
             done.set()

@@ -36,10 +36,10 @@ def prepare(servers: str, name: str) -> Any:
     admin.create_topics([NewTopic(name, 4)])[name].result()
     catch_up(servers)
     with Raw(servers.partition(",")[0]) as raw:
-        wait_for(lambda: not raw.ask("FindCoordinator", 1, {"key": name}).error_code)
-        found = raw.ask("FindCoordinator", 1, {"key": name})
+        wait_for(lambda: not raw.request("FindCoordinator", 1, {"key": name}).error_code)
+        found = raw.request("FindCoordinator", 1, {"key": name})
     with connect(found) as raw:
-        wait_for(lambda: not raw.ask("DescribeGroups", 0, {"groups": [name]}).groups[0].error_code)
+        wait_for(lambda: not raw.request("DescribeGroups", 0, {"groups": [name]}).groups[0].error_code)
     return found
 
 
@@ -50,24 +50,24 @@ def connect(broker: Any) -> Raw:
 def alter(raw: Raw, group: str, name: str, value: str | None) -> Any:
     change = {"name": name, "value": value, "config_operation": int(value is None)}
     resource = {"resource_type": GROUP, "resource_name": group, "configs": [change]}
-    return raw.ask("IncrementalAlterConfigs", 1, {"resources": [resource]}).responses[0].error_code
+    return raw.request("IncrementalAlterConfigs", 1, {"resources": [resource]}).responses[0].error_code
 
 
 def describe(raw: Raw, kind: int, name: str) -> dict[str, Any]:
     resource = {"resource_type": kind, "resource_name": name, "configuration_keys": None}
-    return {each.name: each for each in raw.ask("DescribeConfigs", 4, {"resources": [resource]}).results[0].configs}
+    return {each.name: each for each in raw.request("DescribeConfigs", 4, {"resources": [resource]}).results[0].configs}
 
 
 def consumer_heartbeat(raw: Raw, name: str, epoch: int) -> Any:
     joining = {"rebalance_timeout_ms": 60_000, "subscribed_topic_names": [name], "topic_partitions": []}
-    return raw.ask("ConsumerGroupHeartbeat", 1, {"group_id": name, "member_id": "new", "member_epoch": epoch, **joining})
+    return raw.request("ConsumerGroupHeartbeat", 1, {"group_id": name, "member_id": "new", "member_epoch": epoch, **joining})
 
 
 def knows_topic(raw: Raw, name: str) -> bool:
     """Whether the coordinator assigns the topic's partitions. Apache Kafka's learns of a topic some time after its creation."""
     assignment = consumer_heartbeat(raw, name, 0).assignment
     consumer_heartbeat(raw, name, -1)
-    raw.ask("DeleteGroups", 1, {"groups_names": [name]})
+    raw.request("DeleteGroups", 1, {"groups_names": [name]})
     return bool(assignment and assignment.topic_partitions)
 
 
@@ -157,45 +157,45 @@ def test_the_responses_to_a_cooperative_member(servers: str) -> None:
         def join(owned: Any, assignor: str = "sticky", **more: Any) -> Any:
             protocols = [{"name": assignor, "metadata": subscription(name, owned)}]
             times = {"session_timeout_ms": 60_000, "rebalance_timeout_ms": 60_000}
-            return raw.ask("JoinGroup", 3, {**member, **times, "protocol_type": "consumer", "protocols": protocols, **more})
+            return raw.request("JoinGroup", 3, {**member, **times, "protocol_type": "consumer", "protocols": protocols, **more})
 
         def rejoin(owned: Any) -> Any:
             joined = join(owned)
             assert (joined.error_code, joined.leader, joined.protocol_name) == (Code.NONE, "", "sticky")
             member["generation_id"] = joined.generation_id
-            assignment = reader("ConsumerProtocolAssignment", "data", 0)(raw.ask("SyncGroup", 3, member).assignment[2:])
+            assignment = reader("ConsumerProtocolAssignment", "data", 0)(raw.request("SyncGroup", 3, member).assignment[2:])
             return sorted(assignment.assigned_partitions[0].partitions)
 
         def commit(generation: int) -> Any:
             topics = [{"name": name, "partitions": [{"partition_index": 0, "committed_offset": 0}]}]
-            response = raw.ask("OffsetCommit", 7, {**member, "generation_id_or_member_epoch": generation, "topics": topics})
+            response = raw.request("OffsetCommit", 7, {**member, "generation_id_or_member_epoch": generation, "topics": topics})
             return response.topics[0].partitions[0].error_code
 
         def listed() -> list[Any]:
-            return [(g.group_type, g.group_state) for g in raw.ask("ListGroups", 5, {}).groups if g.group_id == name]
+            return [(g.group_type, g.group_state) for g in raw.request("ListGroups", 5, {}).groups if g.group_id == name]
 
         wait_for(lambda: knows_topic(raw, name), deadline_s=DEADLINE_S)
         member |= {"member_id": join([]).member_id, "generation_id": 1}
         everything = bytearray(2)
         shares = [{"topic": name, "partitions": [0, 1, 2, 3]}]
         writer("ConsumerProtocolAssignment", "data", 0)(everything, {"assigned_partitions": shares})
-        raw.ask("SyncGroup", 3, {**member, "assignments": [{**member, "assignment": bytes(everything)}]})
+        raw.request("SyncGroup", 3, {**member, "assignments": [{**member, "assignment": bytes(everything)}]})
         assert consumer_heartbeat(raw, name, 0).assignment.topic_partitions == []
         assert listed() == [("consumer", "Reconciling")]
-        described = raw.ask("ConsumerGroupDescribe", 1, {"group_ids": [name]}).groups[0]
+        described = raw.request("ConsumerGroupDescribe", 1, {"group_ids": [name]}).groups[0]
         assert sorted((each.member_type, each.member_epoch) for each in described.members) == [(0, 1), (1, 2)]
-        assert raw.ask("DescribeGroups", 6, {"groups": [name]}).groups[0].error_code == Code.GROUP_ID_NOT_FOUND
+        assert raw.request("DescribeGroups", 6, {"groups": [name]}).groups[0].error_code == Code.GROUP_ID_NOT_FOUND
         assert (commit(1), commit(9)) == (Code.NONE, Code.ILLEGAL_GENERATION)
         assert join([], "other", member_id="").error_code == Code.INCONSISTENT_GROUP_PROTOCOL
-        assert raw.ask("Heartbeat", 3, member).error_code == Code.REBALANCE_IN_PROGRESS
+        assert raw.request("Heartbeat", 3, member).error_code == Code.REBALANCE_IN_PROGRESS
         kept = rejoin([0, 1, 2, 3])
         assert (len(kept), member["generation_id"]) == (2, 1)
         assert (rejoin(kept), member["generation_id"]) == (kept, 2)
-        assert raw.ask("Heartbeat", 3, member).error_code == Code.NONE
+        assert raw.request("Heartbeat", 3, member).error_code == Code.NONE
         assert consumer_heartbeat(raw, name, -1).error_code == Code.NONE
         assert listed() == [("classic", "PreparingRebalance")]
         assert commit(2) == Code.NONE
-        assert raw.ask("Heartbeat", 3, member).error_code == Code.REBALANCE_IN_PROGRESS
+        assert raw.request("Heartbeat", 3, member).error_code == Code.REBALANCE_IN_PROGRESS
         assert join(kept).leader == member["member_id"]
         left, deleted = raw.pipeline(("LeaveGroup", 1, member), ("DeleteGroups", 1, {"groups_names": [name]}))
         assert (left.error_code, deleted.results[0].error_code, listed()) == (Code.NONE, Code.NONE, [])
@@ -204,16 +204,16 @@ def test_the_responses_to_a_cooperative_member(servers: str) -> None:
 def test_a_group_exists_from_its_first_join_until_it_is_deleted(servers: str) -> None:
     with connect(prepare(servers, "pending")) as raw:
         join = {"group_id": "pending", "session_timeout_ms": 60_000, "protocol_type": "p", "protocols": [{"name": "a"}]}
-        assert raw.ask("JoinGroup", 5, join).error_code == Code.MEMBER_ID_REQUIRED
-        assert raw.ask("DescribeGroups", 5, {"groups": ["pending"]}).groups[0].group_state == "Empty"
-        assert raw.ask("DeleteGroups", 1, {"groups_names": ["pending"]}).results[0].error_code == Code.NONE
-        assert raw.ask("DescribeGroups", 5, {"groups": ["pending"]}).groups[0].group_state == "Dead"
+        assert raw.request("JoinGroup", 5, join).error_code == Code.MEMBER_ID_REQUIRED
+        assert raw.request("DescribeGroups", 5, {"groups": ["pending"]}).groups[0].group_state == "Empty"
+        assert raw.request("DeleteGroups", 1, {"groups_names": ["pending"]}).results[0].error_code == Code.NONE
+        assert raw.request("DescribeGroups", 5, {"groups": ["pending"]}).groups[0].group_state == "Dead"
 
 
 def test_group_settings(servers: str) -> None:
     with connect(prepare(servers, "tuned")) as raw:
         listed = lambda: [
-            each.resource_name for each in raw.ask("ListConfigResources", 1, {"resource_types": [GROUP]}).config_resources
+            each.resource_name for each in raw.request("ListConfigResources", 1, {"resource_types": [GROUP]}).config_resources
         ]
         default = describe(raw, GROUP, "tuned")[HEARTBEAT].value
         assert consumer_heartbeat(raw, "tuned", 0).heartbeat_interval_ms == int(default)
@@ -225,7 +225,7 @@ def test_group_settings(servers: str) -> None:
             assert alter(raw, "tuned", name, value) == Code.INVALID_CONFIG
         assert alter(raw, "", HEARTBEAT, "7000") == Code.INVALID_REQUEST
         consumer_heartbeat(raw, "tuned", -1)
-        assert raw.ask("DeleteGroups", 1, {"groups_names": ["tuned"]}).results[0].error_code == Code.NONE
+        assert raw.request("DeleteGroups", 1, {"groups_names": ["tuned"]}).results[0].error_code == Code.NONE
         assert listed() == ["tuned"]
         assert alter(raw, "tuned", HEARTBEAT, None) == Code.NONE
         wait_for(lambda: describe(raw, GROUP, "tuned")[HEARTBEAT].value == default)

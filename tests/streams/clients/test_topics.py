@@ -126,7 +126,7 @@ def test_brokers_are_given_the_defaults_of_topics_while_they_run(bench: Bench) -
     topic, default = bench.make(), DEFAULTS["max.message.bytes"]
     with Kafka(bench.client.servers) as kafka:
 
-        def tell(operation: int, value: str | None) -> None:
+        def alter_config(operation: int, value: str | None) -> None:
             change = {"name": "message.max.bytes", "config_operation": operation, "value": value}
             asked = {"resource_type": 4, "resource_name": "", "configs": [change]}
             raise_for_error(
@@ -134,12 +134,12 @@ def test_brokers_are_given_the_defaults_of_topics_while_they_run(bench: Bench) -
             )
             catch_up(bench.client.servers)
 
-        tell(0, "1000")
+        alter_config(0, "1000")
         try:
             wait_for(lambda: bench.admin.settings(topic)["max.message.bytes"] == "1000")
             assert refusal(lambda: bench.producer().write(topic, [Record(b"x" * 2_000, partition=0)])) == Code.MESSAGE_TOO_LARGE
         finally:
-            tell(1, None)
+            alter_config(1, None)
         wait_for(lambda: bench.admin.settings(topic)["max.message.bytes"] == default)
     bench.producer().write(topic, [Record(b"x" * 2_000, partition=0)])
 

@@ -23,7 +23,7 @@ from tests.waiting import wait_for
 T = TypeVar("T")
 
 
-def ask(question: Callable[[], T]) -> T:
+def send_request(question: Callable[[], T]) -> T:
     try:
         return question()
     except KafkaException as error:
@@ -33,13 +33,13 @@ def ask(question: Callable[[], T]) -> T:
         raise Refused(error.__cause__.args[0].code()) from error
 
 
-def ask_until_answered(question: Callable[[], T], *passing: int) -> T:
+def retry_request(question: Callable[[], T], *passing: int) -> T:
     """Repeat a call that the library does not retry, as long as it fails with one of the error codes `passing`."""
     found: list[T] = []
 
     def attempt() -> None:
         try:
-            found.append(ask(question))
+            found.append(send_request(question))
         except Refused as refused:
             if refused.code not in passing:
                 raise
@@ -51,14 +51,14 @@ def ask_until_answered(question: Callable[[], T], *passing: int) -> T:
 def committed_offsets(consumer: library.Consumer, partitions: list[TopicPartition]) -> list[TopicPartition]:
     """A heartbeat that times out also fails the requests behind it."""
     question = lambda: consumer.committed(partitions, DEADLINE_S)
-    return ask_until_answered(question, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
+    return retry_request(question, KafkaError._TIMED_OUT, KafkaError._TIMED_OUT_QUEUE)
 
 
 class ConfluentProducer(Producer):
     def __init__(self, settings: Settings) -> None:
         self._producer = library.Producer(dict(settings))
         if "transactional.id" in settings:
-            ask(lambda: self._producer.init_transactions(DEADLINE_S))
+            send_request(lambda: self._producer.init_transactions(DEADLINE_S))
 
     def write(self, topic: str, records: Sequence[Record]) -> list[Record]:
         reported: dict[int, tuple[Any, Any]] = {}
@@ -72,8 +72,8 @@ class ConfluentProducer(Producer):
             self._producer.produce(topic, record.value, record.key, headers=list(record.headers), **options)
 
         for place, record in enumerate(records):
-            ask(lambda: send(place, record))  # noqa: B023 (it is called at once)
-        assert ask(lambda: self._producer.flush(DEADLINE_S)) == 0
+            send_request(lambda: send(place, record))  # noqa: B023 (it is called at once)
+        assert send_request(lambda: self._producer.flush(DEADLINE_S)) == 0
         refused = [error for error, _ in reported.values() if error is not None]
         if refused:
             raise Refused(refused[0].code())
@@ -82,19 +82,19 @@ class ConfluentProducer(Producer):
         return [record._replace(**place) for record, place in zip(records, places, strict=True)]
 
     def begin(self) -> None:
-        ask(self._producer.begin_transaction)
+        send_request(self._producer.begin_transaction)
 
     def commit(self) -> None:
-        ask(lambda: self._producer.commit_transaction(DEADLINE_S))
+        send_request(lambda: self._producer.commit_transaction(DEADLINE_S))
 
     def abort(self) -> None:
-        ask(lambda: self._producer.abort_transaction(DEADLINE_S))
+        send_request(lambda: self._producer.abort_transaction(DEADLINE_S))
 
     def pass_on(self, consumer: Consumer, topic: str, offsets: Mapping[int, int]) -> None:
         assert isinstance(consumer, ConfluentConsumer)
         places = [TopicPartition(topic, partition, offset) for partition, offset in offsets.items()]
         group = consumer.consumer.consumer_group_metadata()
-        ask(lambda: self._producer.send_offsets_to_transaction(places, group, DEADLINE_S))
+        send_request(lambda: self._producer.send_offsets_to_transaction(places, group, DEADLINE_S))
 
     def close(self) -> None:
         self._producer.flush(DEADLINE_S)
@@ -125,7 +125,7 @@ class ConfluentConsumer(Consumer):
         return {each.partition for each in self.consumer.assignment()}
 
     def commit(self) -> None:
-        ask(lambda: self.consumer.commit(asynchronous=False))
+        send_request(lambda: self.consumer.commit(asynchronous=False))
 
     def committed(self, topic: str, partition: int) -> int | None:
         offset: int = committed_offsets(self.consumer, [TopicPartition(topic, partition)])[0].offset
@@ -134,10 +134,10 @@ class ConfluentConsumer(Consumer):
     def ends(self, topic: str, partition: int) -> tuple[int, int]:
         """The leader of a topic that was just created may not know of it."""
         question = lambda: self.consumer.get_watermark_offsets(TopicPartition(topic, partition), DEADLINE_S)
-        return ask_until_answered(question, Code.NOT_LEADER_OR_FOLLOWER)
+        return retry_request(question, Code.NOT_LEADER_OR_FOLLOWER)
 
     def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
-        found = ask(lambda: self.consumer.offsets_for_times([TopicPartition(topic, partition, time_ms)], DEADLINE_S))
+        found = send_request(lambda: self.consumer.offsets_for_times([TopicPartition(topic, partition, time_ms)], DEADLINE_S))
         return found[0].offset if found[0].offset >= 0 else None
 
     def close(self) -> None:
@@ -149,7 +149,7 @@ class ConfluentAdmin(Admin):
         self._admin = AdminClient({"bootstrap.servers": servers})
 
     def _all(self, futures: Mapping[Any, Any]) -> list[Any]:
-        return [ask(future.result) for future in futures.values()]
+        return [send_request(future.result) for future in futures.values()]
 
     def create(self, topic: str, partitions: int, settings: Mapping[str, str]) -> None:
         self._all(self._admin.create_topics([NewTopic(topic, partitions, config=dict(settings))]))
@@ -176,7 +176,7 @@ class ConfluentAdmin(Admin):
         self._all(self._admin.delete_records([TopicPartition(topic, partition, before)]))
 
     def groups(self) -> set[str]:
-        return {each.group_id for each in ask(self._admin.list_consumer_groups().result).valid}
+        return {each.group_id for each in send_request(self._admin.list_consumer_groups().result).valid}
 
     def group_offsets(self, group: str) -> dict[tuple[str, int], int]:
         reported = self._all(self._admin.list_consumer_group_offsets([library.ConsumerGroupTopicPartitions(group)]))[0]

@@ -36,7 +36,7 @@ class GroupHarness:
     def __init__(self, first_delay_ms: int = 0) -> None:
         self.driver, self.now_ms, self._delay_ms = driver(), 1_000, first_delay_ms
         self.out: list[Command] = []
-        self.heard: dict[str, Any] = {}
+        self.received: dict[str, Any] = {}
         self.is_slow = False  # the log takes commands only when `take` is called
         self._ids = 0
         self.group = self.coordinator()
@@ -61,9 +61,9 @@ class GroupHarness:
         if not self.is_slow:
             self.take()
 
-    def _hear(self, name: str) -> Any:
-        self.heard.pop(name, None)
-        return lambda answer: self.heard.__setitem__(name, answer)
+    def _receive(self, name: str) -> Any:
+        self.received.pop(name, None)
+        return lambda answer: self.received.__setitem__(name, answer)
 
     def pass_ms(self, ms: int) -> None:
         """Advance the time, and run the group's timers that are due."""
@@ -79,25 +79,25 @@ class GroupHarness:
         self._ids += 1
         settings = {"session_ms": 10_000, "rebalance_ms": 60_000, "client": name, "host": "h"} | more
         join = JoinRequest(member, f"{name}-{self._ids}", "consumer", protocols, **settings)
-        self.group.join(self.now_ms, join, self._hear(name))
+        self.group.join(self.now_ms, join, self._receive(name))
         self._done()
-        return cast("JoinResult | None", self.heard.get(name))
+        return cast("JoinResult | None", self.received.get(name))
 
     def sync(self, name: str, joined: JoinResult, given: Any = None, instance: str | None = None) -> SyncResult | None:
         who = MemberIdentity(joined.member, joined.generation, instance)
-        self.group.sync(self.now_ms, SyncRequest(who, None, None, tuple((given or {}).items())), self._hear(name))
+        self.group.sync(self.now_ms, SyncRequest(who, None, None, tuple((given or {}).items())), self._receive(name))
         self._done()
-        return cast("SyncResult | None", self.heard.get(name))
+        return cast("SyncResult | None", self.received.get(name))
 
     def beat(self, joined: JoinResult, instance: str | None = None) -> Code:
-        self.group.heartbeat(self.now_ms, MemberIdentity(joined.member, joined.generation, instance), self._hear("beat"))
+        self.group.heartbeat(self.now_ms, MemberIdentity(joined.member, joined.generation, instance), self._receive("beat"))
         self._done()
-        return cast(Code, self.heard["beat"])
+        return cast(Code, self.received["beat"])
 
     def leave(self, member: str, instance: str | None = None) -> Code:
-        self.group.leave(self.now_ms, MemberIdentity(member, -1, instance), "closing", self._hear("leave"))
+        self.group.leave(self.now_ms, MemberIdentity(member, -1, instance), "closing", self._receive("leave"))
         self._done()
-        return cast(Code, self.heard["leave"])
+        return cast(Code, self.received["leave"])
 
     def two(self) -> tuple[JoinResult, JoinResult]:
         """Form a stable group of the members a and b, led by a."""
@@ -105,8 +105,8 @@ class GroupHarness:
         assert first is not None and first.error == Code.NONE
         assert self.join("b") is None, "b waits for a"
         self.join("a", first.member)
-        a, b = self.heard["a"], self.heard["b"]
+        a, b = self.received["a"], self.received["b"]
         assert self.sync("b", b) is None, "b waits for the leader"
         self.sync("a", a, {a.member: b"0", b.member: b"1"})
-        assert (self.heard["a"].assignment, self.heard["b"].assignment) == (b"0", b"1")
+        assert (self.received["a"].assignment, self.received["b"].assignment) == (b"0", b"1")
         return a, b

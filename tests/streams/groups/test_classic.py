@@ -26,7 +26,7 @@ def test_a_member_that_is_silent_is_left_out_and_the_others_hear_of_it() -> None
         found = harness.beat(a)
     assert found == Code.REBALANCE_IN_PROGRESS and harness.beat(b) == Code.UNKNOWN_MEMBER_ID
     harness.join("a", a.member)
-    assert harness.heard["a"].generation == 3 and [member for member, *_ in harness.heard["a"].members] == [a.member]
+    assert harness.received["a"].generation == 3 and [member for member, *_ in harness.received["a"].members] == [a.member]
     assert "sent no heartbeat for 10000 ms" in harness.log.groups["g"].rebalances[-1].why
 
 
@@ -47,7 +47,7 @@ def test_a_member_that_does_not_rejoin_in_time_is_out() -> None:
     for _ in range(12):
         harness.pass_ms(5_000)
         harness.beat(b)  # alive, but it never comes
-    assert [member for member, *_ in harness.heard["a"].members] == [a.member, harness.heard["c"].member]
+    assert [member for member, *_ in harness.received["a"].members] == [a.member, harness.received["c"].member]
 
 
 def test_a_new_coordinator_continues_and_gives_everybody_a_full_session() -> None:
@@ -69,12 +69,12 @@ def test_a_coordinator_whose_word_the_log_refuses_looks_again() -> None:
     late, harness.group = harness.group, harness.coordinator()
     harness.leave(b.member)
     harness.join("a", a.member)
-    assert harness.heard["a"].generation == 3
+    assert harness.received["a"].generation == 3
     harness.group = late
     assert harness.join("c") is None, "it still waits for a and b"
     assert harness.join("a", a.member) is None
-    assert harness.join("b", b.member) == (Code.NOT_COORDINATOR, b.member, *harness.heard["b"][2:])
-    assert harness.heard["c"].error == harness.heard["a"].error == Code.NOT_COORDINATOR
+    assert harness.join("b", b.member) == (Code.NOT_COORDINATOR, b.member, *harness.received["b"][2:])
+    assert harness.received["c"].error == harness.received["a"].error == Code.NOT_COORDINATOR
     assert sorted(late.members) == [a.member]
 
 
@@ -83,8 +83,8 @@ def test_what_is_asked_while_the_log_is_slow_waits_for_it() -> None:
     harness.is_slow = True
     assert harness.join("a") is None and harness.join("b") is None
     harness.take()
-    assert harness.heard["a"].generation == 1 and "b" not in harness.heard
-    assert harness.beat(harness.heard["a"]) == Code.REBALANCE_IN_PROGRESS
+    assert harness.received["a"].generation == 1 and "b" not in harness.received
+    assert harness.beat(harness.received["a"]) == Code.REBALANCE_IN_PROGRESS
 
 
 def test_an_id_comes_before_the_first_join() -> None:
@@ -103,9 +103,9 @@ def test_an_empty_group_waits_for_more_members() -> None:
     harness.pass_ms(2_000)
     assert harness.join("b") is None
     harness.pass_ms(2_900)
-    assert not {"a", "b"} & set(harness.heard)
+    assert not {"a", "b"} & set(harness.received)
     harness.pass_ms(200)
-    assert harness.heard["a"].generation == harness.heard["b"].generation == 1
+    assert harness.received["a"].generation == harness.received["b"].generation == 1
 
 
 def test_a_static_member_comes_back_without_a_rebalance() -> None:
@@ -136,7 +136,7 @@ def test_members_agree_on_an_assignor_that_all_know() -> None:
     assert harness.join("b", protocols=(("z", b""), ("y", b"b"))) is None
     assert harness.join("c", protocols=(("z", b""), ("y", b""))) is None
     harness.join("a", a.member, protocols=(("x", b""), ("y", b""), ("z", b"")))
-    assert harness.heard["c"].protocol == "z"
+    assert harness.received["c"].protocol == "z"
 
 
 def test_a_coordinator_that_was_held_up_blames_nobody() -> None:
@@ -152,10 +152,10 @@ def test_sessions_that_end_together_with_a_rebalance_leave_the_group_to_who_join
     for name in "ab":
         harness.join(name, rebalance_ms=10_000)
     harness.pass_ms(100)
-    assert harness.beat(harness.heard["a"]) == harness.beat(harness.heard["b"]) == Code.NONE
+    assert harness.beat(harness.received["a"]) == harness.beat(harness.received["b"]) == Code.NONE
     assert harness.join("c", rebalance_ms=10_000) is None
     harness.pass_ms(10_000)
-    assert [member for member, *_ in harness.heard["c"].members] == [harness.heard["c"].member]
+    assert [member for member, *_ in harness.received["c"].members] == [harness.received["c"].member]
 
 
 def test_a_member_that_waited_for_a_leader_that_died_has_a_session_to_join_again() -> None:
@@ -163,12 +163,12 @@ def test_a_member_that_waited_for_a_leader_that_died_has_a_session_to_join_again
     for name in "ab":
         harness.join(name)
     harness.pass_ms(1)
-    b = harness.heard["b"]
+    b = harness.received["b"]
     assert harness.sync("b", b) is None
     harness.pass_ms(11_000)
-    assert harness.heard["b"].error == Code.REBALANCE_IN_PROGRESS
+    assert harness.received["b"].error == Code.REBALANCE_IN_PROGRESS
     harness.join("b", b.member)
-    assert (harness.heard["b"].error, harness.heard["b"].leader) == (Code.NONE, b.member)
+    assert (harness.received["b"].error, harness.received["b"].leader) == (Code.NONE, b.member)
 
 
 def test_a_static_member_that_owned_partitions_comes_back_without_a_rebalance() -> None:

@@ -50,19 +50,23 @@ class GroupHarness:
         while self.out:
             self.group.on_proposal_done(self.now_ms, self.driver.run(self.out.pop(0).encoded()).is_done)
 
-    def ask(self, member: str, epoch: int, **more: Any) -> HeartbeatResult:
-        heard: list[HeartbeatResult] = []
-        self.group.consumer_heartbeat(self.now_ms, ConsumerHeartbeat(member, epoch, **more), heard.append)
+    def request(self, member: str, epoch: int, **more: Any) -> HeartbeatResult:
+        received: list[HeartbeatResult] = []
+        self.group.consumer_heartbeat(self.now_ms, ConsumerHeartbeat(member, epoch, **more), received.append)
         self.settle()
-        return heard[0]
+        return received[0]
 
     def join(self, member: str, *topics: str, **more: Any) -> HeartbeatResult:
-        return self._hear(member, self.ask(member, JOIN_EPOCH, rebalance_ms=30_000, topics=topics or ("t",), owned=(), **more))
+        return self._receive(
+            member, self.request(member, JOIN_EPOCH, rebalance_ms=30_000, topics=topics or ("t",), owned=(), **more)
+        )
 
     def beat(self, member: str, **more: Any) -> HeartbeatResult:
-        return self._hear(member, self.ask(member, self.epochs[member], owned=group_by_topic([*self.reads[member]]), **more))
+        return self._receive(
+            member, self.request(member, self.epochs[member], owned=group_by_topic([*self.reads[member]]), **more)
+        )
 
-    def _hear(self, member: str, beaten: HeartbeatResult) -> HeartbeatResult:
+    def _receive(self, member: str, beaten: HeartbeatResult) -> HeartbeatResult:
         if beaten.error == Code.NONE:
             self.epochs[member] = beaten.epoch
             if beaten.assignment is not None:
@@ -96,10 +100,10 @@ def test_a_member_that_is_silent_or_keeps_what_it_should_give_away_is_out() -> N
     for _ in range(3):
         harness.now_ms += 10_000
         harness.beat("b")
-        harness.ask("a", 1)  # alive, and continues reading
+        harness.request("a", 1)  # alive, and continues reading
         harness.group.tick(harness.now_ms)
         harness.settle()
-    assert harness.ask("a", 1).error == Code.UNKNOWN_MEMBER_ID
+    assert harness.request("a", 1).error == Code.UNKNOWN_MEMBER_ID
     del harness.reads["a"]
     harness.beat("b")
     assert harness.counts() == [4]
@@ -117,9 +121,9 @@ def test_a_static_member_is_back_with_what_it_had() -> None:
         harness.beat(member)
     had = harness.reads.pop("a")
     assert harness.join("c", instance="i").error == Code.UNRELEASED_INSTANCE_ID
-    assert harness.ask("a", STATIC_LEAVE_EPOCH, instance="i").error == Code.NONE
+    assert harness.request("a", STATIC_LEAVE_EPOCH, instance="i").error == Code.NONE
     assert harness.join("c", instance="i").error == Code.NONE and harness.reads["c"] == had
-    assert harness.ask("a", 2, instance="i").error == Code.FENCED_INSTANCE_ID
+    assert harness.request("a", 2, instance="i").error == Code.FENCED_INSTANCE_ID
     assert harness.beat("b").assignment is None
 
 
@@ -132,14 +136,14 @@ def test_an_assignment_is_repeated_until_the_member_reports_it(is_coordinator_re
     harness.join("b")
     harness.beat("b")
     for member in "ab":  # a revocation, then a grant; neither changes the member's epoch
-        lost = harness.ask(member, harness.epochs[member])
+        lost = harness.request(member, harness.epochs[member])
         assert lost.assignment is not None
         if is_coordinator_replaced:
             harness.group = harness.coordinator()
-        assert harness.ask(member, harness.epochs[member]) == lost
+        assert harness.request(member, harness.epochs[member]) == lost
         assert harness.beat(member) == lost
         harness.beat(member)
-        assert harness.ask(member, harness.epochs[member]).assignment is None
+        assert harness.request(member, harness.epochs[member]).assignment is None
     assert harness.counts() == [2, 2]
 
 
@@ -149,11 +153,11 @@ def test_a_lost_answer_is_asked_for_again_and_a_wrong_epoch_refused() -> None:
     harness.join("b")
     harness.beat("a")
     owned = group_by_topic([*harness.reads["a"]])
-    lost = harness.ask("a", 1, owned=owned)
+    lost = harness.request("a", 1, owned=owned)
     assert lost.epoch == 2
-    assert harness.ask("a", 1, owned=owned, rebalance_ms=1, topics=("t",)) == lost._replace(assignment=owned)
-    assert harness.ask("a", 1).error == harness.ask("a", 7).error == Code.FENCED_MEMBER_EPOCH
-    assert harness.ask("a", LEAVE_EPOCH).epoch == LEAVE_EPOCH and harness.ask("a", 2).error == Code.UNKNOWN_MEMBER_ID
+    assert harness.request("a", 1, owned=owned, rebalance_ms=1, topics=("t",)) == lost._replace(assignment=owned)
+    assert harness.request("a", 1).error == harness.request("a", 7).error == Code.FENCED_MEMBER_EPOCH
+    assert harness.request("a", LEAVE_EPOCH).epoch == LEAVE_EPOCH and harness.request("a", 2).error == Code.UNKNOWN_MEMBER_ID
 
 
 def test_offsets_are_committed_by_who_reads_the_partition_even_in_an_earlier_epoch() -> None:
@@ -177,7 +181,7 @@ def test_a_topic_that_comes_later_is_read_and_another_coordinator_continues() ->
     harness.join("a", "t", "u")
     assert harness.driver.run(CreateTopic(OTHER, "u", ((1,),) * 2).encoded()).is_done
     harness.group.unload()
-    assert harness.ask("a", 1).error == Code.NOT_COORDINATOR
+    assert harness.request("a", 1).error == Code.NOT_COORDINATOR
     harness.group = harness.coordinator()
     harness.group.topics_changed(harness.now_ms)
     harness.settle()
@@ -229,7 +233,7 @@ def test_whatever_happens_no_two_read_the_same_and_all_is_read_in_the_end(events
             harness.beat(member)
         elif what == "leave" and member in harness.reads:
             del harness.reads[member]
-            harness.ask(member, LEAVE_EPOCH)
+            harness.request(member, LEAVE_EPOCH)
     for _ in range(3):
         for member in harness.reads:
             harness.beat(member)
@@ -279,14 +283,14 @@ def test_shares_are_what_they_were_made_of() -> None:
 
 @pytest.mark.parametrize("is_done", [False, True])
 def test_a_member_that_waits_for_the_log_hears_if_it_refuses(is_done: bool) -> None:
-    harness, heard = GroupHarness(), list[HeartbeatResult]()
+    harness, received = GroupHarness(), list[HeartbeatResult]()
     joining = ConsumerHeartbeat("a", JOIN_EPOCH, rebalance_ms=1, topics=("t",), owned=())
-    harness.group.consumer_heartbeat(harness.now_ms, joining, heard.append)
+    harness.group.consumer_heartbeat(harness.now_ms, joining, received.append)
     if is_done:
         harness.settle()
     else:
         harness.group.on_proposal_done(harness.now_ms, False)
-    assert [beaten.error for beaten in heard] == [Code.NONE if is_done else Code.NOT_COORDINATOR]
+    assert [beaten.error for beaten in received] == [Code.NONE if is_done else Code.NOT_COORDINATOR]
 
 
 def test_a_topic_is_shared_out_though_the_log_lost_the_first_word_of_it() -> None:
@@ -305,7 +309,7 @@ def test_a_topic_is_shared_out_though_the_log_lost_the_first_word_of_it() -> Non
 def test_nothing_is_left_of_the_absence_of_a_static_member(back_as: str) -> None:
     harness = GroupHarness()
     harness.join("a", instance="i")
-    harness.ask("a", STATIC_LEAVE_EPOCH, instance="i")
+    harness.request("a", STATIC_LEAVE_EPOCH, instance="i")
     del harness.reads["a"]
     harness.now_ms += CONSUMER_SESSION_MS - 1
     epoch = harness.join(back_as, instance="i").epoch
@@ -319,14 +323,14 @@ def test_a_grant_is_withdrawn_without_waiting_for_a_busy_member_to_apply_it() ->
     harness = GroupHarness()
     harness.join("a")
     harness.join("b")
-    assert len(partition_keys(harness.ask("a", 1).assignment)) == 2
+    assert len(partition_keys(harness.request("a", 1).assignment)) == 2
 
 
 @pytest.mark.parametrize("back_as", ["a", "b"])
 def test_a_static_member_can_return_with_another_rebalance_timeout(back_as: str) -> None:
     harness = GroupHarness()
-    harness.ask("a", JOIN_EPOCH, instance="i", rebalance_ms=1_000, topics=("t",), owned=())
-    harness.ask("a", STATIC_LEAVE_EPOCH, instance="i")
+    harness.request("a", JOIN_EPOCH, instance="i", rebalance_ms=1_000, topics=("t",), owned=())
+    harness.request("a", STATIC_LEAVE_EPOCH, instance="i")
     harness.join(back_as, instance="i")
     harness.join("c")
     harness.beat(back_as)

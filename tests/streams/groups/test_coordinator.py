@@ -47,7 +47,7 @@ class Broker:
         )
         self.topics, self.groups = self.context.machine.topics, GroupCoordinator(self.context)
 
-    def ask(self, handler: Any, **message: Any) -> Any:
+    def request(self, handler: Any, **message: Any) -> Any:
         connection: Any = SimpleNamespace(host="h", caller=None)
         return handler(self, Request(SimpleNamespace(**{"group_id": "g", "member_id": "a", **message}), 1, "", connection))
 
@@ -70,9 +70,9 @@ def test_what_follows_a_commit_does_not_overtake_it(then: str) -> None:
         times = {"session_timeout_ms": 60_000, "rebalance_timeout_ms": 60_000}
         wants = {"protocol_type": "consumer", "protocols": [SimpleNamespace(name="range", metadata=b"")]}
         requests = {
-            "leaves": lambda: broker.ask(classic_groups.leave_group, members=[]),
-            "joins": lambda: broker.ask(classic_groups.join_group, group_instance_id=None, reason="", **times, **wants),
-            "asks": lambda: broker.ask(offset_commit_fetch.offset_fetch, topics=None, require_stable=False),
+            "leaves": lambda: broker.request(classic_groups.leave_group, members=[]),
+            "joins": lambda: broker.request(classic_groups.join_group, group_instance_id=None, reason="", **times, **wants),
+            "asks": lambda: broker.request(offset_commit_fetch.offset_fetch, topics=None, require_stable=False),
         }
         code, answer = await broker.answers(broker.groups.commit(COMMIT), requests[then]())
         assert code == Code.NONE
@@ -94,7 +94,7 @@ def test_long_names_make_no_command_too_large() -> None:
 def test_a_group_without_members_is_not_kept_in_memory() -> None:
     async def run() -> None:
         broker = Broker()
-        await broker.ask(classic_groups.heartbeat, group_id="gone", generation_id=1, group_instance_id=None)
+        await broker.request(classic_groups.heartbeat, group_id="gone", generation_id=1, group_instance_id=None)
         (review,) = broker.later
         review()
         assert list(broker.groups.groups) == ["g"]

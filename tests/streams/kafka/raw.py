@@ -37,7 +37,7 @@ class Raw:
         head = self._input.read(4)
         return self._input.read(struct.unpack(">i", head)[0])[4:] if head else None
 
-    def ask(self, name: str, version: int, message: dict[str, Any]) -> Any:
+    def request(self, name: str, version: int, message: dict[str, Any]) -> Any:
         return self.pipeline((name, version, message))[0]
 
     def pipeline(self, *requests: tuple[str, int, dict[str, Any]]) -> list[Any]:

@@ -46,4 +46,4 @@ def catch_up(servers: str) -> None:
     settings are not, and clients ask whom they like."""
     for server in servers.split(","):
         with Raw(server) as raw:
-            raw.ask("OffsetFetch", 3, {"group_id": "nobody", "topics": []})
+            raw.request("OffsetFetch", 3, {"group_id": "nobody", "topics": []})

@@ -131,13 +131,13 @@ class MemoryClient(asyncio.Transport):
         response, self._output = bytes(self._output[4:end]), self._output[end:]
         return response
 
-    def ask(self, name, version, message):
+    def request(self, name, version, message):
         """Return the decoded response, or None if the connection is closed instead."""
         return decode(name, version, self.exchange(encode(name, version, message)))
 
     def sign_in(self, user, secret=SECRET, authorization_id=""):
-        assert not self.ask("SaslHandshake", 1, {"mechanism": "PLAIN"}).error_code
-        return self.ask("SaslAuthenticate", 2, {"auth_bytes": f"{authorization_id}\0{user}\0{secret}".encode()})
+        assert not self.request("SaslHandshake", 1, {"mechanism": "PLAIN"}).error_code
+        return self.request("SaslAuthenticate", 2, {"auth_bytes": f"{authorization_id}\0{user}\0{secret}".encode()})
 
 
 def framed(data):

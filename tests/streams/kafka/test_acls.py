@@ -52,11 +52,11 @@ def acl_filter(**fields):
 
 
 def create(client, *acls):
-    return [each.error_code for each in client.ask("CreateAcls", 3, {"creations": acls}).results]
+    return [each.error_code for each in client.request("CreateAcls", 3, {"creations": acls}).results]
 
 
 def described(client, **fields):
-    return sorted(each.resource_name for each in client.ask("DescribeAcls", 3, acl_filter(**fields)).resources)
+    return sorted(each.resource_name for each in client.request("DescribeAcls", 3, acl_filter(**fields)).resources)
 
 
 def upsertion(name, password="password", **fields):
@@ -66,21 +66,21 @@ def upsertion(name, password="password", **fields):
 
 def alter(client, *upsertions, deletions=()):
     message = {"upsertions": upsertions, "deletions": [{"name": name, "mechanism": 1} for name in deletions]}
-    return [each.error_code for each in client.ask("AlterUserScramCredentials", 0, message).results]
+    return [each.error_code for each in client.request("AlterUserScramCredentials", 0, message).results]
 
 
 def test_acls_are_grants_of_users_and_roles(broker, admin, caplog):
     broker.add_topic("t")
     broker.add_user("ann", roles=("readers",))
-    sees = lambda: bool(broker.signed_in("ann").ask("Metadata", 12, {"topics": None}).topics)
+    sees = lambda: bool(broker.signed_in("ann").request("Metadata", 12, {"topics": None}).topics)
     denial = acl(operation=Operation.ALL, permission_type=Permission.DENY)
     with caplog.at_level(logging.INFO, "loggos"):
         assert not sees()
         assert create(admin, acl(principal="Role:readers"), denial | {"host": "192.0.2.8"}) == [0, 0] and sees()
         assert create(admin, denial | {"host": HOST}) == [0] and not sees()
-        deleted = admin.ask("DeleteAcls", 3, {"filters": [acl_filter(host_filter=HOST)]}).filter_results[0].matching_acls
+        deleted = admin.request("DeleteAcls", 3, {"filters": [acl_filter(host_filter=HOST)]}).filter_results[0].matching_acls
         assert [(each.principal, each.host, each.error_code) for each in deleted] == [("User:ann", HOST, 0)] and sees()
-    (resource,) = admin.ask("DescribeAcls", 1, acl_filter()).resources
+    (resource,) = admin.request("DescribeAcls", 1, acl_filter()).resources
     assert [(each.principal, each.host) for each in resource.acls] == [("Role:readers", "*"), ("User:ann", "192.0.2.8")]
     audited = [record.args for record in caplog.records if record.msg == "audit administration"]
     assert [(each["user"], "add" in each, "remove" in each) for each in audited] == [("user1", True, False)] * 2 + [
@@ -102,7 +102,7 @@ def test_filters_match_as_in_kafka(admin):
     assert len(described(admin, host_filter="*", operation=Operation.READ)) == 5
     for nothing in ({"principal_filter": "ann"}, {"host_filter": ""}, {"operation": Operation.DESCRIBE}, {"permission_type": 2}):
         assert not described(admin, **nothing)
-    assert admin.ask("DescribeAcls", 3, acl_filter(operation=0)).error_code == Code.INVALID_REQUEST
+    assert admin.request("DescribeAcls", 3, acl_filter(operation=0)).error_code == Code.INVALID_REQUEST
 
 
 def test_invalid_acls_fail_one_by_one(broker, admin):
@@ -120,7 +120,7 @@ def test_invalid_acls_fail_one_by_one(broker, admin):
 def test_many_long_acls_take_several_commands(broker, admin):
     count = KAFKA_ACLS_PER_COMMAND_MAX + 1
     assert create(admin, *[acl(str(number).ljust(RESOURCE_NAME_CHARS_MAX, "x")) for number in range(count)]) == [0] * count
-    assert len(admin.ask("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].matching_acls) == count
+    assert len(admin.request("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].matching_acls) == count
     assert not broker.users.grants
 
 
@@ -128,13 +128,13 @@ def test_grants_on_znodes_and_files_are_out_of_reach(broker, admin):
     broker.change(ChangeGrants((ZNODES,)))
     paths = [acl("/", resource_type=resource) for resource in (ResourceType.ZNODE, ResourceType.FILE)]
     assert create(admin, *paths) == [Code.INVALID_REQUEST] * 2 and not described(admin)
-    admin.ask("DeleteAcls", 3, {"filters": [acl_filter(), acl_filter(resource_type_filter=ResourceType.ZNODE)]})
+    admin.request("DeleteAcls", 3, {"filters": [acl_filter(), acl_filter(resource_type_filter=ResourceType.ZNODE)]})
     assert list(broker.users.grants) == [ZNODES]
 
 
 def test_a_client_that_changes_its_own_rights_or_password_gets_the_response_first(broker):
     manager = broker.client(MANAGER)
-    assert not manager.ask("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].error_code
+    assert not manager.request("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].error_code
     assert create(manager, acl()) == [Code.CLUSTER_AUTHORIZATION_FAILED]
     broker.change(AddUser("boss", ("admin",), make_credential("boss", SECRET)))
     boss = broker.signed_in("boss")
@@ -146,10 +146,10 @@ def test_an_anonymous_client_manages_nothing():
     with secured_broker("mixed") as broker:
         client = broker.connect()
         assert create(client, acl()) == alter(client, upsertion("ann")) == [Code.SECURITY_DISABLED]
-        assert client.ask("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].error_code == Code.SECURITY_DISABLED
-        assert client.ask("DescribeAcls", 3, acl_filter()).error_code == Code.SECURITY_DISABLED
+        assert client.request("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].error_code == Code.SECURITY_DISABLED
+        assert client.request("DescribeAcls", 3, acl_filter()).error_code == Code.SECURITY_DISABLED
         broker.change(AddUser("ann", (), make_credential("ann", SECRET)))
-        assert not client.ask("DescribeUserScramCredentials", 0, {"users": None}).results
+        assert not client.request("DescribeUserScramCredentials", 0, {"users": None}).results
 
 
 def test_a_scram_password_is_set_changed_and_deleted(broker, caplog):
@@ -157,7 +157,7 @@ def test_a_scram_password_is_set_changed_and_deleted(broker, caplog):
     with caplog.at_level(logging.INFO, "loggos"):
         assert alter(manager, upsertion("ann")) == [0]
     assert [(each.args["action"], each.args["name"]) for each in own_records(caplog)] == [("set SCRAM password", "ann")]
-    (ann,) = manager.ask("DescribeUserScramCredentials", 0, {"users": None}).results
+    (ann,) = manager.request("DescribeUserScramCredentials", 0, {"users": None}).results
     assert (ann.user, [(each.mechanism, each.iterations) for each in ann.credential_infos]) == ("ann", [(1, 4097)])
     first, second = broker.connect(), broker.connect()
     assert not scram(first, "ann", "password")[0].error_code
@@ -165,7 +165,9 @@ def test_a_scram_password_is_set_changed_and_deleted(broker, caplog):
     assert scram(broker.connect(), "ann", "password")[0].error_code and not scram(second, "ann", "other")[0].error_code
     assert alter(manager, deletions=["ann"]) == [0] and second.is_closed
     assert alter(manager, deletions=["ann"]) == [Code.RESOURCE_NOT_FOUND]
-    results = manager.ask("DescribeUserScramCredentials", 0, {"users": [{"name": name} for name in ("ann", "b", "b")]}).results
+    results = manager.request(
+        "DescribeUserScramCredentials", 0, {"users": [{"name": name} for name in ("ann", "b", "b")]}
+    ).results
     assert [each.error_code for each in results] == [Code.RESOURCE_NOT_FOUND, Code.DUPLICATE_RESOURCE]
 
 
@@ -233,7 +235,7 @@ def test_a_broker_that_is_behind_changes_no_rights_for_a_former_administrator(br
         "DeleteAcls": (3, {"filters": [acl_filter()]}),
         "AlterUserScramCredentials": (0, {"upsertions": [upsertion("root")], "deletions": []}),
     }[api]
-    assert former.ask(api, version, message) is None
+    assert former.request(api, version, message) is None
     broker.log.has_quorum = True
     assert described(broker.signed_in("root")) == [CLUSTER_NAME]
     assert (broker.users.users.get("root"), list(broker.users.grants)) == before

@@ -91,11 +91,11 @@ def test_a_request_that_comes_just_before_the_first_broker_registers_is_answered
     site = SimpleNamespace(members=members, config=config_of("127.0.0.1"), peer_check=SimpleNamespace(cluster_id=0))
     includes = dict.fromkeys(["include_topic_authorized_operations", "include_cluster_authorized_operations"], False)
     message = SimpleNamespace(topics=[], endpoint_type=1, include_fenced_brokers=False, **includes)
-    ask = SimpleNamespace(message=message, version=12, connection=connection_of("127.0.0.1"))
+    request = SimpleNamespace(message=message, version=12, connection=connection_of("127.0.0.1"))
 
     async def scenario():
         broker = SimpleNamespace(context=site, topics=topics, node=1, fence_watch=SimpleNamespace(check=lambda: None))
-        answer = asyncio.ensure_future(handler(broker, ask))
+        answer = asyncio.ensure_future(handler(broker, request))
         await asyncio.sleep(0)
         members.registrations.append(part(1, "127.0.0.1:9092"))
         topics.brokers.append(1)

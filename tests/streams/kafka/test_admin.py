@@ -167,7 +167,7 @@ def broker_settings(bootstrap: str, name: str) -> dict[str, Any]:
     return {each.name: each for each in found.configs}
 
 
-def tell(bootstrap: str, name: str, setting: str, value: str | None) -> tuple[int, str]:
+def alter_config(bootstrap: str, name: str, setting: str, value: str | None) -> tuple[int, str]:
     """None: give the setting up."""
     with Kafka(bootstrap) as kafka:
         change = {"name": setting, "config_operation": int(value is None), "value": value}
@@ -190,7 +190,7 @@ def test_brokers_are_given_settings_while_they_run(bootstrap: str, admin: AdminC
     name, own, everywhere = "log.retention.ms", ConfigSource.DYNAMIC_BROKER_CONFIG, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG
     create(admin, NewTopic("plain", 1, 3)).result()
     for broker, value in (("", "1000000"), ("2", "2000000"), ("", "3000000")):
-        assert tell(bootstrap, broker, name, value) == (Code.NONE, "")
+        assert alter_config(bootstrap, broker, name, value) == (Code.NONE, "")
     reported = lambda broker: [(each.value, each.source) for each in broker_settings(bootstrap, broker)[name].synonyms]
     default = (TOPIC_SETTINGS["retention.ms"].default, ConfigSource.DEFAULT_CONFIG.value)
     wait_for(lambda: reported("1") == [("3000000", everywhere.value), default], "broker 1 has it")
@@ -198,7 +198,7 @@ def test_brokers_are_given_settings_while_they_run(bootstrap: str, admin: AdminC
     assert reported("") == [("3000000", everywhere.value)]
     assert settings_of(admin, "plain")["retention.ms"].value in ("2000000", "3000000"), "as the broker has it that was asked"
     for broker in ("", "2"):
-        assert tell(bootstrap, broker, name, None) == (Code.NONE, "")
+        assert alter_config(bootstrap, broker, name, None) == (Code.NONE, "")
     wait_for(lambda: settings_of(admin, "plain")["retention.ms"].value == default[0], "the default counts")
 
 
@@ -218,7 +218,7 @@ def test_brokers_are_given_settings_while_they_run(bootstrap: str, admin: AdminC
     ],
 )
 def test_what_brokers_cannot_set(bootstrap: str, name: str, setting: str, value: str, code: Code, why: str) -> None:
-    error, message = tell(bootstrap, name, setting, value)
+    error, message = alter_config(bootstrap, name, setting, value)
     assert error == code and why in message
 
 

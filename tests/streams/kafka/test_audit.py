@@ -69,8 +69,8 @@ def broker(caplog):
     with secured_broker() as broker:
         broker.call(add_topic_t, broker)
         client = broker.client(*EVERYTHING)
-        assert not error_codes(client.ask("Produce", 9, produce("t")))
-        assert not error_codes(client.ask("OffsetCommit", 8, {"group_id": "g", "topics": INDEXED}))
+        assert not error_codes(client.request("Produce", 9, produce("t")))
+        assert not error_codes(client.request("OffsetCommit", 8, {"group_id": "g", "topics": INDEXED}))
         yield broker
 
 
@@ -88,7 +88,7 @@ def test_every_api_that_needs_an_administrative_right_is_tested():
 def test_a_change_is_audited_with_its_user(broker, caplog, api):
     message, line = CHANGES[api]
     client = broker.client(roles=("admin",))
-    assert not error_codes(client.ask(api, VERSIONS[api], message))
+    assert not error_codes(client.request(api, VERSIONS[api], message))
     assert audited(caplog) == [line | {"user": "user2", "protocol": "kafka", "client": HOST}]
 
 
@@ -97,18 +97,18 @@ def test_a_change_with_an_unknown_outcome_is_audited_too(broker, caplog, api):
     message, line = CHANGES[api]
     client = broker.client(*EVERYTHING)
     broker.log.has_quorum = False
-    assert error_codes(client.ask(api, VERSIONS[api], message)) == {Code.REQUEST_TIMED_OUT}
+    assert error_codes(client.request(api, VERSIONS[api], message)) == {Code.REQUEST_TIMED_OUT}
     assert audited(caplog) == [line | {"outcome": "unknown", "user": "user2", "protocol": "kafka", "client": HOST}]
 
 
 def test_requests_that_change_nothing_are_not_audited(broker, caplog):
     client = broker.client(*EVERYTHING, denied=[(Operation.ALTER, TOPIC, "t")])
     for api in ("CreateTopics", "AlterConfigs", "AlterClientQuotas"):
-        assert not error_codes(client.ask(api, VERSIONS[api], CHANGES[api][0] | {"validate_only": True}))
-    assert not error_codes(client.ask("DeleteRecords", 2, {"topics": INDEXED}))
-    assert not error_codes(client.ask("ElectLeaders", 2, {"topic_partitions": None}))
-    assert error_codes(client.ask("CreateTopics", 7, {"topics": [NEW_TOPIC | {"name": "t"}]})) == {Code.TOPIC_ALREADY_EXISTS}
-    assert error_codes(client.ask("CreatePartitions", 3, CHANGES["CreatePartitions"][0])) == {Code.TOPIC_AUTHORIZATION_FAILED}
+        assert not error_codes(client.request(api, VERSIONS[api], CHANGES[api][0] | {"validate_only": True}))
+    assert not error_codes(client.request("DeleteRecords", 2, {"topics": INDEXED}))
+    assert not error_codes(client.request("ElectLeaders", 2, {"topic_partitions": None}))
+    assert error_codes(client.request("CreateTopics", 7, {"topics": [NEW_TOPIC | {"name": "t"}]})) == {Code.TOPIC_ALREADY_EXISTS}
+    assert error_codes(client.request("CreatePartitions", 3, CHANGES["CreatePartitions"][0])) == {Code.TOPIC_AUTHORIZATION_FAILED}
     for api in sorted(VERSIONS.keys() - {*CHANGES, *TESTED_ELSEWHERE, *BEFORE_SIGN_IN, *FILTERED}):
-        client.ask(api, VERSIONS[api], CASES[api][0])
+        client.request(api, VERSIONS[api], CASES[api][0])
     assert audited(caplog) == []

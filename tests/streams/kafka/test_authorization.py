@@ -160,7 +160,7 @@ def test_every_api_has_a_rule_and_a_test():
 def test_an_api_without_a_rule_is_refused_even_to_an_administrator():
     calls = []
     with secured_broker(apis=[*sasl.APIS, Api("UpdateFeatures", range(1), lambda *asked: calls.append(asked) or {})]) as broker:
-        assert broker.client(roles=("admin",)).ask("UpdateFeatures", 0, {}) is None
+        assert broker.client(roles=("admin",)).request("UpdateFeatures", 0, {}) is None
         assert not calls and broker.access.denials == 1
 
 
@@ -175,7 +175,7 @@ def test_each_right_is_necessary_and_together_they_suffice(broker, api):
         client = broker.client(*EVERYTHING, denied=[(*right, NAMES[right[1]]), *shortcut])
         for version in [version for version in needs if right in needs[version]]:
             before = broker.log.index, broker.access.denials
-            response = client.ask(api, version, message)
+            response = client.request(api, version, message)
             if api == "DescribeLogDirs" and version < 3:  # these versions have no error code
                 assert not response.results
             else:
@@ -184,14 +184,14 @@ def test_each_right_is_necessary_and_together_they_suffice(broker, api):
     assert broker.broker.partitions[TOPIC_ID, 0].log.end == 0
     for version, needed in needs.items():
         client = broker.client(*[(operation, resource, NAMES[resource]) for operation, resource in needed])
-        assert not error_codes(client.ask(api, version, message)) & set(DENIED.values()), version
+        assert not error_codes(client.request(api, version, message)) & set(DENIED.values()), version
     for right in shortcut:
-        assert not error_codes(broker.client(right).ask(api, VERSIONS[api][-1], message)) & set(DENIED.values())
+        assert not error_codes(broker.client(right).request(api, VERSIONS[api][-1], message)) & set(DENIED.values())
 
 
 def test_a_client_that_has_not_signed_in_can_use_no_api(broker):
     for api in sorted(set(VERSIONS) - BEFORE_SIGN_IN):
-        assert broker.connect().ask(api, VERSIONS[api][-1], CASES.get(api, [{}])[0]) is None, api
+        assert broker.connect().request(api, VERSIONS[api][-1], CASES.get(api, [{}])[0]) is None, api
 
 
 def test_a_refusal_does_not_reveal_whether_the_topic_exists(broker):
@@ -211,9 +211,9 @@ def test_a_refusal_does_not_reveal_whether_the_topic_exists(broker):
 def test_the_allowed_topics_of_a_request_are_served(broker):
     broker.add_topic("hidden")
     client = broker.client((WRITE, TOPIC, "t"), (READ, TOPIC, "t"))
-    produced = client.ask("Produce", 9, produce("hidden", "t")).responses
+    produced = client.request("Produce", 9, produce("hidden", "t")).responses
     assert {each.name: error_codes(each) for each in produced} == {"t": set(), "hidden": {DENIED[TOPIC]}}
-    fetched = client.ask("Fetch", 12, fetch("hidden", "t")).responses
+    fetched = client.request("Fetch", 12, fetch("hidden", "t")).responses
     assert {each.topic: (error_codes(each), len(each.partitions[0].records)) for each in fetched} == {
         "t": (set(), len(batch())),
         "hidden": ({DENIED[TOPIC]}, 0),
@@ -221,7 +221,7 @@ def test_the_allowed_topics_of_a_request_are_served(broker):
 
 
 def test_a_denied_produce_without_acks_closes_the_connection(broker):
-    assert broker.client().ask("Produce", 9, produce("t", acks=0)) is None
+    assert broker.client().request("Produce", 9, produce("t", acks=0)) is None
     assert broker.broker.partitions[TOPIC_ID, 0].log.end == 0
 
 
@@ -229,15 +229,15 @@ def test_a_denied_produce_without_acks_closes_the_connection(broker):
 def test_a_topic_id_that_the_broker_learns_during_a_fetch_is_checked(rights, codes):
     with secured_broker() as broker:
         client = broker.client(*rights)
-        assert error_codes(client.ask("Fetch", 16, fetch("t"))) == {Code.UNKNOWN_TOPIC_ID}
+        assert error_codes(client.request("Fetch", 16, fetch("t"))) == {Code.UNKNOWN_TOPIC_ID}
         broker.log.on_barrier = lambda: broker.broker.topics.named("t") or add_topic_t(broker)
-        assert error_codes(client.ask("Fetch", 16, fetch("t"))) == codes
+        assert error_codes(client.request("Fetch", 16, fetch("t"))) == codes
 
 
 def test_no_fetch_session_can_carry_a_topic_past_the_check(broker):
     client = broker.client((READ, TOPIC, "t"))
-    assert client.ask("Fetch", 12, fetch("t") | {"session_epoch": 0}).session_id == 0
-    assert client.ask("Fetch", 12, {"session_id": 1, "session_epoch": 1}).error_code == Code.FETCH_SESSION_ID_NOT_FOUND
+    assert client.request("Fetch", 12, fetch("t") | {"session_epoch": 0}).session_id == 0
+    assert client.request("Fetch", 12, {"session_id": 1, "session_epoch": 1}).error_code == Code.FETCH_SESSION_ID_NOT_FOUND
 
 
 # --- transactions: CVE-2018-17196 -----------------------------------------------------------------------------------------------
@@ -245,9 +245,9 @@ def test_no_fetch_session_can_carry_a_topic_past_the_check(broker):
 
 def begin(client, name):
     """Start a transaction on topic t, and return a batch for it."""
-    found = client.ask("InitProducerId", 4, {"transactional_id": name, "transaction_timeout_ms": 60_000})
+    found = client.request("InitProducerId", 4, {"transactional_id": name, "transaction_timeout_ms": 60_000})
     records = batch(found.producer_id, found.producer_epoch, TRANSACTIONAL)
-    assert not error_codes(client.ask("Produce", 12, produce("t", records=records, transactional_id=name)))
+    assert not error_codes(client.request("Produce", 12, produce("t", records=records, transactional_id=name)))
     return batch(found.producer_id, found.producer_epoch, TRANSACTIONAL, sequence=1)
 
 
@@ -258,7 +258,7 @@ def test_nobody_writes_into_the_transaction_of_an_id_without_the_right_to_it(bro
     records = begin(owner, "x")
     begin(other, "own")
     send = lambda client, records, name: error_codes(
-        client.ask("Produce", version, produce("t", records=records, transactional_id=name))
+        client.request("Produce", version, produce("t", records=records, transactional_id=name))
     )
     assert send(other, records, "x") == send(other, records, None) == send(other, records, "") == {DENIED[TXN]}
     assert send(other, records, "own") == {Code.INVALID_PRODUCER_ID_MAPPING}
@@ -269,7 +269,7 @@ def test_nobody_writes_into_the_transaction_of_an_id_without_the_right_to_it(bro
 
 def test_partitions_join_a_transaction_together_or_not_at_all(broker):
     message = OLD_ADD | {"v3_and_below_topics": [*NUMBERED, {"name": "hidden", "partitions": [0]}]}
-    results = broker.client((WRITE, TOPIC, "t"), (WRITE, TXN, "x")).ask("AddPartitionsToTxn", 3, message)
+    results = broker.client((WRITE, TOPIC, "t"), (WRITE, TXN, "x")).request("AddPartitionsToTxn", 3, message)
     assert [error_codes(each) for each in results.results_by_topic_v3_and_below] == [
         {Code.OPERATION_NOT_ATTEMPTED},
         {DENIED[TOPIC]},
@@ -288,15 +288,15 @@ def test_partitions_join_a_transaction_together_or_not_at_all(broker):
     ],
 )
 def test_an_idempotent_producer_must_be_able_to_write_somewhere(broker, rights, denied, is_allowed):
-    response = broker.client(*rights, denied=denied).ask("InitProducerId", 4, {"transactional_id": None})
+    response = broker.client(*rights, denied=denied).request("InitProducerId", 4, {"transactional_id": None})
     assert error_codes(response) == (set() if is_allowed else {DENIED[CLUSTER]})
 
 
 def test_a_producer_is_tied_only_to_a_lock_that_its_user_may_take(broker):
     message = {"transactional_id": "lock:/app/leader", "transaction_timeout_ms": 60_000}
-    assert broker.client((WRITE, TXN, "*")).ask("InitProducerId", 4, message).error_code == DENIED[TXN]
+    assert broker.client((WRITE, TXN, "*")).request("InitProducerId", 4, message).error_code == DENIED[TXN]
     assert not broker.bound_locks
-    broker.client((WRITE, TXN, "*"), (CREATE, ResourceType.ZNODE, "/app*")).ask("InitProducerId", 4, message)
+    broker.client((WRITE, TXN, "*"), (CREATE, ResourceType.ZNODE, "/app*")).request("InitProducerId", 4, message)
     assert broker.bound_locks == [b"/app/leader"]
 
 
@@ -305,10 +305,10 @@ def test_transactions_are_listed_and_described_as_far_as_they_are_visible(broker
     for name in ("x", "hidden"):
         begin(admin, name)
     client = broker.client((DESCRIBE, TXN, "x"))
-    assert [each.transactional_id for each in client.ask("ListTransactions", 0, {}).transaction_states] == ["x"]
-    topics = lambda client: client.ask("DescribeTransactions", 0, {"transactional_ids": ["x"]}).transaction_states[0].topics
+    assert [each.transactional_id for each in client.request("ListTransactions", 0, {}).transaction_states] == ["x"]
+    topics = lambda client: client.request("DescribeTransactions", 0, {"transactional_ids": ["x"]}).transaction_states[0].topics
     assert len(topics(admin)) == 1 and not topics(client)
-    found = client.ask("FindCoordinator", 4, {"key_type": 1, "coordinator_keys": ["hidden", "x"]}).coordinators
+    found = client.request("FindCoordinator", 4, {"key_type": 1, "coordinator_keys": ["hidden", "x"]}).coordinators
     assert {each.key: each.error_code for each in found} == {"x": Code.NONE, "hidden": DENIED[TXN]}
 
 
@@ -320,37 +320,37 @@ def test_listings_show_only_the_topics_that_the_client_may_describe(broker):
         broker.add_topic(name)
     client = broker.client((READ, TOPIC, "t"))
     for version, topics in ((0, []), (1, None), (12, None)):
-        assert [each.name for each in client.ask("Metadata", version, {"topics": topics}).topics] == ["t"]
-    assert [each.name for each in client.ask("Metadata", 0, {"topics": [{"name": "a"}]}).topics] == ["a"]
-    page = client.ask("DescribeTopicPartitions", 0, {"response_partition_limit": 1})
+        assert [each.name for each in client.request("Metadata", version, {"topics": topics}).topics] == ["t"]
+    assert [each.name for each in client.request("Metadata", 0, {"topics": [{"name": "a"}]}).topics] == ["a"]
+    page = client.request("DescribeTopicPartitions", 0, {"response_partition_limit": 1})
     assert [each.name for each in page.topics] == ["t"] and page.next_cursor is None
-    assert not broker.client().ask("DescribeTopicPartitions", 0, {}).topics
+    assert not broker.client().request("DescribeTopicPartitions", 0, {}).topics
 
 
 def test_a_topic_id_does_not_reveal_the_name(broker):
     nobody = broker.client()
     asked = {"topics": [{"topic_id": TOPIC_ID, "name": None}]}
-    for response in (nobody.ask("Metadata", 12, asked).topics, nobody.ask("DeleteTopics", 6, asked).responses):
+    for response in (nobody.request("Metadata", 12, asked).topics, nobody.request("DeleteTopics", 6, asked).responses):
         assert [(each.name, each.error_code) for each in response] == [(None, DENIED[TOPIC])]
     reader = broker.client((READ, TOPIC, "t"))
-    assert [(each.name, each.error_code) for each in reader.ask("DeleteTopics", 6, asked).responses] == [("t", DENIED[TOPIC])]
-    assert reader.ask("Metadata", 12, asked).topics[0].partitions
-    assert not error_codes(broker.client((DELETE, TOPIC, "t")).ask("DeleteTopics", 6, asked))
+    assert [(each.name, each.error_code) for each in reader.request("DeleteTopics", 6, asked).responses] == [("t", DENIED[TOPIC])]
+    assert reader.request("Metadata", 12, asked).topics[0].partitions
+    assert not error_codes(broker.client((DELETE, TOPIC, "t")).request("DeleteTopics", 6, asked))
 
 
 def test_a_topic_is_created_automatically_only_with_the_right_to_create_it(broker):
-    ask = lambda name, *rights: error_codes(broker.client(*rights).ask("Metadata", 12, {"topics": [{"name": name}]}))
-    assert ask("a", (WRITE, TOPIC, "a")) == ask("a", (CREATE, TOPIC, "a")) == {DENIED[TOPIC]}
+    send_request = lambda name, *rights: error_codes(broker.client(*rights).request("Metadata", 12, {"topics": [{"name": name}]}))
+    assert send_request("a", (WRITE, TOPIC, "a")) == send_request("a", (CREATE, TOPIC, "a")) == {DENIED[TOPIC]}
     assert len(broker.broker.topics.topics) == 1
-    assert not ask("a", (WRITE, TOPIC, "a"), (CREATE, TOPIC, "a"))
-    assert not ask("b", (WRITE, TOPIC, "b"), (CREATE, CLUSTER, CLUSTER_NAME))
+    assert not send_request("a", (WRITE, TOPIC, "a"), (CREATE, TOPIC, "a"))
+    assert not send_request("b", (WRITE, TOPIC, "b"), (CREATE, CLUSTER, CLUSTER_NAME))
     assert len(broker.broker.topics.topics) == 3
 
 
 def test_the_settings_of_a_created_topic_need_a_right_of_their_own(broker):
     client = broker.client((CREATE, TOPIC, "*"), (DESCRIBE_CONFIGS, TOPIC, "a"))
     topics = [{"name": name, "num_partitions": 1, "replication_factor": 1} for name in "ab"]
-    shown, hidden = client.ask("CreateTopics", 7, {"topics": topics}).topics
+    shown, hidden = client.request("CreateTopics", 7, {"topics": topics}).topics
     assert shown.configs and not error_codes(shown)
     assert (hidden.error_code, hidden.topic_config_error_code, hidden.configs) == (Code.NONE, DENIED[TOPIC], [])
 
@@ -359,17 +359,17 @@ def test_the_authorized_operations_are_the_clients_own(broker):
     bits = lambda *operations: sum(1 << each for each in operations)
     client = broker.client((READ, TOPIC, "t"), (READ, GROUP, "g"), (ALTER, CLUSTER, CLUSTER_NAME))
     wanted = {"topics": None, "include_topic_authorized_operations": True, "include_cluster_authorized_operations": True}
-    response = client.ask("Metadata", 10, wanted)
+    response = client.request("Metadata", 10, wanted)
     assert response.topics[0].topic_authorized_operations == bits(READ, DESCRIBE)
-    assert client.ask("DescribeTopicPartitions", 0, {}).topics[0].topic_authorized_operations == bits(READ, DESCRIBE)
+    assert client.request("DescribeTopicPartitions", 0, {}).topics[0].topic_authorized_operations == bits(READ, DESCRIBE)
     assert response.cluster_authorized_operations == bits(ALTER, DESCRIBE)
-    assert client.ask("DescribeCluster", 2, wanted).cluster_authorized_operations == bits(ALTER, DESCRIBE)
-    described = broker.client((CREATE, CLUSTER, CLUSTER_NAME)).ask("DescribeCluster", 2, wanted)
+    assert client.request("DescribeCluster", 2, wanted).cluster_authorized_operations == bits(ALTER, DESCRIBE)
+    described = broker.client((CREATE, CLUSTER, CLUSTER_NAME)).request("DescribeCluster", 2, wanted)
     assert described.brokers and described.cluster_authorized_operations == 0
-    client.ask("OffsetCommit", 8, {"group_id": "g", "topics": INDEXED})
-    group = client.ask("DescribeGroups", 5, {"groups": ["g"], "include_authorized_operations": True}).groups[0]
+    client.request("OffsetCommit", 8, {"group_id": "g", "topics": INDEXED})
+    group = client.request("DescribeGroups", 5, {"groups": ["g"], "include_authorized_operations": True}).groups[0]
     assert group.authorized_operations == bits(READ, DESCRIBE)
-    assert client.ask("Metadata", 10, {"topics": None}).topics[0].topic_authorized_operations == -(1 << 31)
+    assert client.request("Metadata", 10, {"topics": None}).topics[0].topic_authorized_operations == -(1 << 31)
 
 
 # --- groups ---------------------------------------------------------------------------------------------------------------------
@@ -380,15 +380,15 @@ def test_groups_and_their_offsets_are_listed_as_far_as_they_are_visible(broker):
     admin = broker.client(roles=("admin",))
     topics = [{"name": name, "partitions": [{"partition_index": 0, "committed_offset": 7}]} for name in ("t", "hidden")]
     for group in ("g", "h"):
-        assert not error_codes(admin.ask("OffsetCommit", 8, {"group_id": group, "topics": topics}))
-    listed = lambda client: sorted(each.group_id for each in client.ask("ListGroups", 5, {}).groups)
+        assert not error_codes(admin.request("OffsetCommit", 8, {"group_id": group, "topics": topics}))
+    listed = lambda client: sorted(each.group_id for each in client.request("ListGroups", 5, {}).groups)
     client = broker.client((DESCRIBE, GROUP, "g"), (DESCRIBE, TOPIC, "t"))
     assert listed(client) == ["g"] and listed(broker.client((DESCRIBE, CLUSTER, CLUSTER_NAME))) == ["g", "h"]
     offsets = lambda result: {each.name: each.partitions[0].committed_offset for each in result.topics}
-    assert offsets(client.ask("OffsetFetch", 7, {"group_id": "g", "topics": None})) == {"t": 7}
+    assert offsets(client.request("OffsetFetch", 7, {"group_id": "g", "topics": None})) == {"t": 7}
     named = [{"name": name, "partition_indexes": [0]} for name in ("hidden", "t")]
     asked = [{"group_id": "h", "topics": None}, {"group_id": "g", "topics": None}, {"group_id": "g", "topics": named}]
-    results = client.ask("OffsetFetch", 9, {"groups": asked}).groups
+    results = client.request("OffsetFetch", 9, {"groups": asked}).groups
     assert [(each.group_id, offsets(each)) for each in results] == [("g", {"t": 7}), ("g", {"hidden": -1, "t": 7}), ("h", {})]
 
 
@@ -401,7 +401,7 @@ class Member:
         self._heartbeat(subscribed_topic_regex=".*", rebalance_timeout_ms=60_000)
 
     def _heartbeat(self, **more):
-        response = self.client.ask("ConsumerGroupHeartbeat", 1, self._message | more)
+        response = self.client.request("ConsumerGroupHeartbeat", 1, self._message | more)
         assert not response.error_code, response
         self._message["member_epoch"] = response.member_epoch
         if response.assignment is not None:
@@ -423,7 +423,7 @@ def test_a_pattern_matches_only_the_topics_that_each_member_may_describe(broker)
     assert ann.topics() == {TOPIC_ID, later}
     bob = Member(broker.client((READ, GROUP, "g"), (READ, TOPIC, "hidden")), "bob")
     assert (ann.topics(), bob.topics()) == ({TOPIC_ID, later}, {hidden})
-    described = ann.client.ask("ConsumerGroupDescribe", 1, {"group_ids": ["g"]}).groups[0]
+    described = ann.client.request("ConsumerGroupDescribe", 1, {"group_ids": ["g"]}).groups[0]
     assert (described.error_code, described.members) == (DENIED[TOPIC], [])
     broker.change(ChangeGrants((grant("ann", DESCRIBE, TOPIC, "t2", True),)))
     ann.client = broker.signed_in("ann")
@@ -437,14 +437,14 @@ def test_a_classic_member_of_a_consumer_group_is_assigned_no_hidden_topic(broker
     Member(broker.client((READ, GROUP, "g")), "ann")
     bob = broker.client((READ, GROUP, "g"), (READ, TOPIC, "shown"))
     consumer = {"protocol_type": "consumer", "protocols": [{"name": "range", "metadata": subscription(topic)}]}
-    joined = bob.ask("JoinGroup", 3, {"group_id": "g", "session_timeout_ms": 60_000, **consumer})
-    synced = bob.ask("SyncGroup", 3, {"group_id": "g", "member_id": joined.member_id, "generation_id": joined.generation_id})
+    joined = bob.request("JoinGroup", 3, {"group_id": "g", "session_timeout_ms": 60_000, **consumer})
+    synced = bob.request("SyncGroup", 3, {"group_id": "g", "member_id": joined.member_id, "generation_id": joined.generation_id})
     assert not synced.error_code and (topic.encode() in synced.assignment) == (topic == "shown")
 
 
 def test_a_secured_broker_reports_its_security_protocol(broker):
     resource = {"resource_type": 4, "resource_name": "1", "configuration_keys": ["listeners"]}
-    response = broker.client(*EVERYTHING).ask("DescribeConfigs", 4, {"resources": [resource]})
+    response = broker.client(*EVERYTHING).request("DescribeConfigs", 4, {"resources": [resource]})
     assert response.results[0].configs[0].value.startswith("SASL_SSL://")
 
 
@@ -465,17 +465,17 @@ def test_a_quota_applies_to_the_user_that_signed_in(broker):
     broker.add_user("ann", (WRITE, TOPIC, "t"))
     entry = {"entity": [{"entity_type": "user", "entity_name": "ann"}], "ops": [{"key": "producer_byte_rate", "value": 1.0}]}
     admin = broker.client(roles=("admin",))
-    assert not error_codes(admin.ask("AlterClientQuotas", 1, {"entries": [entry]}))
-    assert admin.ask("Produce", 9, produce("t")).throttle_time_ms == 0
-    assert broker.signed_in("ann").ask("Produce", 9, produce("t")).throttle_time_ms > 0
+    assert not error_codes(admin.request("AlterClientQuotas", 1, {"entries": [entry]}))
+    assert admin.request("Produce", 9, produce("t")).throttle_time_ms == 0
+    assert broker.signed_in("ann").request("Produce", 9, produce("t")).throttle_time_ms > 0
 
 
 def test_denials_are_audited_but_listings_and_floods_are_not(broker, caplog):
     client = broker.client()
     with caplog.at_level(logging.WARNING):
-        client.ask("Metadata", 12, {"topics": None})
+        client.request("Metadata", 12, {"topics": None})
         assert not own_records(caplog)
-        client.ask("Fetch", 12, fetch(*[f"t{number}" for number in range(100)]))
+        client.request("Fetch", 12, fetch(*[f"t{number}" for number in range(100)]))
     assert [record.msg for record in own_records(caplog)] == ["audit denied"] * AUDITED_DENIALS_MAX
     expected = {"user": "user1", "operation": "read topic", "name": "t0", "protocol": "kafka"}
     assert own_records(caplog)[0].args.items() >= expected.items()
@@ -496,8 +496,8 @@ def test_the_index_of_grants_answers_as_the_principal_does():
 def test_failed_requests_are_counted_by_api_and_error(broker):
     client = broker.client(*EVERYTHING)
     for topic in ("t", "absent"):
-        client.ask("Produce", 9, produce(topic))
-        client.ask("Fetch", 12, fetch(topic))
+        client.request("Produce", 9, produce(topic))
+        client.request("Fetch", 12, fetch(topic))
     assert client.exchange(framed(encode("Fetch", 12, fetch("t"))[4:-8])) is None
     assert broker.client().exchange(framed(struct.pack(">hhih", 999, 0, 1, -1))) is None
     read = {spec.name: spec.read for spec in METRICS}

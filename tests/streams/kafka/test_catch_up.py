@@ -46,6 +46,6 @@ def test_a_schema_comes_with_a_warning_if_the_barrier_fails() -> None:
         broker.add_topic("orders")
         client = broker.client(*EVERYTHING)
         request = {"resources": [{"resource_type": 2, "resource_name": "orders", "configuration_keys": [SCHEMA]}]}
-        assert not client.ask("DescribeConfigs", 4, request).results[0].error_message
+        assert not client.request("DescribeConfigs", 4, request).results[0].error_message
         broker.log.has_quorum = False
-        assert "no quorum" in client.ask("DescribeConfigs", 4, request).results[0].error_message
+        assert "no quorum" in client.request("DescribeConfigs", 4, request).results[0].error_message

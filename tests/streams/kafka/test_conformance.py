@@ -36,22 +36,22 @@ class Topic:
     def create(self, settings: dict[str, str]) -> Any:
         configs = [{"name": name, "value": value} for name, value in settings.items()]
         wanted = {"name": self.name, "num_partitions": 2, "replication_factor": 1, "configs": configs}
-        (created,) = self.raw.ask("CreateTopics", 7, {"topics": [wanted]}).topics
+        (created,) = self.raw.request("CreateTopics", 7, {"topics": [wanted]}).topics
         self.id = created.topic_id
         return created.error_code
 
     def delete(self) -> None:
-        self.raw.ask("DeleteTopics", 5, {"topic_names": [self.name]})
+        self.raw.request("DeleteTopics", 5, {"topic_names": [self.name]})
 
     def produce(self, records: bytearray, index: int = 0, version: int = 11, **fields: str) -> Any:
         data = {"name": self.name, "topic_id": self.id, "partition_data": [{"index": index, "records": records}]}
-        response = self.raw.ask("Produce", version, {"acks": -1, "topic_data": [data], **fields})
+        response = self.raw.request("Produce", version, {"acks": -1, "topic_data": [data], **fields})
         return response.responses[0].partition_responses[0].error_code
 
     def fetch(self, limits: dict[int, int], version: int = 12, **fields: int) -> Any:
         partitions = [{"partition": number, "partition_max_bytes": limit} for number, limit in limits.items()]
         topic = {"topic": self.name, "topic_id": self.id, "partitions": partitions}
-        return self.raw.ask("Fetch", version, {"topics": [topic], **fields}).responses[0].partitions
+        return self.raw.request("Fetch", version, {"topics": [topic], **fields}).responses[0].partitions
 
 
 @pytest.fixture
@@ -82,21 +82,21 @@ def test_missing_topics_and_partitions_have_their_error_codes(topic: Topic) -> N
     topic.delete()
     assert topic.produce(batch()) == topic.fetch({0: 1})[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
     assert topic.produce(batch(), version=13) == topic.fetch({0: 1}, 13)[0].error_code == Code.UNKNOWN_TOPIC_ID
-    listed = topic.raw.ask("ListOffsets", 6, {"topics": [{"name": topic.name, "partitions": [{"timestamp": -1}]}]})
+    listed = topic.raw.request("ListOffsets", 6, {"topics": [{"name": topic.name, "partitions": [{"timestamp": -1}]}]})
     assert listed.topics[0].partitions[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
 def test_empty_fields_mean_what_null_does(topic: Topic) -> None:
-    assert topic.raw.ask("Metadata", 12, {"topics": [{"name": "", "topic_id": topic.id}]}).topics[0].name == topic.name
+    assert topic.raw.request("Metadata", 12, {"topics": [{"name": "", "topic_id": topic.id}]}).topics[0].name == topic.name
     resource = {"resource_type": 2, "resource_name": topic.name, "configuration_keys": []}
-    assert topic.raw.ask("DescribeConfigs", 4, {"resources": [resource]}).results[0].configs
+    assert topic.raw.request("DescribeConfigs", 4, {"resources": [resource]}).results[0].configs
 
 
 def test_offset_fetch_ignores_the_member_of_a_classic_group(topic: Topic) -> None:
     offsets = [{"name": topic.name, "partitions": [{"committed_offset": 7}]}]
-    topic.raw.ask("OffsetCommit", 9, {"group_id": "g", "topics": offsets})
+    topic.raw.request("OffsetCommit", 9, {"group_id": "g", "topics": offsets})
     asked = {"group_id": "g", "member_id": "m", "member_epoch": 1, "topics": None}
-    assert topic.raw.ask("OffsetFetch", 9, {"groups": [asked]}).groups[0].topics[0].partitions[0].committed_offset == 7
+    assert topic.raw.request("OffsetFetch", 9, {"groups": [asked]}).groups[0].topics[0].partitions[0].committed_offset == 7
 
 
 def test_requests_of_a_connection_take_effect_in_order(topic: Topic) -> None:
@@ -134,10 +134,10 @@ def test_undecodable_batches_are_rejected(topic: Topic, mode: str) -> None:
 
 def test_ambiguous_requests_are_invalid(topic: Topic) -> None:
     both = {"topics": [{"name": topic.name, "topic_id": bytes(range(16))}]}
-    assert topic.raw.ask("DeleteTopics", 6, both).responses[0].error_code == Code.INVALID_REQUEST
-    assert topic.raw.ask("FindCoordinator", 3, {"key_type": 9}).error_code == Code.INVALID_REQUEST
-    assert topic.raw.ask("FindCoordinator", 4, {"coordinator_keys": []}).coordinators == []
-    assert topic.raw.ask("LeaveGroup", 2, {"group_id": "h", "member_id": ""}).error_code == Code.UNKNOWN_MEMBER_ID
+    assert topic.raw.request("DeleteTopics", 6, both).responses[0].error_code == Code.INVALID_REQUEST
+    assert topic.raw.request("FindCoordinator", 3, {"key_type": 9}).error_code == Code.INVALID_REQUEST
+    assert topic.raw.request("FindCoordinator", 4, {"coordinator_keys": []}).coordinators == []
+    assert topic.raw.request("LeaveGroup", 2, {"group_id": "h", "member_id": ""}).error_code == Code.UNKNOWN_MEMBER_ID
 
 
 def test_settings_of_kafka_4(topic: Topic) -> None:
@@ -160,7 +160,7 @@ def test_no_batch_overtakes_a_first_batch_that_the_producer_splits(topic: Topic)
 def test_null_and_contradictory_settings_are_rejected(topic: Topic) -> None:
     def alter(api: str, **config: Any) -> Any:
         resource = {"resource_type": 2, "resource_name": topic.name, "configs": [config]}
-        return topic.raw.ask(api, 1, {"resources": [resource]}).responses[0].error_code
+        return topic.raw.request(api, 1, {"resources": [resource]}).responses[0].error_code
 
     for api in ("AlterConfigs", "IncrementalAlterConfigs"):
         assert alter(api, name="retention.ms", value=None) == Code.INVALID_REQUEST
@@ -173,16 +173,16 @@ def test_null_and_contradictory_settings_are_rejected(topic: Topic) -> None:
 
 def test_duplicate_partitions_and_empty_transactional_ids_are_invalid(topic: Topic) -> None:
     partitions = [{"partition_index": number, "timestamp": -2} for number in (0, 1, 0)]
-    (listed,) = topic.raw.ask("ListOffsets", 6, {"topics": [{"name": topic.name, "partitions": partitions}]}).topics
+    (listed,) = topic.raw.request("ListOffsets", 6, {"topics": [{"name": topic.name, "partitions": partitions}]}).topics
     assert [each.error_code for each in listed.partitions] == [Code.INVALID_REQUEST, Code.NONE, Code.INVALID_REQUEST]
     for api in ("AddOffsetsToTxn", "EndTxn"):
-        assert topic.raw.ask(api, 3, {"transactional_id": "", "group_id": "g"}).error_code == Code.INVALID_REQUEST
-    (described,) = topic.raw.ask("DescribeTransactions", 0, {"transactional_ids": [""]}).transaction_states
+        assert topic.raw.request(api, 3, {"transactional_id": "", "group_id": "g"}).error_code == Code.INVALID_REQUEST
+    (described,) = topic.raw.request("DescribeTransactions", 0, {"transactional_ids": [""]}).transaction_states
     assert described.error_code == Code.INVALID_REQUEST
 
 
 def test_a_write_outside_the_transaction_is_abortable_from_version_11(topic: Topic) -> None:
-    identity = topic.raw.ask("InitProducerId", 2, {"transactional_id": "x", "transaction_timeout_ms": 60_000})
+    identity = topic.raw.request("InitProducerId", 2, {"transactional_id": "x", "transaction_timeout_ms": 60_000})
     records = batch(attributes=TRANSACTIONAL, producer=identity.producer_id, epoch=identity.producer_epoch, sequence=0)
     assert topic.produce(records, version=10, transactional_id="x") == Code.INVALID_TXN_STATE
     assert topic.produce(records, version=11, transactional_id="x") == Code.TRANSACTION_ABORTABLE
@@ -191,18 +191,23 @@ def test_a_write_outside_the_transaction_is_abortable_from_version_11(topic: Top
 
 def test_a_commit_for_a_missing_topic_creates_no_group(topic: Topic) -> None:
     offsets = [{"name": "missing", "partitions": [{"committed_offset": 7}]}]
-    (answer,) = topic.raw.ask("OffsetCommit", 9, {"group_id": "unborn", "topics": offsets}).topics
+    (answer,) = topic.raw.request("OffsetCommit", 9, {"group_id": "unborn", "topics": offsets}).topics
     assert answer.partitions[0].error_code == Code.UNKNOWN_TOPIC_OR_PARTITION
-    assert "unborn" not in [group.group_id for group in topic.raw.ask("ListGroups", 4, {}).groups]
+    assert "unborn" not in [group.group_id for group in topic.raw.request("ListGroups", 4, {}).groups]
 
 
 def test_offsets_outside_the_transaction_are_abortable_from_version_4(topic: Topic) -> None:
-    identity = topic.raw.ask("InitProducerId", 2, {"transactional_id": "y", "transaction_timeout_ms": 60_000})
+    identity = topic.raw.request("InitProducerId", 2, {"transactional_id": "y", "transaction_timeout_ms": 60_000})
     message = {"group_id": "g", "producer_id": identity.producer_id, "producer_epoch": identity.producer_epoch}
     message["topics"] = [{"name": topic.name, "partitions": [{"committed_offset": 7}]}]
 
     def commit(name: str, version: int) -> Any:
-        return topic.raw.ask("TxnOffsetCommit", version, {**message, "transactional_id": name}).topics[0].partitions[0].error_code
+        return (
+            topic.raw.request("TxnOffsetCommit", version, {**message, "transactional_id": name})
+            .topics[0]
+            .partitions[0]
+            .error_code
+        )
 
     assert commit("y", 3) == Code.INVALID_TXN_STATE
     assert commit("y", 4) == Code.TRANSACTION_ABORTABLE
@@ -210,7 +215,7 @@ def test_offsets_outside_the_transaction_are_abortable_from_version_4(topic: Top
 
 
 def test_batches_behind_a_transient_error_get_that_error(topic: Topic) -> None:
-    producer = topic.raw.ask("InitProducerId", 2, {"transactional_id": None}).producer_id
+    producer = topic.raw.request("InitProducerId", 2, {"transactional_id": None}).producer_id
 
     def produce(*sequences: int) -> list[Any]:
         return [topic.produce(batch(producer=producer, epoch=0, sequence=sequence)) for sequence in sequences]
@@ -227,10 +232,10 @@ def test_batches_behind_a_transient_error_get_that_error(topic: Topic) -> None:
 def test_no_transactional_batch_overtakes_a_rejected_first_batch(topic: Topic) -> None:
     topic.delete()
     topic.create({"max.message.bytes": str(SIZE)})
-    identity = topic.raw.ask("InitProducerId", 2, {"transactional_id": "z", "transaction_timeout_ms": 60_000})
+    identity = topic.raw.request("InitProducerId", 2, {"transactional_id": "z", "transaction_timeout_ms": 60_000})
     added = {"transactional_id": "z", "producer_id": identity.producer_id, "producer_epoch": identity.producer_epoch}
     added["topics"] = [{"name": topic.name, "partitions": [0]}]
-    topic.raw.ask("AddPartitionsToTxn", 3, {f"v3_and_below_{name}": value for name, value in added.items()})
+    topic.raw.request("AddPartitionsToTxn", 3, {f"v3_and_below_{name}": value for name, value in added.items()})
 
     def produce(sequence: int, count: int = 1, version: int = 11) -> Any:
         fields = {"producer": identity.producer_id, "epoch": identity.producer_epoch, "sequence": sequence}
@@ -248,7 +253,7 @@ def test_no_transactional_batch_overtakes_a_rejected_first_batch(topic: Topic) -
 def test_an_epoch_before_the_log_start_ends_at_the_log_start(topic: Topic) -> None:
     for _ in range(2):
         topic.produce(batch())
-    topic.raw.ask("DeleteRecords", 2, {"topics": [{"name": topic.name, "partitions": [{"offset": 1}]}]})
+    topic.raw.request("DeleteRecords", 2, {"topics": [{"name": topic.name, "partitions": [{"offset": 1}]}]})
     partitions = [{"leader_epoch": epoch} for epoch in (0, 1, 2)]
-    (found,) = topic.raw.ask("OffsetForLeaderEpoch", 4, {"topics": [{"topic": topic.name, "partitions": partitions}]}).topics
+    (found,) = topic.raw.request("OffsetForLeaderEpoch", 4, {"topics": [{"topic": topic.name, "partitions": partitions}]}).topics
     assert [each.end_offset for each in found.partitions] == [1, 2, -1]

@@ -21,15 +21,15 @@ from loggos.streams.state_machine import StreamsMachine
 HEARTBEAT = bytes.fromhex("00000014 000c 0000 00000001 ffff 0001 67 00000001 0001 6d")
 
 
-def fails(broker: Any, ask: Request) -> Response:
+def fails(broker: Any, request: Request) -> Response:
     raise KeyError("a fault")
 
 
-async def fails_later(broker: Any, ask: Request) -> Response:
+async def fails_later(broker: Any, request: Request) -> Response:
     raise KeyError("a fault")
 
 
-async def is_not_ready(broker: Any, ask: Request) -> Response:
+async def is_not_ready(broker: Any, request: Request) -> Response:
     raise NotReadyError("no leader")
 
 

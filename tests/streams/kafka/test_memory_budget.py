@@ -27,15 +27,15 @@ SWOLLEN = 1 << 20
 UNREAD = 1 << 25
 
 
-def echo(broker: Any, ask: Request) -> Response:
-    return {"body": bytes(ask.message)}
+def echo(broker: Any, incoming: Request) -> Response:
+    return {"body": bytes(incoming.message)}
 
 
-def swell(broker: Any, ask: Request) -> Response:
-    return {"body": bytes(ask.message) + bytes(SWOLLEN)}
+def swell(broker: Any, incoming: Request) -> Response:
+    return {"body": bytes(incoming.message) + bytes(SWOLLEN)}
 
 
-async def keep(broker: Any, ask: Request) -> Response:
+async def keep(broker: Any, incoming: Request) -> Response:
     await asyncio.Event().wait()
     return None
 
@@ -54,7 +54,7 @@ class Client:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
 
-    async def ask(self, key: int, body: bytes) -> bytes:
+    async def request(self, key: int, body: bytes) -> bytes:
         self.writer.write(request(key, body))
         return await self.answer()
 
@@ -111,7 +111,7 @@ def test_a_request_takes_what_came_of_it_and_not_what_it_says(tmp_path: Path) ->
             for _ in range(100):
                 (await dial()).writer.write(struct.pack(">i", KAFKA_FRAME_BYTES_MAX) + b"begun")
             client = await dial()
-            assert await client.ask(ECHO, b"x") == b"x"
+            assert await client.request(ECHO, b"x") == b"x"
             assert listener.budget.held < 100 * (20 << 10)
 
     asyncio.run(run())
@@ -127,7 +127,7 @@ def test_clients_that_flood_and_never_read_harm_nobody(tmp_path: Path, key: int)
                 client.writer.write(request(key, bytes(100_000)) * 200)
             good, most = await dial(), 0
             for _ in range(100):
-                assert await good.ask(ECHO, bytes(10_000)) == bytes(10_000)
+                assert await good.request(ECHO, bytes(10_000)) == bytes(10_000)
                 most = max(most, listener.budget.held)
             assert SIZE // 2 < most < SIZE + len(bad) * SWOLLEN
 
@@ -139,15 +139,15 @@ def test_a_client_that_asks_much_at_once_does_not_hold_up_others(tmp_path: Path)
         async with serving(tmp_path) as (_, dial):
             hasty, other = await dial(), await dial()
             for client in (hasty, other):
-                await client.ask(ECHO, b"")
+                await client.request(ECHO, b"")
             hasty.writer.write(request(ECHO, b"hasty") * 2_000)
-            asked = asyncio.create_task(other.ask(ECHO, b"other"))
-            heard = 0
+            asked = asyncio.create_task(other.request(ECHO, b"other"))
+            received = 0
             while not asked.done():
                 await hasty.answer()
-                heard += 1
-            assert heard <= 4 * KAFKA_REQUESTS_PER_TURN_MAX
-            for _ in range(2_000 - heard):
+                received += 1
+            assert received <= 4 * KAFKA_REQUESTS_PER_TURN_MAX
+            for _ in range(2_000 - received):
                 assert await hasty.answer() == b"hasty"
 
     asyncio.run(run())
@@ -160,7 +160,7 @@ def test_a_client_that_never_ends_a_request_makes_way_for_those_who_wait(tmp_pat
                 client = await dial()
                 client.writer.write(request(ECHO, bytes(SIZE // 2))[: SIZE // 4 + 100])
             large = bytes(SIZE // 3)
-            assert await (await dial()).ask(ECHO, large) == large
+            assert await (await dial()).request(ECHO, large) == large
             assert listener.budget.evictions > 0
 
     asyncio.run(run())
@@ -170,10 +170,10 @@ def test_the_connection_that_was_silent_for_longest_makes_way(tmp_path: Path) ->
     async def run() -> None:
         async with serving(tmp_path, connections_max=20) as (listener, dial):
             busy, silent = await dial(), await dial()
-            await silent.ask(ECHO, b"once")
+            await silent.request(ECHO, b"once")
             for number in range(100):
-                assert await (await dial()).ask(ECHO, b"newcomer") == b"newcomer"
-                assert await busy.ask(ECHO, b"busy") == b"busy", number
+                assert await (await dial()).request(ECHO, b"newcomer") == b"newcomer"
+                assert await busy.request(ECHO, b"busy") == b"busy", number
                 assert len(listener.connections) <= 20
             assert await silent.reader.read() == b""
             assert listener.evicted_connections == 82

@@ -39,7 +39,7 @@ def client(broker):
 
 
 def describe(client, name=NAME, *, create=False):
-    return client.ask("Metadata", 9, {"topics": [{"name": name}], "allow_auto_topic_creation": create}).topics[0]
+    return client.request("Metadata", 9, {"topics": [{"name": name}], "allow_auto_topic_creation": create}).topics[0]
 
 
 def apply(broker, command):
@@ -55,7 +55,7 @@ def read(client):
     found = []
     while True:
         wanted = {"partition": 0, "fetch_offset": len(found), "partition_max_bytes": 1 << 20}
-        partition = client.ask("Fetch", 12, {"topics": [{"topic": NAME, "partitions": [wanted]}]}).responses[0].partitions[0]
+        partition = client.request("Fetch", 12, {"topics": [{"topic": NAME, "partitions": [wanted]}]}).responses[0].partitions[0]
         assert not partition.error_code
         for batch in iter(MemoryRecords(bytes(partition.records)).next_batch, None):
             assert batch.validate_crc()
@@ -77,14 +77,14 @@ def elect_again(broker):
 
 def test_the_topic_exists_once_a_client_names_it_and_its_first_read_is_complete(broker, client):
     apply(broker, commit("billing", broker.add_topic("orders"), 7, range(3000)))  # several batches
-    assert [topic.name for topic in client.ask("Metadata", 9, {"topics": None}).topics] == ["orders"]
+    assert [topic.name for topic in client.request("Metadata", 9, {"topics": None}).topics] == ["orders"]
     assert describe(client).is_internal and not describe(client, "orders").is_internal
     assert offsets(client) == {("billing", "orders", number): 7 for number in range(3000)}
 
 
 def test_a_repeated_commit_adds_a_record_and_an_election_adds_none(broker, client):
     command = commit("billing", broker.add_topic("orders"), 7)
-    assert client.ask("DescribeTopicPartitions", 0, {"topics": [{"name": NAME}]}).topics[0].is_internal
+    assert client.request("DescribeTopicPartitions", 0, {"topics": [{"name": NAME}]}).topics[0].is_internal
     apply(broker, command)
     before = read(client)
     broker.call(elect_again, broker)
@@ -139,19 +139,19 @@ def test_a_classic_group_is_published_with_its_assignment_and_ends_with_a_tombst
 
 def test_clients_cannot_change_what_the_topic_holds(client):
     describe(client)
-    assert error_codes(client.ask("Produce", 9, produce(NAME))) == {Code.INVALID_TOPIC_EXCEPTION}
+    assert error_codes(client.request("Produce", 9, produce(NAME))) == {Code.INVALID_TOPIC_EXCEPTION}
     more = {"topics": [{"name": NAME, "count": 2, "assignments": None}]}
-    assert error_codes(client.ask("CreatePartitions", 2, more)) == {Code.INVALID_PARTITIONS}
+    assert error_codes(client.request("CreatePartitions", 2, more)) == {Code.INVALID_PARTITIONS}
     resource = {"resource_type": 2, "resource_name": NAME, "configs": [{"name": "cleanup.policy", "value": "delete"}]}
-    assert error_codes(client.ask("IncrementalAlterConfigs", 1, {"resources": [resource]})) == {Code.INVALID_CONFIG}
+    assert error_codes(client.request("IncrementalAlterConfigs", 1, {"resources": [resource]})) == {Code.INVALID_CONFIG}
     trim = {"topics": [{"name": NAME, "partitions": [{"partition_index": 0, "offset": -1}]}]}
-    assert error_codes(client.ask("DeleteRecords", 2, trim)) == {Code.POLICY_VIOLATION}
+    assert error_codes(client.request("DeleteRecords", 2, trim)) == {Code.POLICY_VIOLATION}
 
 
 def test_deleting_the_topic_stops_its_publisher_and_loses_no_offset(broker, client):
     apply(broker, commit("billing", broker.add_topic("orders"), 7))
     describe(client)
-    assert not error_codes(client.ask("DeleteTopics", 4, {"topic_names": [NAME]}))
+    assert not error_codes(client.request("DeleteTopics", 4, {"topic_names": [NAME]}))
     assert broker.broker.offsets_view.publisher is None
     describe(client)
     assert offsets(client) == {("billing", "orders", 0): 7}
@@ -162,7 +162,7 @@ def test_reading_needs_the_right_on_the_topic(broker):
     assert broker.broker.topics.named(NAME) is None
     describer = broker.client((DESCRIBE, TOPIC, NAME))
     assert describe(describer).is_internal
-    assert error_codes(describer.ask("Fetch", 12, fetch(NAME))) == {Code.TOPIC_AUTHORIZATION_FAILED}
+    assert error_codes(describer.request("Fetch", 12, fetch(NAME))) == {Code.TOPIC_AUTHORIZATION_FAILED}
     assert read(broker.client((READ, TOPIC, NAME))) == []
 
 
@@ -173,7 +173,7 @@ def test_reading_needs_the_right_on_the_topic(broker):
 def test_a_grant_on_all_topics_reveals_no_hidden_group(broker, groups, denied, is_allowed):
     client = broker.client((READ, TOPIC, "*"), (READ, GROUP, groups), denied=denied)
     describe(client)
-    assert error_codes(client.ask("Fetch", 12, fetch(NAME))) == (set() if is_allowed else {Code.TOPIC_AUTHORIZATION_FAILED})
+    assert error_codes(client.request("Fetch", 12, fetch(NAME))) == (set() if is_allowed else {Code.TOPIC_AUTHORIZATION_FAILED})
 
 
 @pytest.mark.full
@@ -193,13 +193,13 @@ def test_a_commit_during_a_disk_error_is_published_after_it(broker, client, capl
 def test_a_broker_that_may_be_behind_serves_nothing(broker, client):
     describe(client)
     broker.log.has_quorum = False
-    assert error_codes(client.ask("Fetch", 12, fetch(NAME))) == {Code.NOT_LEADER_OR_FOLLOWER}
+    assert error_codes(client.request("Fetch", 12, fetch(NAME))) == {Code.NOT_LEADER_OR_FOLLOWER}
 
 
 def test_an_ordinary_topic_of_an_earlier_release_stays_ordinary(broker, client, caplog):
     apply(broker, CreateTopic(b"o" * 16, NAME, ((1,),)))
     assert not describe(client).is_internal and "delete it" in caplog.text
-    assert not error_codes(client.ask("Produce", 9, produce(NAME)))
+    assert not error_codes(client.request("Produce", 9, produce(NAME)))
 
 
 def test_nothing_is_created_during_a_rolling_upgrade(broker, client):
@@ -209,6 +209,8 @@ def test_nothing_is_created_during_a_rolling_upgrade(broker, client):
 
 @pytest.mark.parametrize("name", [NAME, "__transaction_state", "__share_group_state", "__cluster_metadata"])
 def test_no_ordinary_topic_can_take_an_internal_name(client, name):
-    (result,) = client.ask("CreateTopics", 5, {"topics": [{"name": name, "num_partitions": 1, "replication_factor": 1}]}).topics
+    (result,) = client.request(
+        "CreateTopics", 5, {"topics": [{"name": name, "num_partitions": 1, "replication_factor": 1}]}
+    ).topics
     assert result.error_code == Code.INVALID_TOPIC_EXCEPTION and "reserved" in result.error_message
     assert describe(client, name, create=True).error_code == (Code.NONE if name == NAME else Code.INVALID_TOPIC_EXCEPTION)

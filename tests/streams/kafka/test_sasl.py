@@ -59,15 +59,15 @@ class ScramClient:
 def scram(client, user, secret=SECRET, mechanism=SHA_256, nonce=None):
     """Run a SCRAM exchange, and return the last response and the client's side. `nonce` is a format for the final nonce."""
     side = ScramClient(mechanism, user, secret)
-    assert not client.ask("SaslHandshake", 1, {"mechanism": mechanism}).error_code
-    first = client.ask("SaslAuthenticate", 1, {"auth_bytes": side.first})
-    response = client.ask("SaslAuthenticate", 1, {"auth_bytes": side.final(first.auth_bytes, nonce)})
+    assert not client.request("SaslHandshake", 1, {"mechanism": mechanism}).error_code
+    first = client.request("SaslAuthenticate", 1, {"auth_bytes": side.first})
+    response = client.request("SaslAuthenticate", 1, {"auth_bytes": side.final(first.auth_bytes, nonce)})
     assert response.error_code or response.auth_bytes == side.expected
     return response, side
 
 
 def is_served(client):
-    return client.ask(*METADATA) is not None
+    return client.request(*METADATA) is not None
 
 
 # --- SCRAM itself ---------------------------------------------------------------------------------------------------------------
@@ -156,10 +156,10 @@ def test_a_recorded_scram_exchange_cannot_be_replayed(broker):
     final = None
     for expected in (Code.NONE, Code.SASL_AUTHENTICATION_FAILED):
         client = broker.connect()
-        client.ask("SaslHandshake", 1, {"mechanism": SHA_256})
-        challenge = client.ask("SaslAuthenticate", 1, {"auth_bytes": side.first}).auth_bytes
+        client.request("SaslHandshake", 1, {"mechanism": SHA_256})
+        challenge = client.request("SaslAuthenticate", 1, {"auth_bytes": side.first}).auth_bytes
         final = final or side.final(challenge)
-        assert client.ask("SaslAuthenticate", 1, {"auth_bytes": final}).error_code == expected
+        assert client.request("SaslAuthenticate", 1, {"auth_bytes": final}).error_code == expected
 
 
 def test_an_unknown_user_looks_like_a_wrong_secret(broker):
@@ -176,12 +176,12 @@ def test_an_unknown_user_looks_like_a_wrong_secret(broker):
 def test_handshake_version_0_is_followed_by_raw_tokens(broker, secret):
     is_right = secret == SECRET
     client = broker.connect()
-    assert "PLAIN" in client.ask("SaslHandshake", 0, {"mechanism": "PLAIN"}).mechanisms
+    assert "PLAIN" in client.request("SaslHandshake", 0, {"mechanism": "PLAIN"}).mechanisms
     assert client.exchange(framed(f"\0ann\0{secret}".encode())) == (b"" if is_right else None)
     assert is_served(client) == is_right
     client = broker.connect()
     side = ScramClient(SHA_256, "ann", secret)
-    client.ask("SaslHandshake", 0, {"mechanism": SHA_256})
+    client.request("SaslHandshake", 0, {"mechanism": SHA_256})
     final = side.final(client.exchange(framed(side.first)))
     assert client.exchange(framed(final)) == (side.expected if is_right else None)
     assert is_served(client) == is_right
@@ -219,13 +219,13 @@ def test_a_client_that_fails_to_sign_in_never_becomes_anonymous(mode):
 
 def test_requests_are_small_until_the_client_has_signed_in(broker):
     assert broker.connect().exchange(struct.pack(">i", KAFKA_SIGN_IN_BYTES_MAX + 1)) is None
-    assert broker.signed_in("ann").ask(*LARGE) is not None
+    assert broker.signed_in("ann").request(*LARGE) is not None
 
 
 def test_a_user_cannot_sign_in_again_as_another(broker):
     client = broker.signed_in("ann")
-    assert client.ask("SaslHandshake", 1, {"mechanism": "PLAIN"}).error_code == Code.ILLEGAL_SASL_STATE
-    assert client.ask("SaslAuthenticate", 1, {"auth_bytes": b"\0ann\0x"}).error_code == Code.ILLEGAL_SASL_STATE
+    assert client.request("SaslHandshake", 1, {"mechanism": "PLAIN"}).error_code == Code.ILLEGAL_SASL_STATE
+    assert client.request("SaslAuthenticate", 1, {"auth_bytes": b"\0ann\0x"}).error_code == Code.ILLEGAL_SASL_STATE
     assert is_served(client)
 
 
@@ -255,9 +255,9 @@ def test_anonymous_clients_are_served_and_tracked_until_security_is_enforced():
     with secured_broker("mixed") as broker:
         anonymous = broker.connect(is_encrypted=False)
         user = broker.client()
-        assert anonymous.ask(*LARGE).topics[0].error_code == Code.INVALID_TOPIC_EXCEPTION
-        assert anonymous.ask("Metadata", 12, {"topics": [{"name": "t"}]}).topics[0].partitions
-        assert user.ask("Metadata", 12, {"topics": [{"name": "t"}]}).topics[0].error_code == Code.TOPIC_AUTHORIZATION_FAILED
+        assert anonymous.request(*LARGE).topics[0].error_code == Code.INVALID_TOPIC_EXCEPTION
+        assert anonymous.request("Metadata", 12, {"topics": [{"name": "t"}]}).topics[0].partitions
+        assert user.request("Metadata", 12, {"topics": [{"name": "t"}]}).topics[0].error_code == Code.TOPIC_AUTHORIZATION_FAILED
         tracked = [(each.principal.name, each.client.protocol, each.client.is_encrypted) for each in broker.access.connections]
         assert tracked == [("user1", "kafka", True), ("", "kafka", False)]
         broker.change(Enforce())
@@ -295,7 +295,7 @@ def test_changed_rights_apply_to_the_next_request_of_an_open_connection(broker):
         (SetRoles("ann", ()), False),
     ):
         broker.change(change)
-        assert bool(ann.ask("Metadata", 12, {"topics": None}).topics) == is_shown, change
+        assert bool(ann.request("Metadata", 12, {"topics": None}).topics) == is_shown, change
     broker.change(RemoveUser("ann"))
     assert ann.is_closed
 
@@ -323,7 +323,7 @@ def test_a_broker_that_cannot_catch_up_does_not_call_an_unknown_secret_wrong(bro
     broker.log.has_quorum = False
     assert is_served(broker.signed_in("known"))
     client = broker.connect()
-    assert not client.ask("SaslHandshake", version, {"mechanism": "PLAIN"}).error_code
+    assert not client.request("SaslHandshake", version, {"mechanism": "PLAIN"}).error_code
     token = f"\0added-elsewhere\0{SECRET}".encode()
     assert client.exchange(encode("SaslAuthenticate", 2, {"auth_bytes": token}) if version else framed(token)) is None
     assert broker.access.failed_sign_ins == 1
@@ -333,6 +333,6 @@ def test_a_starting_broker_admits_nobody_with_the_rights_of_the_past(broker):
     broker.add_user("known")
     broker.log.has_quorum = False
     broker.broker.context.registration.epoch = 0
-    assert broker.connect().ask("SaslHandshake", 1, {"mechanism": "PLAIN"}) is None
+    assert broker.connect().request("SaslHandshake", 1, {"mechanism": "PLAIN"}) is None
     broker.log.has_quorum = True
     assert is_served(broker.signed_in("known"))

@@ -91,7 +91,7 @@ def raw(node: str) -> Iterator[Raw]:
 
 
 def test_all_that_clients_need_is_offered(raw: Raw) -> None:
-    answer = raw.ask("ApiVersions", 4, {"client_software_name": "test", "client_software_version": "1"})
+    answer = raw.request("ApiVersions", 4, {"client_software_name": "test", "client_software_version": "1"})
     offered = {each.api_key: (each.min_version, each.max_version) for each in answer.api_keys}
     for name, (first, last) in SERVED.items():
         least, most = offered[messages()[name, "request"].key]
@@ -113,7 +113,7 @@ def test_what_is_not_offered_ends_the_connection(raw: Raw, key: int, version: in
 def test_whatever_is_asked_is_answered_and_fails_nothing(node: str, folder: Path) -> None:
     """Each API and version, with a request without content and with random ones. Some of them may take their time to answer."""
     with Raw(node) as first:
-        offered = first.ask("ApiVersions", 0, {}).api_keys
+        offered = first.request("ApiVersions", 0, {}).api_keys
     requests = {message.key: message for message in messages().values() if message.kind == "request"}
     draw = random.Random(1)
     for each in offered:
@@ -129,7 +129,7 @@ def test_whatever_is_asked_is_answered_and_fails_nothing(node: str, folder: Path
                     if request.name not in SLOW:
                         assert raw.receive() is not None or not body, (request.name, version)
     with Raw(node) as last:
-        assert last.ask("Metadata", 12, {"topics": None}).brokers
+        assert last.request("Metadata", 12, {"topics": None}).brokers
     log = next(folder.glob("**/node.log")).read_text()
     assert "process ended" not in log and "failed" not in log
 
@@ -137,7 +137,7 @@ def test_whatever_is_asked_is_answered_and_fails_nothing(node: str, folder: Path
 def test_clients_come_back_the_way_they_came(raw: Raw, node: str) -> None:
     """All brokers share this machine: so it is reached where it was reached."""
     host, _, port = node.rpartition(":")
-    found = raw.ask("Metadata", 12, {"topics": []}).brokers
+    found = raw.request("Metadata", 12, {"topics": []}).brokers
     assert [(broker.host, broker.port) for broker in found] == [(host, int(port))]
 
 
@@ -146,7 +146,7 @@ def test_clients_are_given_the_host_that_is_advertised(tmp_path: Path) -> None:
         port = nodes[0]["kafka"].rpartition(":")[2]
         with Raw(f"127.0.0.1:{port}") as raw:
             for name, version in (("Metadata", 12), ("DescribeCluster", 1)):
-                found = raw.ask(name, version, {}).brokers
+                found = raw.request(name, version, {}).brokers
                 assert [(broker.host, broker.port) for broker in found] == [("kafka.example", int(port))]
 
 
@@ -156,7 +156,7 @@ def quota(entity: dict[str, str | None], **limits: float) -> dict[str, Any]:
 
 
 def test_a_producer_above_its_quota_is_slowed_down_and_loses_nothing(raw: Raw, node: str) -> None:
-    answer = raw.ask("AlterClientQuotas", 1, quota({"client-id": "slow"}, producer_byte_rate=20_000))
+    answer = raw.request("AlterClientQuotas", 1, quota({"client-id": "slow"}, producer_byte_rate=20_000))
     assert answer.entries[0].error_code == Code.NONE
     waits: list[float] = []
     settings = {"client.id": "slow", "throttle_cb": lambda event: waits.append(event.throttle_time), "linger.ms": 0}
@@ -173,12 +173,14 @@ def test_a_producer_above_its_quota_is_slowed_down_and_loses_nothing(raw: Raw, n
 
 
 def test_quotas_are_described_as_they_were_configured(raw: Raw) -> None:
-    raw.ask("AlterClientQuotas", 1, quota({"user": "ann", "client-id": None}, consumer_byte_rate=1000, request_percentage=12.5))
+    raw.request(
+        "AlterClientQuotas", 1, quota({"user": "ann", "client-id": None}, consumer_byte_rate=1000, request_percentage=12.5)
+    )
     wanted = {"components": [{"entity_type": "user", "match_type": 0, "match": "ann"}]}
-    found = raw.ask("DescribeClientQuotas", 1, wanted).entries
+    found = raw.request("DescribeClientQuotas", 1, wanted).entries
     assert [(part.entity_type, part.entity_name) for part in found[0].entity] == [("client-id", None), ("user", "ann")]
     assert {each.key: each.value for each in found[0].values} == {"consumer_byte_rate": 1000.0, "request_percentage": 12.5}
-    assert not raw.ask("DescribeClientQuotas", 1, {**wanted, "strict": True}).entries
+    assert not raw.request("DescribeClientQuotas", 1, {**wanted, "strict": True}).entries
 
 
 @pytest.mark.parametrize(
@@ -195,5 +197,5 @@ def test_quotas_are_described_as_they_were_configured(raw: Raw) -> None:
     ],
 )
 def test_quotas_that_cannot_be_are_refused(raw: Raw, wrong: dict[str, Any]) -> None:
-    answer = raw.ask("AlterClientQuotas", 1, wrong).entries[0]
+    answer = raw.request("AlterClientQuotas", 1, wrong).entries[0]
     assert answer.error_code == Code.INVALID_REQUEST and answer.error_message

@@ -19,8 +19,8 @@ def test_a_client_waits_while_a_partition_gets_another_leader(ends: str) -> None
         lost, rows = {1: None}, [SimpleNamespace(leader=1), SimpleNamespace(leader=2)]
         topics = SimpleNamespace(partitions=rows)
         broker: Any = SimpleNamespace(node=2, topics=topics, has_just_lost=lambda node: node in lost)
-        ask: Any = SimpleNamespace(message=SimpleNamespace(topics=None))
-        asking = asyncio.create_task(_await_new_leaders(broker, ask))
+        request: Any = SimpleNamespace(message=SimpleNamespace(topics=None))
+        asking = asyncio.create_task(_await_new_leaders(broker, request))
         await asyncio.sleep(0.05)
         assert not asking.done()
         if ends == "with a successor":

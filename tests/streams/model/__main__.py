@@ -16,7 +16,7 @@ import msgspec
 from tests.streams.model import steps
 from tests.streams.model.apache import ApacheCluster, apache_kafka
 from tests.streams.model.client import Mismatch
-from tests.streams.model.cluster import Cluster
+from tests.streams.model.cluster import ClusterUnderTest
 from tests.streams.model.machine import search
 from tests.streams.model.sequence import Sequence
 
@@ -28,7 +28,7 @@ def write(line: object) -> None:
     sys.stdout.flush()
 
 
-def replay(path: Path, kafka: Cluster | None) -> int:
+def replay(path: Path, kafka: ClusterUnderTest | None) -> int:
     wanted = msgspec.json.Decoder(steps.AnyStep).decode_lines(path.read_bytes())
     mismatches = 0
     with closing(Sequence(wanted[0], kafka)) as sequence:
@@ -44,7 +44,7 @@ def replay(path: Path, kafka: Cluster | None) -> int:
     return mismatches
 
 
-def search_for(seconds: float, first_seed: int, kafka: Cluster | None) -> int:
+def search_for(seconds: float, first_seed: int, kafka: ClusterUnderTest | None) -> int:
     mismatches = 0
 
     def report(mismatch: Mismatch) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from loggos.protocols.kafka.codec import reader, writer
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.schema import messages
-from tests.streams.model.cluster import Cluster, Connection
+from tests.streams.model.cluster import ClusterUnderTest, Connection
 
 LOADING = {Code.COORDINATOR_LOAD_IN_PROGRESS, Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR, Code.CONCURRENT_TRANSACTIONS}
 
@@ -52,7 +52,7 @@ class Exchange(NamedTuple):
 class Client:
     """`offered`: the versions of each API. `choice` selects among them, and changes with each step."""
 
-    def __init__(self, cluster: Cluster, offered: dict[str, range]) -> None:
+    def __init__(self, cluster: ClusterUnderTest, offered: dict[str, range]) -> None:
         self.cluster = cluster
         self.offered = offered
         self.choice = 0
@@ -63,7 +63,7 @@ class Client:
         versions = [each for each in self.offered[api] if lowest <= each <= highest]
         return versions[-1 - self.choice % len(versions)]
 
-    def ask(self, node: int, api: str, message: dict[str, Any], version: int | None = None) -> Any:
+    def request(self, node: int, api: str, message: dict[str, Any], version: int | None = None) -> Any:
         """Repeats the request while a coordinator is loading or busy."""
         version = self.version(api) if version is None else version
         for _ in self.attempts(f"{api} {version} still finds its coordinator busy"):
@@ -122,7 +122,7 @@ class Client:
     def coordinator(self, key: str, *, is_transaction: bool = False) -> int:
         message = {"key": key, "coordinator_keys": [key], "key_type": int(is_transaction)}
         version = self.version("FindCoordinator", lowest=int(is_transaction))
-        response = self.ask(min(self._connections, default=1), "FindCoordinator", message, version)
+        response = self.request(min(self._connections, default=1), "FindCoordinator", message, version)
         return int((response.coordinators or [response])[0].node_id)
 
     def disconnect(self) -> None:

@@ -16,7 +16,7 @@ class Connection(Protocol):
     def close(self) -> None: ...
 
 
-class Cluster(Protocol):
+class ClusterUnderTest(Protocol):
     """`system`: "loggos" or "kafka". `size`: the number of brokers, whose ids start at 1. `patience_s`: how long a response or
     a background task may take."""
 

@@ -19,24 +19,24 @@ def _join(model: Model, step: steps.Group, node: int) -> None:
     _leave(model, step, node)
     message = {"group_id": model.group, "session_timeout_ms": SESSION_MS, "rebalance_timeout_ms": 10_000}
     message |= {"protocol_type": "model", "protocols": [{"name": "only", "metadata": b"m"}]}
-    joined = model.client.ask(node, "JoinGroup", message)
+    joined = model.client.request(node, "JoinGroup", message)
     if model.client.version("JoinGroup") >= 4:
         expect_code(joined.error_code, Code.MEMBER_ID_REQUIRED, "JoinGroup without a member id")
-        joined = model.client.ask(node, "JoinGroup", {**message, "member_id": joined.member_id})
+        joined = model.client.request(node, "JoinGroup", {**message, "member_id": joined.member_id})
     expect_code(joined.error_code, Code.NONE, "JoinGroup")
     expect(joined.leader == joined.member_id and len(joined.members) == 1, "JoinGroup has other members", joined)
     member = {"group_id": model.group, "member_id": joined.member_id, "generation_id": joined.generation_id}
     assigned = {"protocol_type": "model", "protocol_name": "only", "assignments": [{**member, "assignment": b"all"}]}
-    synced = model.client.ask(node, "SyncGroup", {**member, **assigned})
+    synced = model.client.request(node, "SyncGroup", {**member, **assigned})
     expect((synced.error_code, synced.assignment) == (Code.NONE, b"all"), "SyncGroup has another assignment", synced)
-    expect_code(model.client.ask(node, "Heartbeat", member).error_code, Code.NONE, "Heartbeat")
+    expect_code(model.client.request(node, "Heartbeat", member).error_code, Code.NONE, "Heartbeat")
     model.member = (joined.member_id, joined.generation_id)
 
 
 def _leave(model: Model, step: steps.Group, node: int) -> None:
     if model.member:
         member = {"member_id": model.member[0]}
-        response = model.client.ask(node, "LeaveGroup", {"group_id": model.group, "members": [member], **member})
+        response = model.client.request(node, "LeaveGroup", {"group_id": model.group, "members": [member], **member})
         expect_code(response.error_code, Code.NONE, "LeaveGroup")
         model.member = None
 
@@ -48,7 +48,7 @@ def _commit(model: Model, step: steps.Group, node: int) -> None:
     offset = {"partition_index": partition.index, "committed_offset": step.offset, "committed_metadata": step.metadata}
     message = {"group_id": model.group, "member_id": member, "generation_id_or_member_epoch": generation}
     topic = {"name": partition.topic, "topic_id": partition.topic_id, "partitions": [offset]}
-    response = model.client.ask(node, "OffsetCommit", {**message, "topics": [topic]})
+    response = model.client.request(node, "OffsetCommit", {**message, "topics": [topic]})
     expected = set() if model.exists(partition) else {Code.UNKNOWN_TOPIC_OR_PARTITION}
     if model.member and not step.as_member:
         expected.add(Code.UNKNOWN_MEMBER_ID)
@@ -69,7 +69,9 @@ def _fetch(model: Model, step: steps.Group, node: int) -> None:
         asked["topics"] = None
     if model.member and step.as_member:
         asked |= {"member_id": model.member[0], "member_epoch": model.member[1]}
-    response = model.client.ask(node, "OffsetFetch", {**asked, "groups": [asked], "require_stable": step.require_stable}, version)
+    response = model.client.request(
+        node, "OffsetFetch", {**asked, "groups": [asked], "require_stable": step.require_stable}, version
+    )
     answer = (response.groups or [response])[0]
     expect_code(answer.error_code, Code.NONE, "OffsetFetch")
     found = {(topic.name, each.partition_index): each for topic in answer.topics for each in topic.partitions}

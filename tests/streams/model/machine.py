@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 
 from tests.streams.model import steps
 from tests.streams.model.client import Mismatch
-from tests.streams.model.cluster import Cluster
+from tests.streams.model.cluster import ClusterUnderTest
 from tests.streams.model.sequence import Sequence
 
 RULES_PER_SEQUENCE = 30
@@ -37,7 +37,7 @@ def some(*kinds: type) -> st.SearchStrategy[Any]:
 class StreamsMachine(RuleBasedStateMachine):
     """With `report`, a mismatch is passed to it and the search continues."""
 
-    def __init__(self, kafka: Cluster | None, report: Callable[[Mismatch], None] | None, done: list[int]) -> None:
+    def __init__(self, kafka: ClusterUnderTest | None, report: Callable[[Mismatch], None] | None, done: list[int]) -> None:
         super().__init__()
         self._kafka = kafka
         self._report = report
@@ -99,7 +99,9 @@ class StreamsMachine(RuleBasedStateMachine):
                 self._sequence.close()
 
 
-def search(number: int, count: int, kafka: Cluster | None = None, report: Callable[[Mismatch], None] | None = None) -> list[int]:
+def search(
+    number: int, count: int, kafka: ClusterUnderTest | None = None, report: Callable[[Mismatch], None] | None = None
+) -> list[int]:
     """Run `count` sequences from the seed `number`. Returns how many steps each had."""
     done: list[int] = []
     options = settings(

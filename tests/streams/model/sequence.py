@@ -17,7 +17,7 @@ from loggos.protocols.kafka.schema import requests
 from tests.streams.kafka.others import OLDEST_IN_KAFKA_4
 from tests.streams.model import groups, reads, steps, topics, transactions, writes
 from tests.streams.model.client import Client, Exchange, Mismatch, expect
-from tests.streams.model.cluster import Cluster
+from tests.streams.model.cluster import ClusterUnderTest
 from tests.streams.model.simulated import simulated_loggos
 from tests.streams.model.state import Model
 
@@ -63,7 +63,7 @@ def advertised() -> dict[str, range]:
         client = Client(cluster, {})
         cluster.sleep(3)
         found = {}
-        for each in client.ask(1, "ApiVersions", {}, 0).api_keys:
+        for each in client.request(1, "ApiVersions", {}, 0).api_keys:
             request = requests()[each.api_key]
             oldest = OLDEST_IN_KAFKA_4.get(request.name, request.versions.start)
             found[request.name] = range(max(each.min_version, oldest), each.max_version + 1)
@@ -76,7 +76,7 @@ class Sequence:
     `is_lost`: after a mismatch, the model may not know the broker's state any more.
     """
 
-    def __init__(self, setup: steps.Setup, kafka: Cluster | None) -> None:
+    def __init__(self, setup: steps.Setup, kafka: ClusterUnderTest | None) -> None:
         offered = advertised()
         self.steps: list[steps.Step] = []
         self.is_lost = False
@@ -115,5 +115,5 @@ class Sequence:
             client.disconnect()
             if client.cluster.system == "kafka":
                 names = [f"{self.model.prefix}{name}" for name in (0, 1, 2, "barrier")]
-                client.ask(1, "DeleteTopics", {"topic_names": names, **topics.TIMEOUT}, 5)
+                client.request(1, "DeleteTopics", {"topic_names": names, **topics.TIMEOUT}, 5)
                 client.disconnect()

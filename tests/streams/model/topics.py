@@ -36,7 +36,7 @@ def _request_topic(model: Model, topic: Topic, count: int, validate_only: bool =
     configs = [{"name": name, "value": value} for name, value in topic.config.items()]
     wanted = {"name": topic.name, "num_partitions": count, "replication_factor": model.client.cluster.size, "configs": configs}
     message = {"topics": [wanted], "validate_only": validate_only, **TIMEOUT}
-    return int(model.client.ask(model.live[0], "CreateTopics", message).topics[0].error_code)
+    return int(model.client.request(model.live[0], "CreateTopics", message).topics[0].error_code)
 
 
 def _is_invalid(config: dict[str, str]) -> bool:
@@ -58,7 +58,7 @@ def delete_topic(model: Model, step: steps.DeleteTopic) -> None:
         return
     by_id = step.by_id and model.client.version("DeleteTopics") >= 6
     message = {"topic_names": [topic.name], "topics": [{"topic_id": topic.id} if by_id else {"name": topic.name}], **TIMEOUT}
-    code = model.client.ask(model.live[0], "DeleteTopics", message).responses[0].error_code
+    code = model.client.request(model.live[0], "DeleteTopics", message).responses[0].error_code
     missing = Code.UNKNOWN_TOPIC_ID if by_id else Code.UNKNOWN_TOPIC_OR_PARTITION
     expect_code(code, Code.NONE if topic.partitions else missing, "DeleteTopics")
     if topic.partitions:
@@ -73,7 +73,7 @@ def add_partitions(model: Model, step: steps.AddPartitions) -> None:
     topic = model.topic(step)
     count = len(topic.partitions) + step.more if topic.partitions else 2
     message = {"topics": [{"name": topic.name, "count": count, "assignments": None}], **TIMEOUT}
-    code = model.client.ask(model.live[0], "CreatePartitions", message).results[0].error_code
+    code = model.client.request(model.live[0], "CreatePartitions", message).results[0].error_code
     expected = Code.NONE if step.more > 0 else Code.INVALID_PARTITIONS
     expect_code(code, expected if topic.partitions else Code.UNKNOWN_TOPIC_OR_PARTITION, "CreatePartitions")
     if code == Code.NONE:
@@ -108,12 +108,12 @@ def configure(model: Model, step: steps.Configure) -> None:
 def _alter(model: Model, api: str, name: str, changes: dict[str, str], *, is_deletion: bool = False) -> int:
     configs = [{"name": key, "value": value, "config_operation": int(is_deletion)} for key, value in changes.items()]
     message = {"resources": [{"resource_type": TOPIC_RESOURCE, "resource_name": name, "configs": configs}]}
-    return int(model.client.ask(model.live[0], api, message).responses[0].error_code)
+    return int(model.client.request(model.live[0], api, message).responses[0].error_code)
 
 
 def _describe_config(model: Model, node: int, name: str) -> Any:
     message = {"resources": [{"resource_type": TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}]}
-    return model.client.ask(node, "DescribeConfigs", message).results[0].configs
+    return model.client.request(node, "DescribeConfigs", message).results[0].configs
 
 
 def propagate(model: Model) -> None:
@@ -133,7 +133,7 @@ def propagate(model: Model) -> None:
 
 def _metadata(model: Model, node: int, name: str) -> Any:
     message = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
-    return model.client.ask(node, "Metadata", message, 12).topics[0]
+    return model.client.request(node, "Metadata", message, 12).topics[0]
 
 
 def await_leaders(model: Model) -> None:
@@ -153,7 +153,7 @@ def _serves(model: Model, partition: Partition) -> bool:
     if partition.leader not in model.live:
         return False
     topics = [{"name": partition.topic, "partitions": [{"partition_index": partition.index, "timestamp": -1}]}]
-    response = model.client.ask(partition.leader, "ListOffsets", {"replica_id": -1, "topics": topics}, 5)
+    response = model.client.request(partition.leader, "ListOffsets", {"replica_id": -1, "topics": topics}, 5)
     return bool(response.topics[0].partitions[0].error_code == Code.NONE)
 
 
@@ -165,7 +165,7 @@ def describe(model: Model, step: steps.Describe) -> None:
     by_name = [{"name": topic.name}]
     by_ids = [{"topic_id": topic.id, "name": None if step.by == "id" else ""}]
     asked = by_ids if by_id else {"name": by_name, "null": None if version else [], "empty": []}[step.by]
-    response = model.client.ask(model.live[0], "Metadata", {"topics": asked, "allow_auto_topic_creation": False}, version)
+    response = model.client.request(model.live[0], "Metadata", {"topics": asked, "allow_auto_topic_creation": False}, version)
     if asked:
         missing = Code.UNKNOWN_TOPIC_ID if by_id else Code.UNKNOWN_TOPIC_OR_PARTITION
         expect_code(response.topics[0].error_code, missing if topic.id == UNKNOWN_ID else Code.NONE, f"Metadata by {step.by}")
@@ -200,7 +200,7 @@ def await_brokers(model: Model) -> None:
     for node in model.live:
         for _ in model.client.attempts(f"the brokers do not become {model.live}"):
             try:
-                brokers = model.client.ask(node, "Metadata", {"topics": []}, 12).brokers
+                brokers = model.client.request(node, "Metadata", {"topics": []}, 12).brokers
             except OSError:
                 continue
             if sorted(each.node_id for each in brokers) == model.live:

@@ -23,27 +23,27 @@ def producer(model: Model, name: str) -> Producer:
     return model.producers[name]
 
 
-def _ask(model: Model, sender: Producer, api: str, message: dict[str, Any], version: int | None = None) -> Any:
+def _request(model: Model, sender: Producer, api: str, message: dict[str, Any], version: int | None = None) -> Any:
     name = sender.transactional_id
     node = model.client.coordinator(name, is_transaction=True) if name else model.live[0]
     identity = {"transactional_id": name, "producer_id": sender.id, "producer_epoch": sender.epoch}
     try:
-        return model.client.ask(node, api, {**identity, **message}, version)
+        return model.client.request(node, api, {**identity, **message}, version)
     except NoResponse:
         if not (model.restarted_ms and model.differs(Difference.RECONNECT)):
             raise
-    return model.client.ask(node, api, {**identity, **message}, version)
+    return model.client.request(node, api, {**identity, **message}, version)
 
 
 def _describe(model: Model, sender: Producer) -> Any:
-    return _ask(model, sender, "DescribeTransactions", {"transactional_ids": [sender.transactional_id]}).transaction_states[0]
+    return _request(model, sender, "DescribeTransactions", {"transactional_ids": [sender.transactional_id]}).transaction_states[0]
 
 
 def _init(model: Model, sender: Producer, timeout_ms: int = LONG_TIMEOUT_MS) -> None:
     """A new instance of the producer. It aborts what the previous one left open."""
     began_ms = model.now_ms()
     message = {"transaction_timeout_ms": timeout_ms, "producer_id": -1, "producer_epoch": -1}
-    response = _ask(model, sender, "InitProducerId", message, model.client.version("InitProducerId", highest=5))
+    response = _request(model, sender, "InitProducerId", message, model.client.version("InitProducerId", highest=5))
     expect_code(response.error_code, Code.NONE, "InitProducerId")
     is_successor = response.producer_id == sender.id and response.producer_epoch > sender.epoch
     expect(is_successor or (sender.id < 0 and response.producer_epoch == 0), "InitProducerId has another epoch", response)
@@ -61,7 +61,7 @@ def add_partitions(model: Model, sender: Producer, partitions: list[Partition]) 
     topics = [{"name": partitions[0].topic, "partitions": [each.index for each in partitions]}]
     fields = {"transactional_id": sender.transactional_id, "producer_id": sender.id, "producer_epoch": sender.epoch}
     message = {f"v3_and_below_{name}": value for name, value in {**fields, "topics": topics}.items()}
-    response = _ask(model, sender, "AddPartitionsToTxn", message, model.client.version("AddPartitionsToTxn", highest=3))
+    response = _request(model, sender, "AddPartitionsToTxn", message, model.client.version("AddPartitionsToTxn", highest=3))
     for each in response.results_by_topic_v3_and_below[0].results_by_partition:
         expect_code(each.partition_error_code, Code.NONE, "AddPartitionsToTxn")
     sender.state = "Ongoing"
@@ -92,7 +92,7 @@ def _complete(model: Model, sender: Producer, began_ms: int, epoch: int, *, is_c
             partition.producers[sender.id] = ProducerState(epoch)
         topics = [{"name": partition.topic, "partitions": [{"partition_index": partition.index, "timestamp": -1}]}]
         for _ in model.client.attempts("a transaction marker is not written"):
-            response = model.client.ask(partition.leader, "ListOffsets", {"replica_id": -1, "topics": topics})
+            response = model.client.request(partition.leader, "ListOffsets", {"replica_id": -1, "topics": topics})
             if response.topics[0].partitions[0].offset >= partition.end:
                 break
     if is_commit:
@@ -117,7 +117,7 @@ def _end(model: Model, sender: Producer, coordinator_epoch: int, epoch: int, *, 
     else:
         expected = Code.INVALID_TXN_STATE if is_commit and sender.state != "Ongoing" else Code.NONE
     began_ms = model.now_ms()
-    response = _ask(model, sender, "EndTxn", {"committed": is_commit, "producer_epoch": epoch}, version)
+    response = _request(model, sender, "EndTxn", {"committed": is_commit, "producer_epoch": epoch}, version)
     what = f"EndTxn (v2={sender.is_v2}, commit={is_commit}, {sender.state}, epoch {epoch - coordinator_epoch})"
     expect_code(response.error_code, expected, what)
     if expected != Code.NONE:
@@ -133,12 +133,14 @@ def _end(model: Model, sender: Producer, coordinator_epoch: int, epoch: int, *, 
 
 def _commit_offset(model: Model, sender: Producer, partition: Partition) -> None:
     if not sender.is_v2:
-        expect_code(_ask(model, sender, "AddOffsetsToTxn", {"group_id": model.group}).error_code, Code.NONE, "AddOffsetsToTxn")
+        expect_code(
+            _request(model, sender, "AddOffsetsToTxn", {"group_id": model.group}).error_code, Code.NONE, "AddOffsetsToTxn"
+        )
     offset = {"partition_index": partition.index, "committed_offset": partition.end, "committed_metadata": "txn"}
     identity = {"transactional_id": sender.transactional_id, "producer_id": sender.id, "producer_epoch": sender.epoch}
     message = {**identity, "group_id": model.group, "topics": [{"name": partition.topic, "partitions": [offset]}]}
     version = 5 if sender.is_v2 else model.client.version("TxnOffsetCommit", highest=4)
-    response = model.client.ask(model.client.coordinator(model.group), "TxnOffsetCommit", message, version)
+    response = model.client.request(model.client.coordinator(model.group), "TxnOffsetCommit", message, version)
     expect_code(response.topics[0].partitions[0].error_code, Code.NONE, "TxnOffsetCommit")
     sender.state = "Ongoing"
     sender.offsets[partition.topic, partition.index] = (partition.end, "txn")
@@ -147,7 +149,7 @@ def _commit_offset(model: Model, sender: Producer, partition: Partition) -> None
 def _time_out(model: Model, sender: Producer, *, is_commit: bool) -> None:
     """The coordinator aborts and raises the epoch. Then the producer, which does not know, tries to end the transaction."""
     _init(model, sender, SHORT_TIMEOUT_MS)
-    expect_code(_ask(model, sender, "AddOffsetsToTxn", {"group_id": model.group}).error_code, Code.NONE, "AddOffsetsToTxn")
+    expect_code(_request(model, sender, "AddOffsetsToTxn", {"group_id": model.group}).error_code, Code.NONE, "AddOffsetsToTxn")
     _await_state(model, sender, "CompleteAbort")
     sender.state = "CompleteAbort"
     _end(model, sender, sender.epoch + 1, sender.epoch, is_commit=is_commit)

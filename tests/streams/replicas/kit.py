@@ -66,9 +66,9 @@ class Node:
 
     def produce(self, producer: tuple[int, int] = (-1, -1), sequence: int = -1) -> list[AppendResult]:
         """Produce a batch. The returned value receives the response when it arrives."""
-        heard = list[AppendResult]()
-        self.partition.produce(memoryview(sent([b"one"], 0, producer, sequence)), ACKS_ALL, heard.append)
-        return heard
+        received = list[AppendResult]()
+        self.partition.produce(memoryview(sent([b"one"], 0, producer, sequence)), ACKS_ALL, received.append)
+        return received
 
     def flush(self) -> None:
         self.partition.log.submitted = self.partition.log.end

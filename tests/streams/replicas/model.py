@@ -168,7 +168,7 @@ class Model:
         brokers = tuple(sorted(topics.brokers, key=lambda broker: broker.node))
         return self._versions.put(Metadata(brokers, topics.partitions[TOPIC, 0]))
 
-    def _hear(self, metadata: int, event: Event) -> int:
+    def _receive(self, metadata: int, event: Event) -> int:
         topics = self._tables(self._versions[metadata])
         topics.handle_event(event)
         return self._after(topics)
@@ -285,12 +285,12 @@ class Model:
         if node.seen + 1 < len(state.versions):
             yield f"{name} sees more of the cell's log", self._look(state, at, node.seen + 1)
         if broker is not None and (broker.epoch != node.part or left.fences):
-            fenced = self._once(self._hear, state.versions[-1], RegistrationFenced(name, DATA, broker.epoch))
+            fenced = self._once(self._receive, state.versions[-1], RegistrationFenced(name, DATA, broker.epoch))
             fences = left.fences - (broker.epoch == node.part)
             yield f"{name} is fenced", self._reported(state, fenced, left=left._replace(fences=fences))
         if broker is None:
             part = abs(node.part) + 1
-            live = self._once(self._hear, state.versions[-1], RegistrationLive(name, DATA, part, node.directory))
+            live = self._once(self._receive, state.versions[-1], RegistrationLive(name, DATA, part, node.directory))
             yield f"{name} is live", self._reported(self._put(state, at, self._registered(node, part)), live)
         if self.in_memory:
             yield from self._offers(state, at, node)
@@ -327,8 +327,8 @@ class Model:
             for said in follower.said:
                 if said.epoch == epoch:
                     moved = self._once(self._flushed, node.lead, (NODES[other], said.directory, said.life), said.end)
-                    heard = follower._replace(said=tuple([each for each in follower.said if each != said]))
-                    after = state._replace(nodes=(*state.nodes[:other], heard, *state.nodes[other + 1 :]))
+                    received = follower._replace(said=tuple([each for each in follower.said if each != said]))
+                    after = state._replace(nodes=(*state.nodes[:other], received, *state.nodes[other + 1 :]))
                     yield f"{name} hears {said} of {NODES[other]}", self._put(after, at, node._replace(lead=moved))
         for full in (), *(FULL if state.left.full else ()):
             asked, command = self._once(self._wanted, node.lead, state.versions[node.seen], full)

@@ -22,16 +22,16 @@ from tests.streams.replicas.kit import TOPIC, Node
 def test_a_batch_that_too_few_have_when_it_is_safe_is_not_acknowledged() -> None:
     node = Node()
     node.set_in_sync(1, 2)
-    heard = node.produce()
+    received = node.produce()
     node.flush()
-    assert heard == [], "node 2 has not got it"
+    assert received == [], "node 2 has not got it"
     node.set_in_sync(1, change=2)
-    assert [each.error for each in heard] == [Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND]
+    assert [each.error for each in received] == [Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND]
     node.set_in_sync(1, 2, change=3)
-    heard = node.produce()
+    received = node.produce()
     node.flush()
     node.partition.on_follower_ack(Replica(2, 20), 2)
-    assert [(each.error, each.base) for each in heard] == [(Code.NONE, 1)]
+    assert [(each.error, each.base) for each in received] == [(Code.NONE, 1)]
 
 
 def test_a_follower_that_dies_before_it_joins_holds_up_nothing() -> None:
@@ -40,14 +40,14 @@ def test_a_follower_that_dies_before_it_joins_holds_up_nothing() -> None:
     node.partition.on_follower_ack(Replica(2, 20), 0)
     node.partition.on_follower_ack(Replica(3, 30), 0)
     assert node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((1, 10), (2, 20), (3, 30)))]
-    heard = node.produce()
+    received = node.produce()
     node.flush()
     node.partition.on_follower_ack(Replica(2, 20), 1)
-    assert heard == [], "the log may have taken node 3"
+    assert received == [], "the log may have taken node 3"
     node.topics.handle_event(RegistrationFenced(3, DATA, 30))
     node.answer()
     node.partition.on_follower_ack(Replica(2, 20), 1)
-    assert [each.error for each in heard] == [Code.NONE], "the log takes it no more"
+    assert [each.error for each in received] == [Code.NONE], "the log takes it no more"
     assert len(node.proposed) == 1
 
 
@@ -98,13 +98,13 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     node.full_nodes = [3]
     node.partition.review_isr()
     assert node.proposed == [], "it has all that the others have"
-    heard = node.produce()
+    received = node.produce()
     node.flush()
     node.partition.on_follower_ack(Replica(2, 20), 1)
-    assert heard == [] and node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((1, 10), (2, 20)))]
+    assert received == [] and node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((1, 10), (2, 20)))]
     node.answer()
     node.set_in_sync(1, 2, change=2)
-    assert [each.error for each in heard] == [Code.NONE]
+    assert [each.error for each in received] == [Code.NONE]
     node.partition.on_follower_ack(Replica(3, 30), 1)
     assert len(node.proposed) == 1, "it would leave again with the next record"
     node.full_nodes = []
@@ -129,11 +129,11 @@ def test_a_leader_who_may_be_the_last_to_know_does_not_tell_a_producer_that_reco
         node = Node()
         node.set_in_sync(1, 2)
         node.produce(producer=(7, 0), sequence=0)
-        heard = node.produce(producer=(7, 0), sequence=9)
-        assert heard == []
+        received = node.produce(producer=(7, 0), sequence=9)
+        assert received == []
         node.set_in_sync(1, 2, leader=leader, epoch=leader, change=2)
         node.learn(is_current)
-        assert [each.error for each in heard] == [error or Code.NOT_LEADER_OR_FOLLOWER]
+        assert [each.error for each in received] == [error or Code.NOT_LEADER_OR_FOLLOWER]
 
 
 def test_memory_does_where_the_topic_says_so_as_long_as_the_disk_keeps_up() -> None:
@@ -145,12 +145,12 @@ def test_memory_does_where_the_topic_says_so_as_long_as_the_disk_keeps_up() -> N
         node = Node()
         node.set_in_sync(1, 2)
         node.partition.log.settings = TopicSettings(loggos_durability=durability)
-        heard = [node.produce() for _ in range(waiting)]
+        received = [node.produce() for _ in range(waiting)]
         node.partition.on_follower_ack(Replica(2, 20), waiting)
         node.partition.feed()
-        assert bool(heard[0]) is is_enough, "nothing has come to the leader's disk"
+        assert bool(received[0]) is is_enough, "nothing has come to the leader's disk"
         node.flush()
-        assert [each.error for each in heard[0]] == [Code.NONE]
+        assert [each.error for each in received[0]] == [Code.NONE]
 
 
 def test_list_offsets_returns_the_leader_epoch_in_which_an_offset_was_written() -> None:
@@ -188,11 +188,11 @@ def test_a_truncated_batch_is_neither_written_nor_acknowledged_when_another_take
     """Kafka's group coordinator acknowledged such writes (KAFKA-20634)."""
     node = Node()
     node.set_in_sync(1, 2)
-    heard = node.produce()
+    received = node.produce()
     node.set_in_sync(1, 2, leader=2, epoch=2, change=2)
     node.partition.truncate_to_leader(LeaderLog(0, 1, 0, (LeaderEpoch(2, 0),)))
     assert node.partition.log.unwritten == []
     node.append(epoch=2)
     node.flush()
     node.partition.update_watermark(1)
-    assert [each.error for each in heard] == [Code.NOT_LEADER_OR_FOLLOWER]
+    assert [each.error for each in received] == [Code.NOT_LEADER_OR_FOLLOWER]

@@ -51,7 +51,7 @@ class Connection(asyncio.Protocol):
         if not self._answer.done():
             self._answer.set_exception(ConnectionResetError())
 
-    async def ask(self, name: str, message: Mapping[str, Any]) -> Any:
+    async def request(self, name: str, message: Mapping[str, Any]) -> Any:
         """OSError: there is no answer, and the connection is of no more use."""
         self._count += 1
         self._answer = asyncio.get_running_loop().create_future()
@@ -72,20 +72,20 @@ class Client:
         self._ports, self.nodes = ports, nodes
         self._connections: dict[int, Connection] = {}
 
-    async def ask(self, node: int, name: str, message: Mapping[str, Any]) -> Any:
+    async def request(self, node: int, name: str, message: Mapping[str, Any]) -> Any:
         """OSError: it may have been done, and may not."""
         connection = self._connections.pop(node, None)
         if connection is None or connection.transport.is_closing():
             async with asyncio.timeout(ANSWER_S):
                 connection = Connection()
                 await self._ports.network.connect(self.nodes[node], PORT, lambda: connection)
-        answer = await connection.ask(name, message)
+        answer = await connection.request(name, message)
         self._connections[node] = connection
         return answer
 
     async def leaders(self, node: int, topic: str) -> dict[int, tuple[int, int]]:
         """Who leads each partition, and the leader epoch, as this node has it."""
-        answer = await self.ask(node, "Metadata", {"topics": [{"name": topic}], "allow_auto_topic_creation": False})
+        answer = await self.request(node, "Metadata", {"topics": [{"name": topic}], "allow_auto_topic_creation": False})
         return {each.partition_index: (each.leader_id, each.leader_epoch) for each in answer.topics[0].partitions}
 
 

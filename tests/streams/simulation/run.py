@@ -91,7 +91,7 @@ class Run(ServiceRun):
             while code not in (Code.NONE, Code.TOPIC_ALREADY_EXISTS):
                 await asyncio.sleep(0.1)
                 try:
-                    code = (await client.ask(1, "CreateTopics", {"topics": [wanted]})).topics[0].error_code
+                    code = (await client.request(1, "CreateTopics", {"topics": [wanted]})).topics[0].error_code
                 except OSError:
                     continue
         self.is_made.set()
@@ -116,7 +116,7 @@ class Run(ServiceRun):
     async def _producer_id(self, client: Client, draws: RandomStream) -> tuple[int, int]:
         while True:
             try:
-                answer = await client.ask(draws.randint(1, 3), "InitProducerId", {"transactional_id": None})
+                answer = await client.request(draws.randint(1, 3), "InitProducerId", {"transactional_id": None})
                 if answer.error_code == Code.NONE:
                     return answer.producer_id, answer.producer_epoch
             except OSError:
@@ -133,7 +133,7 @@ class Run(ServiceRun):
                 return
             records = batch(place.unsent, self.env.clock.wall_ms(), producer, place.next)
             data = [{"name": TOPIC, "partition_data": [{"index": place.partition, "records": records}]}]
-            answer = await client.ask(leader, "Produce", {"acks": -1, "timeout_ms": 1_000, "topic_data": data})
+            answer = await client.request(leader, "Produce", {"acks": -1, "timeout_ms": 1_000, "topic_data": data})
         except (OSError, LookupError):
             place.leader = 0
             return
@@ -172,7 +172,7 @@ class Run(ServiceRun):
             if leader < 1:
                 return offset
             place = {"partition_index": partition, "current_leader_epoch": epoch, "timestamp": -1}
-            answer = await client.ask(
+            answer = await client.request(
                 leader, "ListOffsets", {"replica_id": -1, "topics": [{"name": TOPIC, "partitions": [place]}]}
             )
             reported = answer.topics[0].partitions[0]
@@ -184,8 +184,13 @@ class Run(ServiceRun):
                 "fetch_offset": offset,
                 "partition_max_bytes": 1 << 14,
             }
-            ask = {"replica_id": -1, "max_wait_ms": 100, "min_bytes": 1, "topics": [{"topic": TOPIC, "partitions": [wanted]}]}
-            answer = await client.ask(leader, "Fetch", ask)
+            incoming = {
+                "replica_id": -1,
+                "max_wait_ms": 100,
+                "min_bytes": 1,
+                "topics": [{"topic": TOPIC, "partitions": [wanted]}],
+            }
+            answer = await client.request(leader, "Fetch", incoming)
         except (OSError, LookupError):
             return offset
         got = answer.responses[0].partitions[0]

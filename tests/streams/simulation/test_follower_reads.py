@@ -23,7 +23,7 @@ class Reads(Scene):
         client = Client(self.brokers[1].context.env, {node: self.cluster.hosts[node - 1].address})
         wanted = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20, "current_leader_epoch": epoch}
         message = {"rack_id": rack, "max_wait_ms": wait_ms, "min_bytes": 1, "topics": [{"topic": "t", "partitions": [wanted]}]}
-        return (await client.ask(node, "Fetch", message)).responses[0].partitions[0]
+        return (await client.request(node, "Fetch", message)).responses[0].partitions[0]
 
     async def values(self, node, offset, **options):
         answer = await self.fetch(node, offset, **options)

@@ -37,7 +37,7 @@ def test_a_fenced_broker_sends_its_clients_away_until_it_has_caught_up(node):
     async def steps(scene, env, client):
         host = scene.cluster.hosts[node - 1]
         transport, connection = await env.network.connect(host.address, PORT, Connection)
-        await connection.ask("Metadata", {"topics": []})
+        await connection.request("Metadata", {"topics": []})
         host.pause()
         await until(lambda: node not in scene.brokers[2].topics.brokers, FAILOVER_S)
         transport.write(request_frame("Produce", produce()))
@@ -58,7 +58,7 @@ def test_brokers_continue_while_no_quorum_can_fence_them():
             host.pause()
         await asyncio.sleep(3 * FAILOVER_S)
         assert await client.leaders(1, "t") == {0: (1, 1)}
-        response = await client.ask(1, "Produce", produce())
+        response = await client.request(1, "Produce", produce())
         assert response.responses[0].partition_responses[0].error_code == Code.NONE
 
     play(steps)

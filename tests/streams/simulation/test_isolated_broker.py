@@ -19,7 +19,7 @@ def test_an_isolated_broker_sends_its_clients_away_until_it_is_back(node):
         network = scene.env.network
         host = scene.cluster.hosts[node - 1]
         transport, connection = await env.network.connect(host.address, PORT, Connection)
-        await connection.ask("Metadata", {"topics": []})
+        await connection.request("Metadata", {"topics": []})
         inside = [name for name in network.hosts() if name.partition("/")[0] == host.name]
         network.partition([inside, [name for name in network.hosts() if name not in (*inside, "client")]])
         if node == 1:

@@ -35,7 +35,7 @@ def test_a_buffered_commit_from_before_a_fence_does_not_overwrite_a_later_one():
         heartbeat = request_frame("Heartbeat", {"group_id": group, "member_id": "m"})
         abandoned.transport.write(heartbeat + request_frame("OffsetCommit", commit(group, 5)))
         successor = coordinator_for(group, broker.topics.brokers)
-        response = await Client(env, addresses).ask(successor, "OffsetCommit", commit(group, 9))
+        response = await Client(env, addresses).request(successor, "OffsetCommit", commit(group, 9))
         assert response.topics[0].partitions[0].error_code == Code.NONE
 
         for link in links:
@@ -43,7 +43,7 @@ def test_a_buffered_commit_from_before_a_fence_does_not_overwrite_a_later_one():
         await until(lambda: 2 in broker.topics.brokers)
         await asyncio.sleep(3)
         assert [row.offset for row in broker.groups.tables.offsets_in(group)] == [9]
-        response = await Client(env, addresses).ask(2, "OffsetCommit", commit(group, 10))
+        response = await Client(env, addresses).request(2, "OffsetCommit", commit(group, 10))
         assert response.topics[0].partitions[0].error_code == Code.NONE
 
     scene.play(scenario)

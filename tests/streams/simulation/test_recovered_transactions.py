@@ -47,13 +47,13 @@ def test_the_commit_of_one_transaction_does_not_commit_the_next():
 
     async def scenario():
         mark_recovered(scene)
-        ask, identity = scene.brokers[1].context.propose, ProducerIdentity(OLD, 0)
-        await ask(InitProducer("x", 600_000, OLD))
-        await ask(AddToTxn("x", identity, (scene.key,)))
+        send_request, identity = scene.brokers[1].context.propose, ProducerIdentity(OLD, 0)
+        await send_request(InitProducer("x", 600_000, OLD))
+        await send_request(AddToTxn("x", identity, (scene.key,)))
         append(scene, batch(OLD, 0, 0, TRANSACTIONAL))
         append(scene, marker_batch(OLD, 0, Marker(True, 1), 1))
         append(scene, batch(OLD, 0, 1, TRANSACTIONAL))
-        await ask(EndTxn("x", identity, True))
+        await send_request(EndTxn("x", identity, True))
         producers = scene.replica(1).log.producers
         await until(lambda: not producers.open)
         assert [(aborted.producer, aborted.first) for aborted in producers.aborted] == [(OLD, 2)]

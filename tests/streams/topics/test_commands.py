@@ -30,7 +30,7 @@ from tests.base.machine_suite import CHECKS, Check, it_holds_nothing_at_first
 TOPIC = bytes(15) + b"t"
 
 
-class Cluster:
+class TopicsDriver:
     """The machine, with brokers that come and go."""
 
     def __init__(self, nodes: int = 4) -> None:
@@ -94,7 +94,7 @@ class Cluster:
 
 
 def test_a_partition_moves_once_all_new_replicas_are_in_sync() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2)
     assert cluster.move(3, 4).is_done
     one = cluster.partition
@@ -109,7 +109,7 @@ def test_a_partition_moves_once_all_new_replicas_are_in_sync() -> None:
 
 
 def test_the_old_replicas_stay_while_no_new_one_can_lead() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2, settings=(UNCLEAN,))
     assert cluster.move(3).is_done
     epoch = cluster.topics.brokers[3].epoch
@@ -124,7 +124,7 @@ def test_the_old_replicas_stay_while_no_new_one_can_lead() -> None:
 
 
 def test_a_move_that_is_called_off_leaves_the_replicas_as_they_were() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2)
     assert cluster.move(2, 3).is_done
     assert cluster.in_sync(1, 2).is_done
@@ -135,7 +135,7 @@ def test_a_move_that_is_called_off_leaves_the_replicas_as_they_were() -> None:
 
 
 def test_another_move_takes_the_place_of_the_first() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2)
     assert cluster.move(3, 4).is_done
     assert cluster.in_sync(1, 2, 3).is_done
@@ -145,7 +145,7 @@ def test_another_move_takes_the_place_of_the_first() -> None:
 
 
 def test_fewer_replicas_leave_at_once() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2, 3)
     assert cluster.move(2).is_done
     one = cluster.partition
@@ -154,7 +154,7 @@ def test_fewer_replicas_leave_at_once() -> None:
 
 def test_a_node_that_comes_back_begins_a_new_leader_epoch() -> None:
     """It may have deleted what it had: nothing counts that its leader has heard of it before."""
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1, 2)
     epoch = cluster.partition.leader_epoch
     assert cluster.move(1).is_done
@@ -166,7 +166,7 @@ def test_a_node_that_comes_back_begins_a_new_leader_epoch() -> None:
 
 
 def test_a_move_leaves_someone_who_can_lead() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1)
     assert cluster.move(3, 4).is_done
     assert cluster.in_sync(1, 3).is_done
@@ -177,7 +177,7 @@ def test_a_move_leaves_someone_who_can_lead() -> None:
 
 
 def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
-    cluster = Cluster()
+    cluster = TopicsDriver()
     cluster.create(1)
     assert cluster.move(3, 4).is_done
     assert cluster.in_sync(1, 3).is_done
@@ -187,7 +187,7 @@ def test_a_move_is_not_called_off_when_only_new_replicas_are_in_sync() -> None:
 
 
 def test_only_the_current_leader_reports_stalled_followers() -> None:
-    cluster = Cluster(3)
+    cluster = TopicsDriver(3)
     cluster.create(1, 2, 3)
     report = ReportStalls(TOPIC, 0, cluster.partition.leader_epoch, (Stall(3, "it is unreachable"),))
     cluster.must(report)
@@ -197,7 +197,7 @@ def test_only_the_current_leader_reports_stalled_followers() -> None:
 
 
 def test_a_leader_that_leaves_gives_the_partition_to_another_member() -> None:
-    cluster = Cluster(3)
+    cluster = TopicsDriver(3)
     cluster.create(1, 2, 3)
     epoch = cluster.partition.leader_epoch
     assert cluster.in_sync(2, 3).is_done
@@ -210,7 +210,7 @@ def test_a_leader_that_leaves_gives_the_partition_to_another_member() -> None:
 
 def test_only_a_topic_that_allows_it_is_led_by_who_lacks_records() -> None:
     for settings, leader in (((), 1), ((UNCLEAN,), 2)):
-        cluster = Cluster(2)
+        cluster = TopicsDriver(2)
         cluster.create(1, 2, settings=settings)
         assert cluster.in_sync(1).is_done
         cluster.stop(1)
@@ -223,7 +223,7 @@ def test_a_partition_without_a_leader_gets_one_once_its_records_may_be_lost() ->
         (ChangeSettings(TOPIC, (), (UNCLEAN,)), ((), (), (TOPIC,), ())),
         (ChangeBrokerSettings(0, (), (UNCLEAN,)), ((), (), (), (0,))),
     ):
-        cluster = Cluster(2)
+        cluster = TopicsDriver(2)
         cluster.create(1, 2)
         assert cluster.in_sync(1).is_done
         cluster.stop(1)
@@ -235,7 +235,7 @@ def test_a_partition_without_a_leader_gets_one_once_its_records_may_be_lost() ->
 
 
 def test_when_all_have_lost_what_was_in_memory_the_longest_log_leads() -> None:
-    cluster = Cluster(3)
+    cluster = TopicsDriver(3)
     cluster.create(1, 2, 3, settings=(IN_MEMORY,))
     assert cluster.in_sync(1, 2).is_done
 
@@ -259,7 +259,7 @@ def test_when_all_have_lost_what_was_in_memory_the_longest_log_leads() -> None:
 
 
 def test_a_loss_is_accepted_only_where_nobody_leads() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     assert cluster.in_sync(1).is_done
     assert "has a leader" in cluster.run(ElectUnclean(TOPIC, 0, cluster.partition.epoch)).reason
@@ -270,7 +270,7 @@ def test_a_loss_is_accepted_only_where_nobody_leads() -> None:
 
 
 def test_the_preferred_leader_leads_when_it_is_in_sync() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     cluster.stop(1)
     cluster.start(1)
@@ -290,7 +290,7 @@ def test_the_preferred_leader_leads_when_it_is_in_sync() -> None:
 
 
 def test_changes_name_what_they_change() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     assert cluster.run(AddPartitions(TOPIC, 1, ((2, 1), (1, 2)))).marks == [3]
     assert cluster.topics.partitions[TOPIC, 2].leader == 1
@@ -304,7 +304,7 @@ def test_changes_name_what_they_change() -> None:
 
 @pytest.mark.parametrize("assignment", [(), ((),), ((1, 1),), ((3,),)])
 def test_partitions_begin_on_live_nodes_of_their_own(assignment: tuple[tuple[int, ...], ...]) -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     assert not cluster.run(AddPartitions(TOPIC, 1, assignment)).is_done
     assert cluster.topics.topics[TOPIC].partitions == 1
@@ -347,7 +347,7 @@ def test_tables(check: Check) -> None:
 
 
 def test_a_broker_in_maintenance_leads_only_what_no_other_can() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     cluster.topics.handle_event(NodeMaintenanceChanged(1, True))
     cluster.elect()
@@ -361,7 +361,7 @@ def test_a_broker_in_maintenance_leads_only_what_no_other_can() -> None:
 
 
 def test_partitions_return_soon_to_a_broker_that_was_shut_down() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     balancer = LeaderBalancer(cluster.topics)
     for change in (cluster.drain, cluster.stop, cluster.start):
@@ -373,7 +373,7 @@ def test_partitions_return_soon_to_a_broker_that_was_shut_down() -> None:
 
 
 def test_partitions_go_back_to_their_preferred_leaders_from_time_to_time() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     balancing = LeaderBalancer(cluster.topics)
     assert balancing.steps([], 1_000) == ([], 1_000 + LEADERS_REVIEW_MS)
@@ -390,7 +390,7 @@ def test_partitions_go_back_to_their_preferred_leaders_from_time_to_time() -> No
 
 
 def test_records_are_deleted_under_their_leader_and_never_come_back() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     epoch = cluster.partition.leader_epoch
     assert cluster.run(DeleteBefore(TOPIC, 0, epoch, 10)).marks == [10]
@@ -402,7 +402,7 @@ def test_records_are_deleted_under_their_leader_and_never_come_back() -> None:
 def test_unclean_election_can_be_set_for_all_brokers_and_overridden_by_a_topic() -> None:
     careful = Setting(UNCLEAN.name, "false")
     for everywhere, own, leader in (((UNCLEAN,), (), 2), ((UNCLEAN,), (careful,), 1), ((careful,), (UNCLEAN,), 2), ((), (), 1)):
-        cluster = Cluster()
+        cluster = TopicsDriver()
         cluster.must(ChangeBrokerSettings(0, (), everywhere))
         cluster.create(1, 2, settings=own)
         assert cluster.in_sync(1).is_done
@@ -411,7 +411,7 @@ def test_unclean_election_can_be_set_for_all_brokers_and_overridden_by_a_topic()
 
 
 def test_brokers_settings_are_changed_by_who_knows_them() -> None:
-    cluster, configured = Cluster(), (Setting("log.retention.ms", "5"),)
+    cluster, configured = TopicsDriver(), (Setting("log.retention.ms", "5"),)
     cluster.must(ChangeBrokerSettings(2, (), configured))
     assert not cluster.run(ChangeBrokerSettings(2, (), ())).is_done
     assert (
@@ -423,7 +423,7 @@ def test_brokers_settings_are_changed_by_who_knows_them() -> None:
 
 
 def test_a_replica_in_sync_is_elected_when_it_is_back_after_a_leader_that_lost_its_disk() -> None:
-    cluster = Cluster(2)
+    cluster = TopicsDriver(2)
     cluster.create(1, 2)
     cluster.stop(2)
     cluster.stop(1)
@@ -435,7 +435,7 @@ def test_a_replica_in_sync_is_elected_when_it_is_back_after_a_leader_that_lost_i
 
 
 def test_no_loss_is_accepted_while_a_replica_in_sync_is_about_to_be_elected() -> None:
-    cluster = Cluster(3)
+    cluster = TopicsDriver(3)
     cluster.create(1, 2, 3)
     assert cluster.in_sync(1, 3).is_done
     cluster.topics.handle_event(RegistrationFenced(NodeId(1), DATA, cluster.topics.brokers[1].epoch))

@@ -40,7 +40,7 @@ from loggos.streams.topics.rebalancing import PARTITION_MOVES_MAX, REBALANCE_PAU
 CONFIG = NodeConfig(id=1, voters={"1": "n1:1"}, data="")
 
 
-class Cluster:
+class ZonedBrokers:
     def __init__(self, *zones):
         self.members = MembersStateMachine()
         self.streams = StreamsMachine()
@@ -142,7 +142,7 @@ class Cluster:
 
 
 def test_nodes_that_join_add_the_missing_replicas_and_take_their_share():
-    cluster = Cluster("")
+    cluster = ZonedBrokers("")
     cluster.create("default", 10)
     cluster.create("single", 5, factor=1)
     for _ in range(4):
@@ -156,7 +156,7 @@ def test_nodes_that_join_add_the_missing_replicas_and_take_their_share():
 
 
 def test_the_indexed_replica_counts_equal_a_recount_while_partitions_move():
-    cluster = Cluster("", "")
+    cluster = ZonedBrokers("", "")
     cluster.create("t", 10, factor=2)
     for step in (cluster.join, cluster.plan, cluster.settle):
         step()
@@ -165,7 +165,7 @@ def test_the_indexed_replica_counts_equal_a_recount_while_partitions_move():
 
 
 def test_partitions_that_are_added_during_a_drain_avoid_the_node_and_keep_the_factor():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t")
     cluster.drain(3)
     commands = plan_partitions(cluster.topics, cluster.layout.racks, cluster.topics.named("t"), 2)
@@ -175,14 +175,14 @@ def test_partitions_that_are_added_during_a_drain_avoid_the_node_and_keep_the_fa
 
 def test_a_recovery_onto_one_node_remembers_the_factor_if_the_feature_level_allows():
     for level, factor in ((4, 1), (NEWEST_LEVEL, 3)):
-        cluster = Cluster("", "", "")
+        cluster = ZonedBrokers("", "", "")
         cluster.create("t")
         recover_topics(cluster.topics, 1, cluster.topics.brokers[1].directory, [1], RecoveryFloor(0), level)
         assert (cluster.row("t").replicas, cluster.row("t").replication_factor) == ((1,), factor)
 
 
 def test_a_restart_moves_nothing():
-    cluster = Cluster("", "", "", "")
+    cluster = ZonedBrokers("", "", "", "")
     cluster.create("t", 8)
     cluster.settle()
     cluster.stop(2)
@@ -192,7 +192,7 @@ def test_a_restart_moves_nothing():
 
 
 def test_the_rebalancer_rests_until_the_members_change_and_paces_its_rounds():
-    cluster = Cluster("")
+    cluster = ZonedBrokers("")
     cluster.create("t")
     cluster.join()
     assert Rebalancer(cluster.topics, lambda: None).steps(0) == ([], None)
@@ -202,7 +202,7 @@ def test_the_rebalancer_rests_until_the_members_change_and_paces_its_rounds():
 
 
 def test_only_a_drain_moves_what_a_user_assigned():
-    cluster = Cluster("", "")
+    cluster = ZonedBrokers("", "")
     cluster.create("named", assignment=((1,),) * 3)
     cluster.create("moved", factor=3)
     row = cluster.row("moved")
@@ -215,14 +215,14 @@ def test_only_a_drain_moves_what_a_user_assigned():
 
 
 def test_a_reassignment_below_the_feature_level_records_nothing_for_the_rebalancer():
-    cluster = Cluster("", "")
+    cluster = ZonedBrokers("", "")
     cluster.create("t", factor=2)
     cluster.apply(cluster.streams, ReassignPartition(*cluster.row("t").key, cluster.row("t").epoch, (2,)), level=4)
     assert not cluster.row("t").is_pinned
 
 
 def test_replicas_spread_over_zones_even_at_the_cost_of_balance():
-    cluster = Cluster("a", "a", "a")
+    cluster = ZonedBrokers("a", "a", "a")
     cluster.create("t", 6, factor=2)
     cluster.join("b")
     cluster.settle()
@@ -231,14 +231,14 @@ def test_replicas_spread_over_zones_even_at_the_cost_of_balance():
 
 
 def test_a_node_without_a_broker_gets_no_partitions():
-    cluster = Cluster("")
+    cluster = ZonedBrokers("")
     cluster.create("t", 4)
     cluster.join(protocol="blocks")
     assert cluster.settle() == 0
 
 
 def test_a_drain_reduces_replication_only_if_allowed_and_a_cancelled_one_restores_it():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", 3)
     assert "--reduce-replication" in cluster.survey(3).refusal
     cluster.drain(3)
@@ -258,7 +258,7 @@ def test_a_drain_reduces_replication_only_if_allowed_and_a_cancelled_one_restore
 
 
 def test_a_drain_finds_another_target_when_its_target_goes_down():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", factor=1)
     cluster.drain(1)
     cluster.plan()
@@ -269,7 +269,7 @@ def test_a_drain_finds_another_target_when_its_target_goes_down():
 
 
 def test_removing_a_target_keeps_the_replica_that_it_was_to_replace():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", assignment=((1, 2),))
     cluster.apply(cluster.streams, ReassignPartition(*cluster.row("t").key, cluster.row("t").epoch, (1, 3)))
     cluster.remove(3)
@@ -278,7 +278,7 @@ def test_removing_a_target_keeps_the_replica_that_it_was_to_replace():
 
 def test_the_last_copy_on_a_dead_node_is_given_up_only_with_consent():
     for accepts_loss in (False, True):
-        cluster = Cluster("", "", "")
+        cluster = ZonedBrokers("", "", "")
         cluster.create("alone", assignment=((3,),))
         cluster.create("shared", assignment=((3, 1),))
         cluster.stop(3)
@@ -297,7 +297,7 @@ def test_the_last_copy_on_a_dead_node_is_given_up_only_with_consent():
 
 def test_a_last_copy_that_is_given_up_while_no_broker_is_live_continues_on_the_first_to_start():
     for first in (1, 2):
-        cluster = Cluster("", "", "")
+        cluster = ZonedBrokers("", "", "")
         cluster.create("lost", assignment=((2,),))
         cluster.create("kept", assignment=((3,),))
         for node in (1, 2, 3):
@@ -311,7 +311,7 @@ def test_a_last_copy_that_is_given_up_while_no_broker_is_live_continues_on_the_f
 
 def test_a_partition_that_is_given_up_continues_on_no_node_that_is_draining_or_only_stores_files():
     for is_broker_live in (True, False):
-        cluster = Cluster("", "", "")
+        cluster = ZonedBrokers("", "", "")
         cluster.join(protocol="blocks")
         cluster.create("lost", assignment=((2,),))
         cluster.create("kept", assignment=((3,),))
@@ -327,7 +327,7 @@ def test_a_partition_that_is_given_up_continues_on_no_node_that_is_draining_or_o
 
 
 def test_a_replaced_node_does_not_count_as_a_copy_before_its_successor_has_started():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", assignment=((2, 3),))
     cluster.stop(2)
     cluster.stop(3)
@@ -341,7 +341,7 @@ def test_a_replaced_node_does_not_count_as_a_copy_before_its_successor_has_start
 
 
 def test_a_replica_that_was_wiped_does_not_count_as_a_copy_when_its_node_is_down_again():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", assignment=((2, 3),))
     cluster.apply(cluster.members, Fence(3, DATA, cluster.topics.brokers[3].epoch, FenceReason.ENDED), level=4)
     assert cluster.streams.item_count() == 4, "an older release has two brokers, the topic and its partition, and nothing else"
@@ -358,7 +358,7 @@ def test_a_replica_that_was_wiped_does_not_count_as_a_copy_when_its_node_is_down
 
 
 def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():
-    cluster = Cluster("", "")
+    cluster = ZonedBrokers("", "")
     cluster.create("t", assignment=((2,),))
     cluster.start(2)
     assert not cluster.topics.has_leader(cluster.row("t"))
@@ -366,7 +366,7 @@ def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():
 
 
 def test_a_dead_node_is_not_removed_while_the_other_in_sync_replicas_are_down_too():
-    cluster = Cluster("", "", "")
+    cluster = ZonedBrokers("", "", "")
     cluster.create("t", assignment=((2, 3),))
     cluster.stop(2)
     assert cluster.progress(2, reduces_replication=True).can_remove
@@ -376,7 +376,7 @@ def test_a_dead_node_is_not_removed_while_the_other_in_sync_replicas_are_down_to
 
 
 def test_a_dead_node_is_replaced_first_if_its_removal_would_lower_min_insync_replicas():
-    cluster = Cluster("", "", "", "")
+    cluster = ZonedBrokers("", "", "", "")
     cluster.create("three", assignment=((1, 2, 3),))
     cluster.stop(2)
     assert cluster.progress(2).can_remove
@@ -390,7 +390,7 @@ def test_a_dead_node_is_replaced_first_if_its_removal_would_lower_min_insync_rep
 
 
 def test_a_removed_node_is_forgotten_after_an_unclean_election():
-    cluster = Cluster("", "")
+    cluster = ZonedBrokers("", "")
     cluster.create("t", assignment=((2, 1),))
     cluster.stop(1)
     cluster.copy()
@@ -429,7 +429,7 @@ def take_step(cluster, step, number, factors):
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 20)), min_size=15, max_size=60))
 def test_any_history_ends_at_rest_with_every_partition_whole_and_spread(steps):
-    cluster = Cluster("a")
+    cluster = ZonedBrokers("a")
     factors = {"first": 3}
     cluster.create("first", 5)
     for step, number in steps:

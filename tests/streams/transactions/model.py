@@ -91,7 +91,7 @@ class CopyModel:
         tables: tuple[Any, ...] = (machine._groups.groups, machine._groups.offsets, *machine.tables)
         return tuple([tuple(sorted(table, key=repr)) for table in tables])
 
-    def _ask(self, state: Copying, command: Command) -> tuple[int, Copying]:
+    def _request(self, state: Copying, command: Command) -> tuple[int, Copying]:
         machine = self._machine(state.rows)
         mark = machine.rules[type(command)](command, Index(1), NOW)
         return mark, state._replace(rows=self._rows(machine))
@@ -121,7 +121,7 @@ class CopyModel:
         for place, log in enumerate(state.logs):
             yield from self._of_a_partition(state, machine, place, log)
         for place, number in state.reported:
-            _, after = self._ask(state, MarkersWritten(((*PLACES[place], 1, number),)))
+            _, after = self._request(state, MarkersWritten(((*PLACES[place], 1, number),)))
             reported = tuple([each for each in state.reported if each != (place, number)])
             yield f"the log hears of marker {number} in {place}", after._replace(reported=reported)
             if state.repeats:
@@ -133,11 +133,11 @@ class CopyModel:
     def _of_a_copier(self, state: Copying, at: int, copier: Copier) -> Iterator[tuple[str, Copying]]:
         who, me = f"copier {at + 1}", copier.identity
         if me is None:
-            mark, after = self._ask(state, InitProducer(NAME, 1, 1, token=copier.token))
+            mark, after = self._request(state, InitProducer(NAME, 1, 1, token=copier.token))
             begun = copier._replace(identity=unpack_identity(mark), offset=self._offset(after)) if mark > 0 else copier
             yield f"{who} begins: {mark}", self._with(after, at, begun)
         elif copier.step == 0 and state.records:
-            mark, after = self._ask(state, AddToTxn(NAME, me, PLACES))
+            mark, after = self._request(state, AddToTxn(NAME, me, PLACES))
             if mark == 0:
                 yield f"{who} joins", self._with(after._replace(records=state.records - 1), at, copier._replace(step=1))
         elif copier.step in (1, 2):
@@ -151,7 +151,7 @@ class CopyModel:
                 )
         elif copier.step == 3:
             commit = OffsetCommit(GROUP, (PartitionOffset(SOURCE, 0, copier.offset + 1),))
-            mark, after = self._ask(state, TxnOffsetCommit(NAME, me, commit, adds_group=True))
+            mark, after = self._request(state, TxnOffsetCommit(NAME, me, commit, adds_group=True))
             if mark == 0:
                 yield f"{who} promises", self._with(after, at, copier._replace(step=4))
         elif copier.step == 4:
@@ -160,7 +160,7 @@ class CopyModel:
 
     def _ends(self, state: Copying, at: int, copier: Copier, is_commit: bool) -> Iterator[tuple[str, Copying]]:
         assert copier.identity is not None
-        mark, after = self._ask(state, EndTxn(NAME, copier.identity, is_commit))
+        mark, after = self._request(state, EndTxn(NAME, copier.identity, is_commit))
         if mark != 0:
             return
         if copier.token < state.copiers[1].token:

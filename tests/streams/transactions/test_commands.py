@@ -81,7 +81,7 @@ class Log:
     def state(self) -> TransactionState:
         return self.transactions.ids["x"].state
 
-    def ask(self, command: Command) -> int:
+    def request(self, command: Command) -> int:
         outcome = self._driver.run(command.encoded())
         assert outcome.is_done, outcome
         return outcome.marks[0]
@@ -90,7 +90,7 @@ class Log:
         self, expected: ProducerIdentity | None = None, connection: ConnectionId | None = None, token: int = 0
     ) -> ProducerIdentity | int:
         self.fresh += 1
-        mark = self.ask(InitProducer("x", 60_000, self.fresh, expected, connection, token))
+        mark = self.request(InitProducer("x", 60_000, self.fresh, expected, connection, token))
         return unpack_identity(mark) if mark > 0 else mark
 
     def producer(self) -> ProducerIdentity:
@@ -102,7 +102,7 @@ class Log:
         row = self.transactions.ids["x"]
         assert row.marker is not None
         marks = [(*key, row.marker.producer, row.number) for key in keys]
-        assert self.ask(MarkersWritten(tuple(marks))) == 1
+        assert self.request(MarkersWritten(tuple(marks))) == 1
 
 
 def test_a_transaction_is_complete_when_each_partition_has_its_marker() -> None:
@@ -110,26 +110,26 @@ def test_a_transaction_is_complete_when_each_partition_has_its_marker() -> None:
     me = log.producer()
     assert me == ProducerIdentity(101, 0)
     assert not log.transactions.may_write(*P0, me)
-    assert log.ask(AddToTxn("x", me, (P0, P1))) == 0
+    assert log.request(AddToTxn("x", me, (P0, P1))) == 0
     assert log.transactions.may_write(*P0, me) and not log.transactions.may_write(*P0, ProducerIdentity(101, 1))
-    assert log.ask(EndTxn("x", me, True)) == 0
+    assert log.request(EndTxn("x", me, True)) == 0
     assert not log.transactions.may_write(*P0, me)
     log.marked(P0)
-    assert log.ask(AddToTxn("x", me, (P0,))) == -Code.CONCURRENT_TRANSACTIONS
+    assert log.request(AddToTxn("x", me, (P0,))) == -Code.CONCURRENT_TRANSACTIONS
     assert log.begin() == -Code.CONCURRENT_TRANSACTIONS
     log.marked(P1)
     assert log.state is TransactionState.COMMITTED
-    assert log.ask(EndTxn("x", me, True)) == 0, "he has not heard the first answer"
-    assert log.ask(EndTxn("x", me, False)) == -Code.INVALID_TXN_STATE
+    assert log.request(EndTxn("x", me, True)) == 0, "he has not heard the first answer"
+    assert log.request(EndTxn("x", me, False)) == -Code.INVALID_TXN_STATE
 
 
 def test_a_late_completion_does_not_end_the_next_transaction() -> None:
     log = Log()
     me = log.producer()
     for number in (1, 2):
-        log.ask(AddToTxn("x", me, (P0,)))
-        log.ask(EndTxn("x", me, True))
-        assert log.ask(MarkersWritten(((*P0, me.producer, number - 1),))) == 0
+        log.request(AddToTxn("x", me, (P0,)))
+        log.request(EndTxn("x", me, True))
+        assert log.request(MarkersWritten(((*P0, me.producer, number - 1),))) == 0
         assert log.state is TransactionState.COMMITTING
         log.marked(P0)
 
@@ -137,13 +137,13 @@ def test_a_late_completion_does_not_end_the_next_transaction() -> None:
 def test_a_producer_that_starts_over_ends_what_its_predecessor_began() -> None:
     log = Log()
     old = log.producer()
-    log.ask(AddToTxn("x", old, (P0,)))
+    log.request(AddToTxn("x", old, (P0,)))
     assert log.begin() == ABORTED_FIRST
     assert log.state is TransactionState.ABORTING
     log.marked(P0)
     new = log.producer()
     assert new == ProducerIdentity(old.producer, old.epoch + 2), "the one between is that of the marker"
-    assert log.ask(AddToTxn("x", old, (P0,))) == log.ask(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
+    assert log.request(AddToTxn("x", old, (P0,))) == log.request(EndTxn("x", old, True)) == -Code.PRODUCER_FENCED
     assert log.begin(expected=old) == -Code.PRODUCER_FENCED
     assert log.begin(expected=new) == ProducerIdentity(new.producer, new.epoch + 1)
     assert log.begin(expected=new) == ProducerIdentity(new.producer, new.epoch + 1), "asked twice"
@@ -154,8 +154,8 @@ def test_epochs_that_are_used_up_bring_another_producer() -> None:
     row = log.producer()
     log.transactions.ids.put(type(log.transactions.ids["x"])("x", ProducerIdentity(row.producer, EPOCH_LAST), 60_000))
     last = ProducerIdentity(row.producer, EPOCH_LAST)
-    log.ask(AddToTxn("x", last, (P0,)))
-    next_one = unpack_identity(log.ask(EndTxn("x", last, True, spare_producer_id=500)))
+    log.request(AddToTxn("x", last, (P0,)))
+    next_one = unpack_identity(log.request(EndTxn("x", last, True, spare_producer_id=500)))
     assert next_one == ProducerIdentity(500, 0)
     assert log.transactions.ids["x"].marker == ProducerIdentity(row.producer, EPOCH_LAST + 1)
     log.marked(P0)
@@ -165,18 +165,18 @@ def test_epochs_that_are_used_up_bring_another_producer() -> None:
 def test_each_transaction_has_its_own_epoch_for_clients_that_want_that() -> None:
     log = Log()
     me = log.producer()
-    log.ask(AddToTxn("x", me, (P0,)))
-    following = unpack_identity(log.ask(EndTxn("x", me, True, spare_producer_id=500)))
+    log.request(AddToTxn("x", me, (P0,)))
+    following = unpack_identity(log.request(EndTxn("x", me, True, spare_producer_id=500)))
     assert following == ProducerIdentity(me.producer, me.epoch + 1)
-    assert unpack_identity(log.ask(EndTxn("x", me, True, spare_producer_id=501))) == following, (
+    assert unpack_identity(log.request(EndTxn("x", me, True, spare_producer_id=501))) == following, (
         "he has not heard the first answer"
     )
-    assert log.ask(EndTxn("x", following, False, spare_producer_id=501)) == -Code.CONCURRENT_TRANSACTIONS
+    assert log.request(EndTxn("x", following, False, spare_producer_id=501)) == -Code.CONCURRENT_TRANSACTIONS
     log.marked(P0)
-    assert unpack_identity(log.ask(EndTxn("x", following, False, spare_producer_id=501))).epoch == following.epoch + 1, (
+    assert unpack_identity(log.request(EndTxn("x", following, False, spare_producer_id=501))).epoch == following.epoch + 1, (
         "nothing was written"
     )
-    assert log.ask(EndTxn("x", me, True, spare_producer_id=501)) == -Code.PRODUCER_FENCED
+    assert log.request(EndTxn("x", me, True, spare_producer_id=501)) == -Code.PRODUCER_FENCED
 
 
 def test_offsets_count_when_their_transaction_is_committed() -> None:
@@ -185,27 +185,28 @@ def test_offsets_count_when_their_transaction_is_committed() -> None:
     groups = log.machine.groups
     for is_commit, offset in ((False, 5), (True, 6), (False, 7)):
         promise = TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, offset),)))
-        assert log.ask(promise) == -Code.INVALID_TXN_STATE, "the group does not belong to it"
-        log.ask(AddToTxn("x", me, groups=("g",)))
-        assert log.ask(promise) == 0
+        assert log.request(promise) == -Code.INVALID_TXN_STATE, "the group does not belong to it"
+        log.request(AddToTxn("x", me, groups=("g",)))
+        assert log.request(promise) == 0
         assert log.transactions.offsets_for.count(("g", *P0)) == 1
-        log.ask(EndTxn("x", me, is_commit))
+        log.request(EndTxn("x", me, is_commit))
         assert log.state is (TransactionState.COMMITTED if is_commit else TransactionState.ABORTED)
         assert log.transactions.offsets_for.count(("g", *P0)) == 0
     assert [row.offset for row in groups.offsets_in("g")] == [6]
     assert (
-        log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, 8),), 3, "a"))) == -Code.INVALID_TXN_STATE
+        log.request(TxnOffsetCommit("x", me, OffsetCommit("g", (PartitionOffset(TOPIC, 0, 8),), 3, "a")))
+        == -Code.INVALID_TXN_STATE
     )
 
 
 def test_what_takes_too_long_is_ended_and_its_producer_fenced() -> None:
     log = Log()
     me = log.producer()
-    log.ask(AddToTxn("x", me, (P0,)))
-    assert log.ask(AbortTimedOut((("x", 0), ("y", 1)))) == 0, "another one is meant"
-    assert log.ask(AbortTimedOut((("x", 1),))) == 1
+    log.request(AddToTxn("x", me, (P0,)))
+    assert log.request(AbortTimedOut((("x", 0), ("y", 1)))) == 0, "another one is meant"
+    assert log.request(AbortTimedOut((("x", 1),))) == 1
     assert log.state is TransactionState.ABORTING
-    assert log.ask(EndTxn("x", me, True)) == -Code.PRODUCER_FENCED
+    assert log.request(EndTxn("x", me, True)) == -Code.PRODUCER_FENCED
 
 
 @pytest.mark.parametrize("epoch", [0, EPOCH_LAST])
@@ -213,24 +214,24 @@ def test_a_producer_can_abort_and_continue_after_a_timeout(epoch: int) -> None:
     log = Log()
     me = ProducerIdentity(log.producer().producer, epoch)
     log.transactions.ids.put(TransactionRow("x", me, 60_000))
-    log.ask(AddToTxn("x", me, (P0,)))
-    log.ask(AbortTimedOut((("x", 1),)))
+    log.request(AddToTxn("x", me, (P0,)))
+    log.request(AbortTimedOut((("x", 1),)))
     log.marked(P0)
-    assert log.ask(EndTxn("x", me, True, 500)) < 0, "it cannot commit"
-    resumed = unpack_identity(log.ask(EndTxn("x", me, False, 500)))
+    assert log.request(EndTxn("x", me, True, 500)) < 0, "it cannot commit"
+    resumed = unpack_identity(log.request(EndTxn("x", me, False, 500)))
     assert resumed == (ProducerIdentity(me.producer, 1) if epoch == 0 else ProducerIdentity(500, 0))
     log.producer()
-    assert log.ask(EndTxn("x", me, False, 501)) < 0, "a successor fences it"
+    assert log.request(EndTxn("x", me, False, 501)) < 0, "a successor fences it"
 
 
 def test_a_topic_that_is_dropped_leaves_its_transactions() -> None:
     log = Log()
     me = log.producer()
-    log.ask(AddToTxn("x", me, (P0, P1)))
-    log.ask(EndTxn("x", me, True))
-    log.ask(DropTopic(TOPIC))
+    log.request(AddToTxn("x", me, (P0, P1)))
+    log.request(EndTxn("x", me, True))
+    log.request(DropTopic(TOPIC))
     assert log.state is TransactionState.COMMITTED and not len(log.transactions.joined)
-    assert log.ask(AddToTxn("x", me, (P0,))) == 0 and not len(log.transactions.joined)
+    assert log.request(AddToTxn("x", me, (P0,))) == 0 and not len(log.transactions.joined)
 
 
 def test_what_comes_late_on_an_older_connection_ends_nothing() -> None:
@@ -238,13 +239,13 @@ def test_what_comes_late_on_an_older_connection_ends_nothing() -> None:
     old, new = ConnectionId(1, 1), ConnectionId(1, 2)
     me = log.begin(connection=old)
     assert isinstance(me, ProducerIdentity)
-    log.ask(AddToTxn("x", me, (P0,), connection=old))
-    log.ask(EndTxn("x", me, True, connection=new))  # the answer to the first End never came
+    log.request(AddToTxn("x", me, (P0,), connection=old))
+    log.request(EndTxn("x", me, True, connection=new))  # the answer to the first End never came
     log.marked(P0)
-    log.ask(AddToTxn("x", me, (P0,), connection=new))
-    assert log.ask(EndTxn("x", me, True, connection=old)) == STALE_CONNECTION
-    assert log.ask(AddToTxn("x", me, (P1,), connection=old)) == STALE_CONNECTION
-    assert log.ask(AddToTxn("x", me, (P0,), connection=new)) == 0
+    log.request(AddToTxn("x", me, (P0,), connection=new))
+    assert log.request(EndTxn("x", me, True, connection=old)) == STALE_CONNECTION
+    assert log.request(AddToTxn("x", me, (P1,), connection=old)) == STALE_CONNECTION
+    assert log.request(AddToTxn("x", me, (P0,), connection=new)) == 0
     assert log.state is TransactionState.ONGOING and (*P1, me.producer) not in log.transactions.joined
     assert log.begin(connection=old) == ABORTED_FIRST, "a client that starts over is heard wherever he is"
 
@@ -254,41 +255,41 @@ def test_nor_does_what_comes_late_from_another_broker() -> None:
     log.machine.handle_event(Index(1), Stamps(0, 0, 0), RegistrationLive(2, DATA, 2, 2))
     me = log.begin(connection=ConnectionId(1, 5))
     assert isinstance(me, ProducerIdentity)
-    log.ask(AddToTxn("x", me, (P0,), connection=ConnectionId(2, 1)))
-    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(1, 5, is_known=True))) == STALE_CONNECTION
-    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(3, 9))) == STALE_CONNECTION, "that broker is gone"
-    assert log.ask(EndTxn("x", me, True, connection=ConnectionId(1, 6))) == 0
+    log.request(AddToTxn("x", me, (P0,), connection=ConnectionId(2, 1)))
+    assert log.request(EndTxn("x", me, True, connection=ConnectionId(1, 5, is_known=True))) == STALE_CONNECTION
+    assert log.request(EndTxn("x", me, True, connection=ConnectionId(3, 9))) == STALE_CONNECTION, "that broker is gone"
+    assert log.request(EndTxn("x", me, True, connection=ConnectionId(1, 6))) == 0
 
 
 def test_a_lost_lock_fences_its_producer_at_once() -> None:
     log = Log()
     name = "lock:/jobs"
 
-    def hear(event: Event) -> bool:
+    def receive(event: Event) -> bool:
         return log.machine.handle_event(Index(1), Stamps(0, 0, 0), event)
 
-    assert log.ask(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
-    assert hear(LockBound(b"/jobs", 7, LOCK_HOLDER)) and not hear(LockBound(b"/jobs", 8, b"guest"))
-    assert log.ask(InitProducer(name, 60_000, 1, token=8)) == -Code.PRODUCER_FENCED
-    assert log.ask(InitProducer("lock:/others", 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
-    me = unpack_identity(log.ask(InitProducer(name, 60_000, 1, token=7)))
-    log.ask(AddToTxn(name, me, (P0,)))
-    assert not hear(LockReleased(b"/jobs/a", 6)) and hear(LockReleased(b"/jobs/a", 7))
+    assert log.request(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    assert receive(LockBound(b"/jobs", 7, LOCK_HOLDER)) and not receive(LockBound(b"/jobs", 8, b"guest"))
+    assert log.request(InitProducer(name, 60_000, 1, token=8)) == -Code.PRODUCER_FENCED
+    assert log.request(InitProducer("lock:/others", 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    me = unpack_identity(log.request(InitProducer(name, 60_000, 1, token=7)))
+    log.request(AddToTxn(name, me, (P0,)))
+    assert not receive(LockReleased(b"/jobs/a", 6)) and receive(LockReleased(b"/jobs/a", 7))
     assert log.transactions.ids[name].state is TransactionState.ABORTING
-    assert log.ask(EndTxn(name, me, True)) == -Code.PRODUCER_FENCED
-    assert log.ask(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
+    assert log.request(EndTxn(name, me, True)) == -Code.PRODUCER_FENCED
+    assert log.request(InitProducer(name, 60_000, 1, token=7)) == -Code.PRODUCER_FENCED
 
 
 def test_ids_that_do_nothing_are_forgotten() -> None:
     log = Log()
     me = log.producer()
     changed_ms = log.transactions.ids["x"].changed_ms
-    assert log.ask(ExpireTransactionalIds((("x", changed_ms - 1), ("y", 0)))) == 0
-    log.ask(AddToTxn("x", me))
-    assert log.ask(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 0, "its transaction is open"
-    log.ask(EndTxn("x", me, False))
-    assert log.ask(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 1
-    assert log.ask(AddToTxn("x", me)) == -Code.INVALID_PRODUCER_ID_MAPPING
+    assert log.request(ExpireTransactionalIds((("x", changed_ms - 1), ("y", 0)))) == 0
+    log.request(AddToTxn("x", me))
+    assert log.request(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 0, "its transaction is open"
+    log.request(EndTxn("x", me, False))
+    assert log.request(ExpireTransactionalIds((("x", log.transactions.ids["x"].changed_ms),))) == 1
+    assert log.request(AddToTxn("x", me)) == -Code.INVALID_PRODUCER_ID_MAPPING
 
 
 def test_the_controller_ends_what_takes_too_long_and_looks_again_when_it_may_have_to() -> None:
@@ -301,11 +302,11 @@ def test_the_controller_ends_what_takes_too_long_and_looks_again_when_it_may_hav
     began_ms = log.transactions.ids["x"].changed_ms
     assert steps(began_ms) == ([], began_ms + TRANSACTIONAL_ID_IDLE_MS)
     assert steps(began_ms + TRANSACTIONAL_ID_IDLE_MS) == ([ExpireTransactionalIds((("x", began_ms),))], None)
-    log.ask(AddToTxn("x", me, (P0,)))
+    log.request(AddToTxn("x", me, (P0,)))
     began_ms = log.transactions.ids["x"].changed_ms
     assert steps(began_ms + 59_999) == ([], began_ms + 60_000)
     assert steps(began_ms + 60_000) == ([AbortTimedOut((("x", 1),))], None)
-    log.ask(EndTxn("x", me, True))
+    log.request(EndTxn("x", me, True))
     assert steps(began_ms + TRANSACTIONAL_ID_IDLE_MS) == ([], None), "it waits for a marker"
 
 
@@ -313,7 +314,7 @@ def test_no_producer_gets_the_epoch_that_is_for_markers() -> None:
     log = Log()
     last = ProducerIdentity(log.producer().producer, EPOCH_LAST)
     log.transactions.ids.put(TransactionRow("x", last, 60_000))
-    log.ask(AddToTxn("x", last, (P0,)))
+    log.request(AddToTxn("x", last, (P0,)))
     assert log.begin(expected=last) == ABORTED_FIRST
     log.marked(P0)
     assert log.begin(expected=last) == log.begin(expected=last) == ProducerIdentity(103, 0)
@@ -323,15 +324,16 @@ def test_an_offset_that_is_promised_again_counts_once() -> None:
     log = Log()
     positions = tuple([PartitionOffset(TOPIC, number, 1) for number in range(TRANSACTION_OFFSETS_MAX)])
     me = log.producer()
-    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions), adds_group=True)) == 0
-    assert log.ask(TxnOffsetCommit("x", me, OffsetCommit("g", positions[:1]))) == 0
+    assert log.request(TxnOffsetCommit("x", me, OffsetCommit("g", positions), adds_group=True)) == 0
+    assert log.request(TxnOffsetCommit("x", me, OffsetCommit("g", positions[:1]))) == 0
     assert (
-        log.ask(TxnOffsetCommit("x", me, OffsetCommit("h", positions[:1]), adds_group=True)) == -Code.INVALID_COMMIT_OFFSET_SIZE
+        log.request(TxnOffsetCommit("x", me, OffsetCommit("h", positions[:1]), adds_group=True))
+        == -Code.INVALID_COMMIT_OFFSET_SIZE
     )
 
 
 def test_a_producer_hears_of_a_stale_member_in_words_that_it_knows() -> None:
     log = Log()
-    log.ask(BumpGroupEpoch("g", 0, "a joined", "uniform", (ConsumerMember("g", "a", epoch=2),), (), (("a", ()),)))
+    log.request(BumpGroupEpoch("g", 0, "a joined", "uniform", (ConsumerMember("g", "a", epoch=2),), (), (("a", ()),)))
     stale = OffsetCommit("g", (PartitionOffset(TOPIC, 0, 1),), 1, "a")
-    assert log.ask(TxnOffsetCommit("x", log.producer(), stale, adds_group=True)) == -Code.ILLEGAL_GENERATION
+    assert log.request(TxnOffsetCommit("x", log.producer(), stale, adds_group=True)) == -Code.ILLEGAL_GENERATION

@@ -84,7 +84,7 @@ class Fight:
         identity = client.identity
         if (
             identity is None
-            or self.log.ask(AddToTxn("x", identity, (key,)))
+            or self.log.request(AddToTxn("x", identity, (key,)))
             or not self.log.transactions.may_write(*key, identity)
         ):
             return
@@ -102,14 +102,14 @@ class Fight:
 
     def _end(self, client: Client, is_commit: bool) -> None:
         is_open = self.log.transactions.ids.get("x") is not None and self.log.state is TransactionState.ONGOING
-        if client.identity is not None and is_open and self.log.ask(EndTxn("x", client.identity, is_commit)) == 0:
+        if client.identity is not None and is_open and self.log.request(EndTxn("x", client.identity, is_commit)) == 0:
             client.transaction.is_committed = is_commit
             client.transaction = Transaction()
 
     def overrun(self, client: Client, key: PartitionKey) -> None:
         row = self.log.transactions.ids.get("x")
         if row is not None:
-            self.log.ask(AbortTimedOut((("x", row.number),)))
+            self.log.request(AbortTimedOut((("x", row.number),)))
 
     def mark(self, client: Client, key: PartitionKey) -> None:
         """The leader writes a missing marker (marker_writer.py)."""
@@ -125,10 +125,10 @@ class Fight:
                 place.append(header(batch), batch, None)
             self.reported.append(MarkersWritten(((*joined, row.number),)))
 
-    def tell(self, client: Client, key: PartitionKey) -> None:
+    def redeliver(self, client: Client, key: PartitionKey) -> None:
         """All that was ever said arrives, once more."""
         for reported in self.reported:
-            self.log.ask(reported)
+            self.log.request(reported)
 
     def sync(self, client: Client, key: PartitionKey) -> None:
         self.places[key].watermark = len(self.places[key].wrote)
@@ -139,7 +139,7 @@ class Fight:
         for key in PLACES:
             self.mark(self.clients[0], key)
             self.sync(self.clients[0], key)
-        self.tell(self.clients[0], P0)
+        self.redeliver(self.clients[0], P0)
         assert not self.log.state.is_decided
         for place in self.places.values():
             place.read()
@@ -157,7 +157,7 @@ STEPS: Final[tuple[Callable[[Fight, Client, PartitionKey], None], ...]] = (
     Fight.overrun,
     Fight.mark,
     Fight.mark,
-    Fight.tell,
+    Fight.redeliver,
     Fight.sync,
     Fight.sync,
 )

@@ -24,10 +24,12 @@ def test_only_a_producer_that_sends_no_offset_is_disconnected(offsets):
     stalled = StalledProducers(log.transactions)
     connection = IdleConnection()
     for offset in offsets:
-        assert log.ask(AddToTxn("x", producer, groups=("g",))) == 0
+        assert log.request(AddToTxn("x", producer, groups=("g",))) == 0
         stalled.expect_offsets("x", connection)
         if offset is not None:
-            assert log.ask(TxnOffsetCommit("x", producer, OffsetCommit("g", (PartitionOffset(TOPIC, 0, offset),)), False)) == 0
+            assert (
+                log.request(TxnOffsetCommit("x", producer, OffsetCommit("g", (PartitionOffset(TOPIC, 0, offset),)), False)) == 0
+            )
         for _ in range(PATIENCE_TICKS):
             stalled.tick()
         assert connection.is_closed == (offset is None)

@@ -33,7 +33,7 @@ class Partition:
         self._servers = cluster.kafka.split(",")
         topic = {"name": "t", "num_partitions": 1, "replication_factor": -1, "assignments": [], "configs": []}
         with Raw(self._servers[0]) as raw:
-            (made,) = raw.ask("CreateTopics", 7, {"topics": [topic], "timeout_ms": 10_000}).topics
+            (made,) = raw.request("CreateTopics", 7, {"topics": [topic], "timeout_ms": 10_000}).topics
         assert made.error_code == Code.NONE
         self.id = made.topic_id
         catch_up(cluster.kafka)
@@ -45,7 +45,7 @@ class Partition:
             for server in self._servers:
                 try:
                     with Raw(server) as raw:
-                        answer = raw.ask("Metadata", 12, {"topics": [{"name": "t", "topic_id": bytes(16)}]})
+                        answer = raw.request("Metadata", 12, {"topics": [{"name": "t", "topic_id": bytes(16)}]})
                 except (OSError, AssertionError):
                     continue
                 node = answer.topics[0].partitions[0].leader_id
@@ -62,7 +62,7 @@ class Partition:
         while True:
             try:
                 with Raw(self.leader()[1]) as raw:
-                    reported = raw.ask("Produce", 13, message).responses[0].partition_responses[0]
+                    reported = raw.request("Produce", 13, message).responses[0].partition_responses[0]
             except OSError:  # it has just died
                 continue
             if reported.error_code not in (Code.NOT_LEADER_OR_FOLLOWER, Code.NOT_ENOUGH_REPLICAS):
@@ -73,7 +73,7 @@ class Partition:
 def test_a_batch_that_comes_again_is_kept_once_under_any_leader(kafka_cluster: Cluster) -> None:
     partition = Partition(kafka_cluster)
     with Raw(partition.leader()[1]) as raw:
-        me = raw.ask("InitProducerId", 5, {"transactional_id": None, "transaction_timeout_ms": 0})
+        me = raw.request("InitProducerId", 5, {"transactional_id": None, "transaction_timeout_ms": 0})
     assert (me.error_code, me.producer_epoch) == (Code.NONE, 0)
     for sequence in (0, 1):
         assert partition.produce(batch(me.producer_id, 0, sequence)) == (Code.NONE, sequence)
@@ -88,14 +88,14 @@ def test_each_transaction_has_an_epoch_of_its_own(kafka_cluster: Cluster) -> Non
     """KIP-890: a partition joins by its first batch, and EndTxn gives the next epoch."""
     partition = Partition(kafka_cluster)
     with Raw(kafka_cluster.kafka) as raw:
-        me = raw.ask("InitProducerId", 5, {"transactional_id": "a", "transaction_timeout_ms": 600_000})
+        me = raw.request("InitProducerId", 5, {"transactional_id": "a", "transaction_timeout_ms": 600_000})
         identity = {"transactional_id": "a", "producer_id": me.producer_id}
         for epoch, offset in ((0, 0), (1, 2)):
             first = batch(me.producer_id, epoch, 0, TRANSACTIONAL)
             assert partition.produce(first, "b")[0] == Code.INVALID_PRODUCER_ID_MAPPING
             assert partition.produce(first, "a") == (Code.NONE, offset)
             for _ in range(2):
-                ended = raw.ask("EndTxn", 5, {**identity, "producer_epoch": epoch, "committed": True})
+                ended = raw.request("EndTxn", 5, {**identity, "producer_epoch": epoch, "committed": True})
                 assert (ended.error_code, ended.producer_id, ended.producer_epoch) == (Code.NONE, me.producer_id, epoch + 1)
             late = batch(me.producer_id, epoch, 1, TRANSACTIONAL)
             assert partition.produce(late, "a")[0] == Code.INVALID_PRODUCER_EPOCH
@@ -111,19 +111,20 @@ def test_a_request_that_was_held_up_on_an_older_connection_does_not_end_the_next
     """Clients below EndTxn 5 have one epoch for all their transactions."""
     partition = Partition(kafka_cluster)
     with Raw(kafka_cluster.kafka) as old, Raw(kafka_cluster.kafka) as new:
-        me = new.ask("InitProducerId", 2, {"transactional_id": "a", "transaction_timeout_ms": 600_000})
+        me = new.request("InitProducerId", 2, {"transactional_id": "a", "transaction_timeout_ms": 600_000})
         identity = {"transactional_id": "a", "producer_id": me.producer_id, "producer_epoch": 0}
         joining = {f"v3_and_below_{name}": value for name, value in identity.items()}
         joining["v3_and_below_topics"] = [{"name": "t", "partitions": [0]}]
         for sequence in (0, 1):
-            (topic,) = new.ask("AddPartitionsToTxn", 3, joining).results_by_topic_v3_and_below
+            (topic,) = new.request("AddPartitionsToTxn", 3, joining).results_by_topic_v3_and_below
             assert topic.results_by_partition[0].partition_error_code == Code.NONE
             assert partition.produce(batch(me.producer_id, 0, sequence, TRANSACTIONAL), "a")[0] == Code.NONE
             if not sequence:
-                assert new.ask("EndTxn", 3, identity | {"committed": True}).error_code == Code.NONE
+                assert new.request("EndTxn", 3, identity | {"committed": True}).error_code == Code.NONE
         with pytest.raises(AssertionError, match="closed the connection"):
-            old.ask("EndTxn", 3, identity | {"committed": True})
+            old.request("EndTxn", 3, identity | {"committed": True})
         assert (
-            new.ask("DescribeTransactions", 0, {"transactional_ids": ["a"]}).transaction_states[0].transaction_state == "Ongoing"
+            new.request("DescribeTransactions", 0, {"transactional_ids": ["a"]}).transaction_states[0].transaction_state
+            == "Ongoing"
         )
-        assert new.ask("EndTxn", 3, identity | {"committed": False}).error_code == Code.NONE
+        assert new.request("EndTxn", 3, identity | {"committed": False}).error_code == Code.NONE

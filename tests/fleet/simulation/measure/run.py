@@ -116,8 +116,8 @@ class MeasureRun(Run):
             if progress := await self._call(attempt, "measure.follow", OfMeasurement(WEB, attempt.id, lines)):
                 lines += len(progress.lines)
                 for line in progress.lines:
-                    self._tell(line)
-        self._tell(f"the command ends with {progress}")
+                    self._log_step(line)
+        self._log_step(f"the command ends with {progress}")
         self._end_by(attempt, CLIENT_SILENCE_S + 1)
         return progress  # type: ignore[no-any-return]
 
@@ -141,7 +141,7 @@ class MeasureRun(Run):
             await self._settle("an update")
 
     async def _change(self, what: str, attempt: _Attempt, command: asyncio.Future[Any]) -> None:
-        self._tell(f"mishap: {what}")
+        self._log_step(f"mishap: {what}")
         if what in ("command", "interrupt"):
             command.cancel()
             self._end_by(attempt, CLIENT_SILENCE_S + 1)

@@ -82,7 +82,7 @@ class ReleaseRun(Run):
         for release in releases:
             if self._states.get(release.number) is release.state:
                 continue
-            self._tell(f"release {release.number} ({release.reason}): {release.state.name} {release.failure}")
+            self._log_step(f"release {release.number} ({release.reason}): {release.state.name} {release.failure}")
             if release.state is ReleaseState.DONE:
                 self._note(self.checker.check_done(release))
             if self._aim is not None and self._aim.step == release.state.name:
