@@ -20,7 +20,7 @@ CORES = os.cpu_count() or 1
 # The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
 JOBS = {
     "slow": {
-        "slow-platform": ("fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
+        "slow-platform": ("fleet/", "cli/fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
         "slow-services": ("",),
     },
     "full": {
@@ -32,13 +32,13 @@ JOBS = {
         "interop": ("interop/", "analytics/decoding/formats/"),
         "streams": ("streams/",),
         "data": ("files/", "jobs/", "analytics/"),
-        "fleet": ("fleet/",),
-        "fleet-simulator": ("fleet/simulation/", "fleet/machine/"),
+        "fleet": ("fleet/", "cli/fleet/", "operations/capacity/"),
+        "fleet-simulator": ("fleet/simulation/", "fleet/machine/", "fleet/controller/"),
         "databases": ("fleet/postgres/",),
         "failovers": ("fleet/postgres/test_failovers",),
         "recoveries": ("fleet/postgres/test_recovery", "fleet/postgres/test_drill", "fleet/postgres/test_base_backups"),
         "operations": ("operations/",),
-        "backups": ("operations/backup/", "operations/migration/", "operations/erasure/"),
+        "backups": ("operations/backup/", "operations/scheduled_backups/", "operations/migration/", "operations/erasure/"),
         "procedures": ("docs/",),
         "members": ("operations/members/", "security/"),
         "console": ("ui/",),

@@ -9,7 +9,7 @@ from tests.docs.procedures.pages import commands
 
 HERE = Path(__file__).parent
 GUEST_LIST = HERE.parent / "guest/manual_commands.txt"
-PARTIAL = "tests/operations/test_partial_restore.py runs it with other names"
+PARTIAL = "tests/operations/partial_restore/test_end_to_end.py runs it with other names"
 DEPLOYER = "tests/fleet/removal/test_commands.py runs it on a secured cluster"
 WITH_CA = "tests/operations/certificates/test_end_to_end.py runs it with Pebble"
 NOT_RUN = {
@@ -33,7 +33,7 @@ NOT_RUN = {
     "loggos topic mirror": "a link to another guide; see tests/client/streams/test_mirror.py",
     "loggos runner": "named without its arguments; see tests/keys/test_tasks.py",
     "sudo loggos": "stands for any command",
-    "loggos up --advertise": "named in a warning; see tests/fleet/cli/test_up_flags.py",
+    "loggos up --advertise": "named in a warning; see tests/cli/fleet/test_up_flags.py",
 }
 
 

@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 
+from tests.cli.fleet.kit import Commands
 from tests.cli.kit import LOGGOS, environment
-from tests.fleet.cli.kit import Commands
 from tests.fleet.runner.harness import Harness, runner_in
 from tests.keys.nodes import http, running_node
 from tests.reserved_ports import free_ports

@@ -30,9 +30,9 @@ from loggos.ui.rendering import TEMPLATES
 from loggos.ui.request import Request
 from loggos.ui.responses import show_page
 from loggos.ui.routes import PAGES
-from tests.fleet.capacity.months import tables
 from tests.fleet.machine.test_volumes import running, store
 from tests.fleet.running import service
+from tests.operations.capacity.months import tables
 from tests.ui.consoles import Clock
 
 SPEC = service("shop.web", "serve", application="shop", routes=("shop.test",), objective=Objective(999_000, 300))

@@ -24,8 +24,8 @@ from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.scenario_text import parse_added, parse_load, parse_nodes
 from loggos.operations.capacity.sizing import Sizing
 from loggos.operations.capacity.state import state_of
-from tests.fleet.capacity import months
 from tests.fleet.running import service
+from tests.operations.capacity import months
 
 WEB = service("web", "serve", routes=("shop",))
 DB = service("db", "serve", postgres=Postgres(), volumes=(VolumeSpec("data"),), primary="/primary")

@@ -11,9 +11,9 @@ from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.specs.workloads import Autoscale, Kind, LabelConstraint, Signal, VolumeSpec
 from loggos.fleet.state.table_rows import Revision, Task, TaskState
 from loggos.operations.capacity.state import state_of
-from tests.fleet.capacity import months
 from tests.fleet.impact.test_engine import DB, WEB, cluster, fates, measured, printed, sized
 from tests.fleet.running import service
+from tests.operations.capacity import months
 
 WORKER = service("worker", "run")
 BY_LAG = replace(WORKER, autoscale=Autoscale(Signal.LAG, 100, 1, 50, group="orders"))

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.fleet.cli.kit import Commands
+from tests.cli.fleet.kit import Commands
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process

@@ -9,8 +9,8 @@ from loggos.fleet.impact.release import release_fit
 from loggos.fleet.specs.workloads import Kind, LabelConstraint, QueueSpec
 from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.report import answer
-from tests.fleet.capacity.months import tables, usage
 from tests.fleet.running import service
+from tests.operations.capacity.months import tables, usage
 
 VOTERS = tuple(Member(node, is_voter=True) for node in (1, 2, 3))  # the third runs no tasks
 

@@ -19,9 +19,9 @@ from loggos.client.transport import API_PATH
 from loggos.fleet.specs.workloads import VolumeSpec
 from loggos.security.basic_auth import format_basic
 from tests.cli.forked import run_loggos
+from tests.fleet.images.test_registry import needs_runc, page_of, web_archive
 from tests.fleet.postgres.kit import needs_postgres
 from tests.fleet.running import running_fleet, service
-from tests.fleet.test_registry import needs_runc, page_of, web_archive
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -12,7 +12,7 @@ from loggos.operations.acme.accounts import Account
 from loggos.operations.acme.ca_client import CaClient, create_key
 from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, HostKeys, Withdrawal, account_name
 from loggos.operations.problems.security import order_problems, withdrawal_problems
-from tests.operations.certificates.test_orders import Node, World, peers  # noqa: F401
+from tests.operations.acme.test_orders import Node, World, peers  # noqa: F401
 
 pytestmark = pytest.mark.process
 

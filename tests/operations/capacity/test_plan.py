@@ -19,8 +19,8 @@ from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.report import answer, report
 from loggos.operations.capacity.usage import Usage, services_of
 from loggos.planner.report import html, markdown
-from tests.fleet.capacity import recorded_shop
-from tests.fleet.capacity.months import COST_S, FIRST_DAY, IDLE_CORES, tables, usage
+from tests.operations.capacity import recorded_shop
+from tests.operations.capacity.months import COST_S, FIRST_DAY, IDLE_CORES, tables, usage
 
 
 def day_of(time_s: int | None) -> int:

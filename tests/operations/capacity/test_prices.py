@@ -13,7 +13,7 @@ from loggos.operations.capacity.outlook import cost_sentences
 from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.prices import parse_prices, spending
 from loggos.operations.capacity.state import state_of
-from tests.fleet.capacity import months
+from tests.operations.capacity import months
 
 
 def spent(*prices, tables=None, days=1):

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from loggos.operations.capacity.trend import DAY_S, HOUR_S, earliest_trend
-from tests.fleet.capacity.disks import DAY, HARMLESS, HOUR, backup, filling, replay, warnings
+from tests.operations.capacity.disks import DAY, HARMLESS, HOUR, backup, filling, replay, warnings
 
 
 def hourly(values):

@@ -9,8 +9,8 @@ from loggos.fleet.placement.tables import Tables
 from loggos.operations.capacity.needs import Need, fit_of
 from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.report import answer, report
-from tests.fleet.capacity.months import usage
 from tests.fleet.machine.test_volumes import running, store
+from tests.operations.capacity.months import usage
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ from loggos.operations.capacity.headroom import headrooms
 from loggos.operations.capacity.needs import FutureNeeds, need_of
 from loggos.security.access import Client
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
-from tests.fleet.capacity.months import tables, usage
 from tests.fleet.machine.world import WALL_MS, World, service
+from tests.operations.capacity.months import tables, usage
 
 MEASURED = Headroom(service="api", basis="measured", replicas=4, replica_per_s=100)
 

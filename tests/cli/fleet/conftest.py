@@ -1,6 +1,9 @@
 import pytest
 
-from tests.fleet.cli.kit import Commands
+from tests.cli.fleet.kit import Commands
+from tests.fleet.conftest import fleet
+
+__all__ = ["fleet"]
 
 
 @pytest.fixture

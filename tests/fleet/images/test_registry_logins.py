@@ -6,9 +6,8 @@ import subprocess
 import sys
 
 import pytest
-
+from tests.fleet.images.test_registry import web_archive
 from tests.fleet.nginx_image import has_registry, push, registry
-from tests.fleet.test_registry import web_archive
 from tests.reserved_ports import free_ports
 
 USERS = "ada:$2b$04$N9l7oMKODq1yQLSV12VIrOxWq26Ydm3NSE/8gDC9nYKI7xlDpmkGO"  # the password is sesame

@@ -8,7 +8,7 @@ import pytest
 from loggos.fleet.fleet_file.identity import project_of
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.rules.projects import is_same_project
-from tests.fleet.cli.kit import DEFAULTS
+from tests.cli.fleet.kit import DEFAULTS
 
 
 def project(folder, text, *, name="", route=""):

@@ -7,9 +7,9 @@ import psutil
 import pytest
 
 from tests.balance.real.servers import CERTIFICATE
+from tests.cli.fleet.kit import Commands
 from tests.fleet import databases
-from tests.fleet.addresses import member
-from tests.fleet.cli.kit import Commands
+from tests.fleet.relay import member
 from tests.fleet.running import DEADLINE_S, is_alive, running_fleet, service
 from tests.waiting import wait_for
 

@@ -8,7 +8,7 @@ import zipfile
 import pytest
 
 from loggos.client.fleet.api import FleetClient
-from tests.fleet.cli.kit import Commands
+from tests.cli.fleet.kit import Commands
 from tests.fleet.running import DEADLINE_S, running_fleet
 from tests.waiting import wait_for
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.fleet.cli.kit import DEFAULTS
+from tests.cli.fleet.kit import DEFAULTS
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process

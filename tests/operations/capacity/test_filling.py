@@ -14,8 +14,8 @@ from loggos.operations.capacity.report import answer
 from loggos.operations.capacity.usage import Usage
 from loggos.operations.checks.capacity import capacity_problems
 from loggos.operations.checks.volumes import filling_problems
-from tests.fleet.capacity import months
-from tests.fleet.capacity.months import GIB
+from tests.operations.capacity import months
+from tests.operations.capacity.months import GIB
 from tests.operations.problems.test_volumes import volume
 
 
