@@ -39,9 +39,9 @@ def mirror(
     exclude: Annotated[list[str] | None, Option(metavar="PATH", help="A subtree to leave alone; once for each")] = None,
     open_acls: Annotated[bool, Option("--open-acls", help="Ignore ACLs, and create znodes that are open to everyone")] = False,
     counter_steps: Annotated[int, Option(min=0, help="Advance a sequence counter by at most this much")] = 100_000,
-    rescan: Annotated[int, WHOLE_SECONDS.within("1s", "1d").option(help="Pause between whole passes of --follow")] = as_typed(
-        "60s"
-    ),
+    rescan: Annotated[
+        int, WHOLE_SECONDS.within("1s", "1d").option(help="Pause between whole passes of --follow")
+    ] = as_typed("60s"),
     cluster: ClusterOption = DEFAULT_CLUSTER,
     auth: Annotated[str, Option(envvar="LOGGOS_AUTH", metavar="USER:PASSWORD", help="Digest credentials for this cluster")] = "",
     remote_auth: Annotated[

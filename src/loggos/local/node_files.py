@@ -1,13 +1,13 @@
 """The files of a node that `loggos init` or `loggos join` has set up.
 
-DATA/                  the data directory, which may be lost
-CONFIG/node.toml       the configuration; once it exists, the machine is a member
-CONFIG/secrets/        the cluster's CA, and the last known members
-CONFIG/admin.profile   the administrator's profile, on the machine that ran `init`
-CONFIG/init.pending    exists until `init` has created the administrator
-CONFIG/join.claim      exists while a join is unfinished (security/join_tokens.py)
-CONFIG/join.done       the hash of the token with which the machine joined
-CONFIG/restore.done    names the backup from which the node has started
+    DATA/                  the data directory, which may be lost
+    CONFIG/node.toml       the configuration; once it exists, the machine is a member
+    CONFIG/secrets/        the cluster's CA, and the last known members
+    CONFIG/admin.profile   the administrator's profile, on the machine that ran `init`
+    CONFIG/init.pending    exists until `init` has created the administrator
+    CONFIG/join.claim      exists while a join is unfinished (security/join_tokens.py)
+    CONFIG/join.done       the hash of the token with which the machine joined
+    CONFIG/restore.done    names the backup from which the node has started
 """
 
 from __future__ import annotations

@@ -112,16 +112,16 @@ def submit(
     encoding: Encoding = None,
     folder: Annotated[Path | None, Option(metavar="DIR", help="The folder to upload [default: that of the job's file]")] = None,
     cpu: Annotated[str, Option(metavar="CORES", help="Cores for the job, or for each worker", rich_help_panel=_WHERE)] = "1",
-    memory: Annotated[int, RESERVED_MIB.option(help="Memory for the job, or each worker", rich_help_panel=_WHERE)] = as_typed(
-        "1GiB"
-    ),
+    memory: Annotated[
+        int, RESERVED_MIB.option(help="Memory for the job, or each worker", rich_help_panel=_WHERE)
+    ] = as_typed("1GiB"),
     workers: Annotated[int, Option(min=0, help="Dask workers to run on any nodes", rich_help_panel=_WHERE)] = 0,
     queue: Annotated[str, Option(metavar="NAME", help="Queue whose share it uses", rich_help_panel=_WHERE)] = "",
     priority: Annotated[int, Option(help="It may evict tasks of a lower one", rich_help_panel=_WHERE)] = 0,
     constraint: Annotated[list[str] | None, Option(help='Such as "zone = a"; repeatable', rich_help_panel=_WHERE)] = None,
-    replace_after: Annotated[int, MILLISECONDS.option(help="Leave a silent node after this", rich_help_panel=_WHERE)] = as_typed(
-        "18s"
-    ),
+    replace_after: Annotated[
+        int, MILLISECONDS.option(help="Leave a silent node after this", rich_help_panel=_WHERE)
+    ] = as_typed("18s"),
     detach: Annotated[bool, Option("--detach", "-d", help="Print the job's id, and do not wait")] = False,
     cluster: ClusterOption = DEFAULT_CLUSTER,
     as_json: JsonOption = False,

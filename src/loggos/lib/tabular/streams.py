@@ -40,7 +40,9 @@ def decompressed(file: IO[bytes], path: str, head_bytes: int) -> Iterator[tuple[
                 head = file.read(head_bytes)
             yield file, head
         except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile) as error:
-            raise InputError(f"{path} is a {compression} file that is damaged or cut off ({error}): get it again") from None
+            raise InputError(
+                f"{path} is a {compression} file that is damaged or cut off ({error}): get it again"
+            ) from None
 
 
 def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:

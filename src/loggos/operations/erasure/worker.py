@@ -165,12 +165,14 @@ class ErasureWorker(BaseLogListener):
         return tuple(found)
 
     async def _unserved(self, directory: str, section: str) -> tuple[Remnant, ...]:
-        """Return a warning if `directory` holds data that cannot be erased, because its service has no configuration `section`."""
+        """Return a warning if `directory` holds data that cannot be erased, because its service has no configuration `section`.
+        """
         problem = f"it has files in {directory}/, but no [{section}] section: add the section, or delete the directory"
         return self._problems("node", [problem] if await self._env.disk.list(directory) else [])
 
     async def _set_aside(self) -> list[Remnant]:
-        """Return a warning for each directory of quarantined or pre-recovery data on this node, which an erasure does not touch."""
+        """Return a warning for each directory of quarantined or pre-recovery data on this node, which an erasure does not touch.
+        """
         disk = self._env.disk
         found = [
             Remnant("quarantine", f"node {self._node}: {name}/ may hold records and blocks from before a recovery: delete it")

@@ -106,7 +106,9 @@ def latency_plot(needs: Needs, layouts: tuple[VoterLayout, ...]) -> Plot:
     for layout in layouts:
         where = "+".join(str(count) for count in layout.voters)
         far = max(0.0, layout.write_far_ms - layout.write_home_ms)
-        rows.append(StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives: {layout.survives}"))
+        rows.append(
+            StackedBar(f"{where}, led from {layout.leader}", (layout.write_home_ms, far), f"survives: {layout.survives}")
+        )
     parts = (f"from {needs.home_region}", "more from the worst region")
     text = f"Voters in {' + '.join(needs.regions)}, and the network time of a write in each layout."
     return Plot(charts.stacked_bar_chart("network time of a write", parts, rows, " ms"), text)

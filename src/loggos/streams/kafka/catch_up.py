@@ -15,16 +15,14 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 
 _WAIT_S: Final = 2.0  # outlasts most elections, and is well within clients' timeouts
-_ADMIN_APIS: Final = frozenset(
-    (
-        *("CreateTopics", "CreatePartitions", "DeleteTopics", "DeleteRecords", "DescribeTopicPartitions"),
-        *("ElectLeaders", "AlterPartitionReassignments", "ListPartitionReassignments"),
-        *("DescribeConfigs", "AlterConfigs", "IncrementalAlterConfigs", "ListConfigResources"),
-        *("DescribeClientQuotas", "AlterClientQuotas"),
-        *("ListGroups", "DescribeGroups", "ConsumerGroupDescribe", "DeleteGroups", "OffsetDelete"),
-        *("ListTransactions", "DescribeTransactions"),
-    )
-)
+_ADMIN_APIS: Final = frozenset((
+    *("CreateTopics", "CreatePartitions", "DeleteTopics", "DeleteRecords", "DescribeTopicPartitions"),
+    *("ElectLeaders", "AlterPartitionReassignments", "ListPartitionReassignments"),
+    *("DescribeConfigs", "AlterConfigs", "IncrementalAlterConfigs", "ListConfigResources"),
+    *("DescribeClientQuotas", "AlterClientQuotas"),
+    *("ListGroups", "DescribeGroups", "ConsumerGroupDescribe", "DeleteGroups", "OffsetDelete"),
+    *("ListTransactions", "DescribeTransactions"),
+))
 
 
 class CatchUp:

@@ -20,7 +20,8 @@ def with_fields(**fields: Any) -> Refusal:
 
 
 def under_name(field: str) -> Refusal:
-    """Return a function that builds the response entry for a refused name in a Kafka request: the error, and the name in `field`."""
+    """Return a function that builds the response entry for a refused name in a Kafka request: the error, and the name in `field`.
+    """
     return lambda name, error: {field: name, **error}
 
 

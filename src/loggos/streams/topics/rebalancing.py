@@ -142,7 +142,8 @@ class MovePlan:
         return crowding([self._racks[node] for node in nodes])
 
     def _better_replicas(self, row: PartitionRow) -> Nodes:
-        """Return the replica nodes of the partition `row`, with one replica moved if that improves rack spread or broker balance."""
+        """Return the replica nodes of the partition `row`, with one replica moved if that improves rack spread or broker balance.
+        """
         load = self._load
         racks = self._racks
         best = row.replicas

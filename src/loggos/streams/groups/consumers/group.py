@@ -352,7 +352,9 @@ class ConsumerGroup(BaseGroup):
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
             self._load_members()
         silent = [name for name, until_ms in self._session_deadlines.items() if until_ms <= self._now_ms]
-        late = [name for name, until_ms in self._rebalance_deadlines.items() if until_ms <= self._now_ms and name not in silent]
+        late = [
+            name for name, until_ms in self._rebalance_deadlines.items() if until_ms <= self._now_ms and name not in silent
+        ]
         self.due_ms = NEVER_MS
         if silent or late:
             reasons = [f"{name} sent no heartbeat for {self._session_ms(name)} ms" for name in silent]
