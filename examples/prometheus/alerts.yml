@@ -17,6 +17,7 @@ groups:
       - alert: LoggosProblem
         expr: job:loggos_root_problems:max{alert_after_s!~"60|180|300|1800|3600|14400"}
         annotations: &problem
+          runbook: "docs/troubleshooting.md"
           summary: "Loggos has {{ $value }} problem(s) of the kind {{ $labels.kind }}."
           description: "`loggos status` shows the cause and the remedy."
 
@@ -62,6 +63,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#alerts-do-not-arrive-or-checks-fail"
           summary: "Loggos cannot run all of its checks."
           description: "`loggos status --json` lists them under `unchecked`."
 
@@ -73,6 +75,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-machine-is-down"
           summary: "Prometheus cannot reach {{ $labels.instance }}."
           description: "Run `loggos status`, and start the node again before a second one fails."
 
@@ -81,6 +84,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-machine-is-down"
           summary: "{{ $labels.instance }} has seen repeated leader changes."
           description: "Check the network between the nodes, their CPU load and their disks."
 
@@ -90,6 +94,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-machine-is-down"
           summary: "The 99th percentile of journal syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Every write waits for the disks of a majority. Check what else uses this disk."
 
@@ -98,6 +103,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-machine-is-down"
           summary: "The control process of {{ $labels.instance }} stalls repeatedly."
           description: "The host is overloaded or is swapping."
 
@@ -106,6 +112,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#the-cluster-is-not-fully-secured"
           summary: "Clients of {{ $labels.instance }} keep signing in with a wrong secret."
           description: "The `audit sign-in failed` lines in the node's logs name their addresses."
 
@@ -115,6 +122,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-machine-is-down"
           summary: "The data process of {{ $labels.instance }} restarts repeatedly."
           description: "`loggos status` and the node's log show why it exits."
 
@@ -126,6 +134,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#producers-fail-or-a-topic-is-unavailable"
           summary: "Replicas keep leaving and rejoining the in-sync replicas of partitions led by {{ $labels.instance }}."
           description: "A follower cannot keep up. Check its disk, network and CPU load."
 
@@ -135,6 +144,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#consumers-fall-behind"
           summary: "Group {{ $labels.group }} is {{ $value }} records behind in {{ $labels.topic }}."
           description: "Its consumers have stopped or are too slow. `loggos group show GROUP` lists them."
 
@@ -144,6 +154,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#producers-fail-or-a-topic-is-unavailable"
           summary: "The 99th percentile of Produce requests on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           description: "Check the disks and the CPU load of this broker and of its followers."
 
@@ -154,6 +165,7 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#consumers-fall-behind"
           summary: "A transaction has been open for {{ $value | humanizeDuration }}."
           description: "Consumers with read_committed cannot read past it. Check its producer, and look for offline partitions."
 
@@ -164,5 +176,6 @@ groups:
         labels:
           severity: warning
         annotations:
+          runbook: "docs/troubleshooting.md#a-file-cannot-be-read"
           summary: "{{ $labels.instance }} has found corrupt or lost replicas."
           description: "A disk may be failing. The nodes' logs name the replicas."

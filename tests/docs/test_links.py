@@ -48,8 +48,10 @@ def test_the_index_lists_every_page_of_the_manual():
 
 
 def test_pages_that_the_source_cites_exist():
-    cited = {name for source in SOURCES for name in re.findall(r"\bdocs/[\w/-]+\.md", source.read_text("utf-8"))}
-    assert cited and [name for name in cited if not (ROOT / name).exists()] == []
+    texts = [source.read_text("utf-8") for source in (*SOURCES, ROOT / "examples/prometheus/alerts.yml")]
+    cited = {found for text in texts for found in re.findall(r"\b(docs/[\w/-]+(?:\.md)?)(?:#([\w-]+))?", text)}
+    assert cited and [name for name, _ in cited if not (ROOT / name).exists()] == []
+    assert [(name, anchor) for name, anchor in cited if anchor and anchor not in anchors(ROOT / name)] == []
 
 
 def test_modules_that_the_manual_names_exist():

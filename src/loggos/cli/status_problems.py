@@ -22,6 +22,7 @@ from loggos.operations.problems.grouping import folded
 from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S
 from loggos.operations.problems.model import ProblemList
 from loggos.operations.problems.nodes import seen_from_outside, with_older_nodes
+from loggos.operations.problems.symptoms import manual_link
 from loggos.operations.problems.wording import why_incomplete
 
 SHOWN_PER_KIND: Final = 5  # --json has the others
@@ -73,6 +74,7 @@ def show_problems(listed: ProblemList, *, is_all_reached: bool) -> None:
         _show(f"{each.severity:{len(_MARGIN)}}", each.what)
         _show(f"{_MARGIN}cause:   ", each.cause)
         _show(f"{_MARGIN}remedy:  ", each.remedy)
+        print(f"{_MARGIN}manual:  {manual_link(each.kind)}")
         for consequence in each.consequences:
             _show(f"{_MARGIN}- ", consequence.what)
     if reason := why_incomplete(listed):

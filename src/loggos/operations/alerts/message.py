@@ -11,6 +11,7 @@ import msgspec
 from loggos.operations.alerts.dispatcher import Alert, State
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.model import Severity
+from loggos.operations.problems.symptoms import manual_link
 
 BODY_CHARS_MAX: Final = 16_000
 _FIELD_CHARS_MAX: Final = 1000
@@ -55,6 +56,7 @@ def _paragraph(alert: Alert) -> str:
         if len(consequences) > _CONSEQUENCES_MAX:
             lines.append(f"More consequences: {len(consequences) - _CONSEQUENCES_MAX}")
         lines.append(f"Remedy: {one_line(problem.remedy)}")
+        lines.append(f"Manual: {manual_link(problem.kind)}")
     return "\n".join(lines)
 
 

@@ -1,0 +1,80 @@
+"""The section of the manual's troubleshooting page that covers each kind of problem."""
+
+from __future__ import annotations
+
+from typing import Final
+
+PAGE: Final = "docs/troubleshooting.md"
+_KINDS_BY_SECTION: Final = {
+    "the-site-is-down": ("service_down", "service_crash_loop", "service_degraded", "application_maintenance"),
+    "the-site-is-slow-or-returns-errors": ("objective_missed", "autoscaler_limited"),
+    "a-deployment-fails-or-does-not-finish": ("release_failed", "rollout_failed", "removal_stuck"),
+    "a-service-runs-out-of-memory": ("limit_near", "memory_leak"),
+    "a-scheduled-task-fails-or-does-not-run": ("task_failed", "schedule_failed", "task_stuck"),
+    "a-certificate-is-missing-or-expires": ("certificate_failed", "certificate_overdue", "certificate_expiring"),
+    "the-database-is-down-or-does-not-accept-writes": (
+        "database_no_primary",
+        "database_read_only",
+        "database_unusable",
+        "database_commits_waiting",
+        "database_unchecked",
+        "database_standby_missing",
+        "database_lag",
+        "replica_waiting",
+    ),
+    "the-database-is-slow-or-has-too-many-connections": (
+        "database_connections",
+        "database_long_transaction",
+        "database_wraparound",
+        "database_slot",
+        "database_extension_missing",
+        "database_rotating",
+    ),
+    "the-database-is-damaged": ("database_damaged",),
+    "redis-is-full-or-cannot-save": ("redis_memory", "redis_persistence"),
+    "a-machine-is-down": ("node_down", "nodes_disconnected", "process_down", "crash_loop", "runner_down"),
+    "the-cluster-has-no-leader-or-refuses-writes": ("no_quorum", "diverged"),
+    "the-disk-is-full-or-filling": ("disk_full", "disk_nearly_full", "volume_filling", "capacity_forecast"),
+    "a-backup-fails-or-is-late": (
+        "backup_failed",
+        "backup_overdue",
+        "backup_incomplete",
+        "backup_behind",
+        "backup_verify_failed",
+        "backup_prune_failed",
+        "backup_drill_failed",
+        "backup_drill_overdue",
+        "database_archive_failing",
+    ),
+    "producers-fail-or-a-topic-is-unavailable": (
+        "partitions_offline",
+        "partitions_under_min_isr",
+        "partitions_under_replicated",
+        "logs_not_shipped",
+    ),
+    "consumers-fall-behind": ("group_lag",),
+    "a-table-is-out-of-date-or-has-errors": ("table_errors", "table_stalled", "table_missing_records", "table_unreadable"),
+    "a-file-cannot-be-read": ("blocks_missing", "blocks_under_replicated", "blocks_corrupt"),
+    "a-change-of-machines-is-unfinished": (
+        "maintenance",
+        "drain_stuck",
+        "rehearsal",
+        "zone_risk_quorum",
+        "zone_risk_partitions",
+        "zone_risk_blocks",
+        "zone_risk_service",
+    ),
+    "the-cluster-is-not-fully-secured": ("security_unfinished", "firewall_missing", "secret_key_missing"),
+    "alerts-do-not-arrive-or-checks-fail": (
+        "alert_undeliverable",
+        "heartbeat_failing",
+        "monitor_failing",
+        "check_failed",
+        "slow_check_failed",
+    ),
+}
+
+
+def manual_link(kind: str) -> str:
+    """Return the page and section for a kind of problem, or only the page for a kind that a later release reports."""
+    return next((f"{PAGE}#{section}" for section, kinds in _KINDS_BY_SECTION.items() if kind in kinds), PAGE)
