@@ -378,7 +378,7 @@ COMMANDS = {
     "test-all": (do_test_all, "run the quick tests, the gates and all slow tests"),
     "test-full": (do_test_full, "run the nightly jobs, or the named ones: all that CI leaves out (see --help)"),
     "check": (do_check, "run ruff, mypy --strict, and the layer, API and tidy checks; takes under a minute"),
-    "docs": (do_docs, "generate the commands, configuration, metrics and Python API pages in docs/reference"),
+    "docs": (do_docs, "write the generated pages of docs/reference, and build the manual's site; needs npm"),
     "sim": (do_sim, "run `loggos sim` with the given arguments, to explore seeds in the simulator"),
     "bench": (do_bench, "run `loggos bench` with the given arguments, to compare Loggos with another system"),
     "release": (do_release, "run CI, build and check the packages, and tag the commit; nothing is uploaded"),

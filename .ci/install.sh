@@ -13,6 +13,7 @@ export CI=true  # a test that needs the history of the repository then fails wit
 packages=(python3-venv zookeeper haproxy default-jdk-headless maven runc busybox-static chromium curl nghttp2-client iproute2 nftables
     mmdebstrap debian-archive-keyring e2fsprogs openssh-server postgresql redis-server pebble skopeo libyaml-0-2 libssh2-1)
 if [ "$(uname -m)" = x86_64 ]; then packages+=(user-mode-linux); fi
+command -v npm >/dev/null || packages+=(npm) # downloads the libraries of the manual's site
 # from_debian PACKAGE…
 from_debian() {
     if ! command -v apt-get >/dev/null || dpkg -s "$@" >/dev/null 2>&1; then return; fi

@@ -1,4 +1,4 @@
-"""Writes the generated pages of docs/reference: `python3 dev.py docs`."""
+"""Writes the generated pages of docs/reference, and builds the site: `python3 dev.py docs`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.docs import commands_page, configuration_page, metrics_page, python_api_page
+from tests.docs.site.build import build
 
-REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
+ROOT = Path(__file__).resolve().parents[2]
+REFERENCE = ROOT / "docs" / "reference"
 PAGES: dict[str, Callable[[], str]] = {
     "commands.md": commands_page.render,
     "configuration.md": configuration_page.render,
@@ -21,6 +23,9 @@ def main() -> None:
     for name, render in PAGES.items():
         (REFERENCE / name).write_text(render(), encoding="utf-8", newline="\n")
         sys.stdout.write(f"wrote docs/reference/{name}\n")
+    sys.stdout.flush()
+    first_page = build(ROOT, ROOT / "build" / "manual")
+    sys.stdout.write(f"Open {first_page.as_uri()}\n")
 
 
 if __name__ == "__main__":
