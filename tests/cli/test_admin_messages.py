@@ -8,12 +8,13 @@ from loggos.cli.cluster_choice import managed_target, using
 from loggos.cli.connection import AdminOptions
 from loggos.cli.framework import DEFAULT_CLUSTER
 from loggos.cli.init_cluster import StartOptions
-from loggos.cli.join import fetch_authority, join, parse_admin_address
+from loggos.cli.join import join, parse_admin_address
 from loggos.client.admin_api import AdminClient
 from loggos.client.errors import ConnectError
 from loggos.client.fleet.api import FleetClient
 from loggos.client.resolver.target import Source, Target
 from loggos.local.founder import prepare_founder
+from loggos.local.joining import fetch_authority
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
 from loggos.node.config import read

@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
-from loggos.cli.join import is_running
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.ownership import is_runners
 from loggos.lib.sd_notify import Notifier
 from loggos.local import installation, ownership
+from loggos.local.joining import is_running
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions, first_settings, validated
 from loggos.local.prepare import is_removed

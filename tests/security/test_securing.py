@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from loggos.cli.members_client import call_repeatable
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
+from loggos.client.membership import call_repeatable
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.security.basic_auth import format_basic
 from loggos.security.join_tokens import parse_token

@@ -52,7 +52,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
         "LockWatchdog._run_callbacks",
     ): "the user's callbacks: other locks are still looked after",
     ("src/loggos/client/fleet/service.py", "Watcher.poll"): "supervision: what fails is reported to the follower, and repeated",
-    ("src/loggos/cli/proxy_process.py", "RouterFollower._in_loop.call"): "the error is raised again in the watcher's thread",
+    ("src/loggos/local/proxy_process.py", "RouterFollower._in_loop.call"): "the error is raised again in the watcher's thread",
     ("src/loggos/files/s3/router.py", "S3Server.handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/files/webhdfs/router.py", "WebHdfsServer.handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",

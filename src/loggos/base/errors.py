@@ -47,6 +47,10 @@ class InputError(LoggosError):
     """
 
 
+class OperationError(LoggosError):
+    """An operation that was validly requested, such as joining a cluster, was rejected or has failed."""
+
+
 class PeerError(LoggosError):
     """Another node violated the node-to-node protocol. Its connection is closed."""
 

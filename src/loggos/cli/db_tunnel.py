@@ -36,7 +36,7 @@ def tunnel(
 
     Example: loggos db tunnel notes.db --port 15432
     """
-    from loggos.cli.db_tunnel_entrance import CONNECTIONS_MAX, LOOPBACK, Entrance
+    from loggos.operations.databases.tunnel_entrance import CONNECTIONS_MAX, LOOPBACK, Entrance
 
     try:
         listener = socket.create_server((LOOPBACK, port), backlog=CONNECTIONS_MAX)
@@ -47,7 +47,7 @@ def tunnel(
         entrance = Entrance(listener, Path(folder, "ca.pem"), partial(_print_url, name, LOOPBACK, as_json))
         failures = 0
         while failures < (ATTEMPTS if entrance.url else 1):
-            reason = entrance.serve(api, name, role)
+            reason = entrance.serve(api, name, role, warn)
             failures = 0 if entrance.was_open else failures + 1
             if entrance.was_open:
                 warn(f"the tunnel has lost its connections, and opens again: {reason}")

@@ -10,7 +10,7 @@ import sys
 from enum import Enum
 
 from loggos.base.errors import ExitCode as ExitCode
-from loggos.base.errors import LoggosError
+from loggos.base.errors import LoggosError, OperationError
 from loggos.cli.escaping import escape_controls
 
 _UNAUTHORIZED = 401  # HTTP's status for missing or wrong credentials
@@ -109,7 +109,7 @@ def situation_of(error: LoggosError) -> Situation:
         return Situation.NO_CLUSTER
     if isinstance(error, OutcomeUnknown):
         return Situation.OUTCOME_UNKNOWN
-    if isinstance(error, AdminError | KafkaFailure | TopicError):
+    if isinstance(error, AdminError | KafkaFailure | OperationError | TopicError):
         return Situation.REJECTED
     return Situation.INVALID_INPUT
 

@@ -8,47 +8,37 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
 
-from loggos.base.engine_names import HOW_TO_SWITCH
 from loggos.base.errors import ConfigError
-from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
+from loggos.cli.exit_codes import ExitCode, warn
 from loggos.cli.installation import install
-from loggos.cli.members_client import call_repeatable
 from loggos.cli.passphrase import PASSPHRASE_VARIABLE
 from loggos.cli.restore_source import RestoreSource
-from loggos.client.admin_api import AdminClient
-from loggos.client.membership import join_command, with_install
+from loggos.client.membership import with_install
 from loggos.host.child import lock_holders
-from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.local.backup_folder import open_to_node
-from loggos.local.child_node import ChildNode
 from loggos.local.engine_choice import choose_engine
 from loggos.local.exposure import describe_exposure, public_hosts
+from loggos.local.first_start import finish_founding, running_node, wait_for_exit
 from loggos.local.founder import founder_settings, prepare_founder, write_founder
 from loggos.local.host_address import read_interfaces
 from loggos.local.installation import check_installable, configure_for_systemd
 from loggos.local.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
-from loggos.local.node_process import run_node
-from loggos.local.node_settings import MachineOptions, as_seen_locally, validated, with_options
+from loggos.local.node_settings import MachineOptions, validated, with_options
+from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import EXIT_MOVED, SEED_FILE, hold_restart_lock
-from loggos.local.security import ensure_admin_profile
 from loggos.node.config import NodeConfig, is_loopback, read
 from loggos.operations.migration.import_record import pending_identity
 from loggos.security.node_location import LOCATION_FILE
-from loggos.security.profile import read_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.storage import identity
 
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
 _AS_REHEARSAL: Final = " as a rehearsal"  # follows the name of the backup in RESTORE_DONE
-_JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +74,7 @@ def init(
     """Run `loggos init`: create a one-node cluster unless this machine already has a node, and start it. Return the exit code."""
     start.check(files)
     if files.is_configured:
-        config = update_config(files, machine, cluster, consensus)
+        config = update_config(files, machine, warn, cluster, consensus)
     else:
         if cluster is None:
             imported = pending_identity(files.data)
@@ -113,7 +103,7 @@ def init_from_backup(
             hint = "omit --restore to start that node, or name an empty --data and --config-dir"
             raise ConfigError(f"the backup is not restored, because {files.data} holds {what}: {hint}")
         warn(f"nothing is restored, because this node has already started from backup {restored}{rehearsal}")
-        update_config(files, machine, cluster, consensus)
+        update_config(files, machine, warn, cluster, consensus)
     elif files.is_configured and files.read(INIT_PENDING) is None:
         hint = f"omit --restore to let the node rejoin it, or delete {files.config} to start another from the backup"
         raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
@@ -144,7 +134,7 @@ def _restore_founder(
         restore = source.open(progress)
         manifest = restore.manifest
         if files.is_configured:
-            update_config(files, MachineOptions(), cluster, consensus)  # only checks
+            update_config(files, MachineOptions(), warn, cluster, consensus)  # only checks
             table = with_options(read(files.config), machine)
         else:
             table = founder_settings(files, machine, cluster or manifest.cluster, consensus or manifest.consensus)
@@ -167,40 +157,6 @@ def _replace_process(*words: str) -> NoReturn:
     """Replace this process by `loggos` with the arguments `words`, and leave join token and passphrase out of its environment."""
     environment = {name: value for name, value in os.environ.items() if name not in (TOKEN_VARIABLE, PASSPHRASE_VARIABLE)}
     os.execve(sys.executable, [sys.executable, "-P", "-m", "loggos", *words], environment)
-
-
-def update_config(
-    files: NodeFiles, machine: MachineOptions, cluster: str | None = None, consensus: str | None = None
-) -> NodeConfig:
-    """Apply the command-line options in `machine` to a node's configuration file, and return the resulting configuration.
-
-    Raises ConfigError if that is invalid, or if `cluster` or `consensus` is given and differs from the configured one.
-    """
-    table = read(files.config)
-    former = validated(table, files)
-    if cluster is not None and cluster != former.cluster:
-        raise ConfigError(f"this machine is node {former.id} of cluster {former.cluster!r}: omit --name, or use another --data")
-    if consensus not in (None, former.consensus):
-        what = f"this machine's cluster has the consensus engine {former.consensus}, not {consensus}"
-        raise ConfigError(f"{what}: omit --consensus, or use another --data and --config-dir. {HOW_TO_SWITCH}")
-    if not former.address:
-        raise ConfigError(f"{files.config} has no key address: start this node with `loggos node --config {files.config}`")
-    changed = with_options(table, machine)
-    if changed == table:
-        return former
-    config = validated(changed, files)
-    files.write_config(changed)
-    if config.address != former.address:
-        warn(f"node {config.id} moves from {former.address} to {config.address}")
-        if files.admin_profile.exists():
-            _move_in_profile(files.admin_profile, former, config)
-    return config
-
-
-def _move_in_profile(path: Path, former: NodeConfig, config: NodeConfig) -> None:
-    """Update the client profile (connection settings) at `path` after a node's addresses changed from `former` to `config`."""
-    moved = {former.client_address: config.client_address, former.admin_address: config.admin_address}
-    read_profile(path).with_moved(moved).save(path)
 
 
 def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> int:
@@ -241,17 +197,12 @@ def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
 def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> int:
     """Start a cluster's first node, write the administrator's profile, and print join commands. Return the exit code."""
     config = _leave_runner_to_systemd(files, config, start)
-    local = as_seen_locally(config)
-    with _child_node(config, quiet=start.has_unit) as child:
-        profile = ensure_admin_profile([local], files.admin_profile)
-        _move_in_profile(files.admin_profile, local, config)
-        api = AdminClient(profile.consoles, profile)
-        commands = [join_command(call_repeatable(api, "members/token")) for _ in range(_JOIN_COMMANDS)]
-        files.write(INIT_PENDING, None)
+    with running_node(config, warn, quiet=start.has_unit) as child:
+        commands = finish_founding(files, config)
         if not start.has_unit:
             _announce(files, config, commands, start, "The node runs until Ctrl-C. The same command starts it again.")
             hold_restart_lock(config.security.secrets)
-            if (code := _wait_for_exit(child)) == EXIT_MOVED:
+            if (code := wait_for_exit(child)) == EXIT_MOVED:
                 _replace_process("node", "--config", str(files.config))
             return code
     how_it_runs = install(files, config, start.units, starts=start.install, no_firewall=start.no_firewall)
@@ -276,44 +227,3 @@ def _announce(files: NodeFiles, config: NodeConfig, commands: list[str], start: 
         "\n`loggos members token` prints more, and `loggos members ls` shows the nodes.",
     ]
     print("\n".join(lines), flush=True)
-
-
-@contextmanager
-def _child_node(config: NodeConfig, *, quiet: bool) -> Iterator[ChildNode]:
-    """A context manager that runs a node in a child process. It waits until the node accepts clients, and yields the child.
-
-    Leaving the block, or a signal such as SIGTERM, stops the node.
-    """
-    lifeline, lifeline_writer = os.pipe()
-
-    def run(report_to: int) -> int:
-        os.close(lifeline_writer)
-        exit_on_stop_signals(is_graceful=True)
-        return run_node(config, report_to, quiet=quiet, lifeline=lifeline)
-
-    child = ChildNode(config)
-    child.fork(run)
-    os.close(lifeline)
-    handlers = {number: signal.signal(number, lambda *_: sys.exit(ExitCode.OK)) for number in stop_signals()}
-    try:
-        while child.is_starting:
-            for warning in child.read_messages():
-                warn(warning)
-        if child.error:
-            raise CommandError(Situation.INVALID_INPUT if child.is_config_error else Situation.UNHEALTHY, child.error)
-        child.close_pipe()
-        yield child
-    finally:
-        if child.pid:
-            with suppress(ProcessLookupError, ChildProcessError):  # it was reaped just before a signal arrived
-                os.kill(child.pid, signal.SIGTERM)
-                _wait_for_exit(child)
-        os.close(lifeline_writer)
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
-
-
-def _wait_for_exit(child: ChildNode) -> int:
-    code = os.waitstatus_to_exitcode(os.waitpid(child.pid, 0)[1])
-    child.pid = 0
-    return code if code >= 0 else ExitCode.FAILED

@@ -1,75 +1,23 @@
-"""`loggos join`: adds this machine to a cluster.
-
-1. Fetch the cluster's CA certificates without verifying the server, and keep the one with the token's fingerprint.
-2. Over a connection that this CA verifies, send the secret, and have the cluster connect to this machine's peer port.
-3. If that connection arrived, use the token up. The cluster adds a member, and returns the CAs' keys and its settings.
-
-Until the third step nothing has changed in the cluster, so a mistyped address leaves the token valid.
-
-A machine that is already a member needs no token. The address is its *seed*: its node looks for the other members there while it
-cannot reach a majority. So the node at that address need not run yet.
-"""
+"""`loggos join`: reads its token and address, and starts the node. The protocol is in local/joining.py."""
 
 from __future__ import annotations
 
-import hashlib
 import json
-import secrets
-import socket
-import ssl
 import sys
-from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-import msgspec
-
-from loggos.admin.api.joining import Admission
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
-from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
-from loggos.cli.init_cluster import StartOptions, start_member, update_config
-from loggos.cli.members_client import call_repeatable
-from loggos.client.admin_api import CALL_TIMEOUT_S, AdminClient
-from loggos.client.errors import ConnectError
-from loggos.client.transport import API_PATH, RESPONSE_ERRORS, open_connection, send
-from loggos.host.child import lock_holders
-from loggos.local.founder import FOUNDER, check_no_data
-from loggos.local.host_address import is_public
-from loggos.local.installation import is_started
-from loggos.local.node_files import INIT_PENDING, JOIN_CLAIM, JOIN_DONE, NodeFiles
-from loggos.local.node_process import make_data_directory
-from loggos.local.node_settings import STANDARD_PEER_PORT, MachineOptions, first_settings, validated, with_cluster_settings
-from loggos.local.ports import check_ports_free
-from loggos.local.relocation import RESTART_LOCK, SEED_FILE
-from loggos.node.config import NodeConfig, Ports, is_host, is_loopback, parse_address, parse_ip, read
-from loggos.node.membership.saved_members_store import SecretsRecordStore
-from loggos.node.ports import ADMIN, PEER
-from loggos.operations.migration.import_record import check_no_unused_import
-from loggos.security.join_tokens import ANOTHER_TOKEN, TOKEN_PREFIX, JoinToken, parse_token
-from loggos.security.profile import Profile
-from loggos.security.secrets_directory import SecretsDirectory
-from loggos.security.tls_contexts import NO_CHECK_TIME
-from loggos.security.tls_errors import describe_connect_error
-from loggos.storage.identity import check_no_unfinished_restore
+from loggos.cli.exit_codes import ExitCode, warn
+from loggos.cli.init_cluster import StartOptions, start_member
+from loggos.local.joining import ensure_member, is_running, save_seed
+from loggos.local.node_files import NodeFiles
+from loggos.local.node_settings import MachineOptions, validated
+from loggos.node.config import Ports, is_host, parse_address, read
+from loggos.security.join_tokens import TOKEN_PREFIX, JoinToken, parse_token
 
 _TOKEN_CHARS_MAX: Final = 4_096
-_CERTIFICATES_BYTES_MAX: Final = 64 << 10
-_CLAIM_BYTES: Final = 16
-_PROBE_WAIT_S: Final = 2.0  # the cluster has already sent its probe when the wait begins
-_PROBE_CONNECTIONS_MAX: Final = 64  # nodes that still dial a former member at this address connect too
-
-
-class _JoinerProfile(Profile, frozen=True):
-    """The TLS client settings of a machine that is joining a cluster.
-
-    They ignore the validity dates of certificates, as nodes do, because a freshly installed machine's clock may be wrong.
-    """
-
-    def ssl_context(self) -> ssl.SSLContext:
-        context = super().ssl_context()
-        context.verify_flags |= NO_CHECK_TIME
-        return context
 
 
 def read_token(argument: str | None, file: Path | None) -> JoinToken | None:
@@ -102,165 +50,9 @@ def join(
     admin = parse_admin_address(address)
     is_only_a_seed = token is None and machine == MachineOptions() and not start.has_unit
     if is_only_a_seed and files.is_configured and is_running(files):
-        _save_seed(validated(read(files.config), files), admin)
+        save_seed(validated(read(files.config), files), admin, warn)
         done = f"This machine's node is running. It looks for its cluster at {admin[0]}: see `loggos members ls`."
         print(json.dumps({"seed": join_address(*admin)}) if start.as_json else done)
         return ExitCode.OK
     start.check(files)
-    check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # before the token is spent
-    if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
-        return start_member(files, _rejoin(files, machine, admin), start)
-    if token is None:
-        raise ConfigError("the join token is missing: give it after the address, with --token-file, or in LOGGOS_JOIN_TOKEN")
-    if files.is_configured and files.has_data:
-        _check_same_cluster(files, token)
-        warn(f"the token is not used, because {files.data} holds the data of a node: to join again, empty it")
-        return start_member(files, _rejoin(files, machine, admin), start)
-    return start_member(files, enrol(files, admin, token, machine, wants_vote=wants_vote), start)
-
-
-def is_running(files: NodeFiles) -> bool:
-    """Return whether the machine's node runs, or is about to start again by itself, as it does when its address changes."""
-    return any(lock_holders(str(path)) for path in (files.data, files.secrets / RESTART_LOCK)) or is_started(files.config)
-
-
-def _rejoin(files: NodeFiles, machine: MachineOptions, admin: tuple[str, int]) -> NodeConfig:
-    """Update the configuration and the seed of a machine that is already a member, and return the former."""
-    config = update_config(files, machine)
-    _save_seed(config, admin)
-    return config
-
-
-def _save_seed(config: NodeConfig, admin: tuple[str, int]) -> None:
-    """Save where the node looks for its cluster, and warn if that is neither a known member nor responds like one."""
-    if not (config.address and config.security.secrets):
-        raise ConfigError("this node was not set up by `init` or `join`: correct the addresses in its configuration instead")
-    host, port = admin
-    directory = SecretsDirectory(config.security.secrets)
-    peer_port = STANDARD_PEER_PORT if port == Ports().console else port - ADMIN + PEER
-    directory.write(SEED_FILE, join_address(host, peer_port).encode())
-    record = SecretsRecordStore(directory.path, config.id).read()
-    if host in (config.own_address[0], *(parse_address(each.address)[0] for each in (record.members if record else ()))):
-        return
-    try:
-        fetch_authority(admin, directory.authorities()[0].fingerprint)
-    except ConnectError as error:
-        warn(f"the node will keep trying, but at present: {error}")
-    except CommandError:
-        warn(f"the node at {join_address(*admin)} belongs to another cluster, and will reject this one: check the address")
-
-
-def enrol(
-    files: NodeFiles, admin: tuple[str, int], token: JoinToken, machine: MachineOptions, *, wants_vote: bool = True
-) -> NodeConfig:
-    """Join this machine to a cluster with a one-time `token`, write its secrets and configuration, and return the latter.
-
-    This does not start the node, and can be repeated if it is interrupted. A machine that is still a member, and has only lost
-    its data, keeps its id and its configuration, and leaves the token unused.
-    """
-    _check_same_cluster(files, token)
-    check_no_data(files)
-    check_no_unused_import(files.data)
-    ca, own_host = fetch_authority(admin, token.fingerprint)
-    table = first_settings(files, "loggos", FOUNDER, machine, lambda: own_host)  # the cluster supplies its name and the id
-    draft = validated(table, files)
-    check_ports_free(draft)
-    make_data_directory(files.data)
-    claim = files.read(JOIN_CLAIM) or secrets.token_hex(_CLAIM_BYTES)
-    files.write(JOIN_CLAIM, claim)
-    addresses = (join_address(*admin),)
-    api = AdminClient(addresses, _JoinerProfile((), addresses, "", "", ca))
-    request = {"secret": token.secret, "claim": claim, "address": draft.address}
-    if _probe(api, draft, {**request, "former": _former_membership(files)})["is_member"]:
-        warn("the token is not used, because this machine is still a member: its node copies its data from the others")
-        return _rejoin(files, machine, admin)
-    admission = msgspec.convert(call_repeatable(api, "members/join", **request, wants_vote=wants_vote), Admission)
-
-    table |= {"cluster": admission.cluster, "id": admission.record.node, "consensus": admission.consensus}
-    table = with_cluster_settings(table, admission.sections)
-    if not admission.is_enforced:
-        table["security"] = {**table["security"], "mode": "mixed"}
-        table["insecure"] = True
-    config = validated(table, files)
-    SecretsDirectory(files.secrets).write_authorities(admission.authorities)
-    SecretsRecordStore(str(files.secrets), config.id).write(admission.record)
-    files.write_config(table)
-    files.write(JOIN_DONE, _digest(token))
-    files.write(JOIN_CLAIM, None)
-    files.write(INIT_PENDING, None)
-    return config
-
-
-def _former_membership(files: NodeFiles) -> tuple[int, int, int] | None:
-    """Return the cluster id and node id of this machine's node, and the log slot in which it joined; or None without a record."""
-    if not files.is_configured:
-        return None
-    try:
-        config = validated(read(files.config), files)
-        record = SecretsRecordStore(config.security.secrets, config.id).read()
-    except ConfigError:  # joining again is the way to replace a damaged file
-        return None
-    return None if record is None else (record.cluster_id, record.node, record.joined)
-
-
-def _digest(token: JoinToken) -> str:
-    return hashlib.sha256(token.text.encode()).hexdigest()
-
-
-def _check_same_cluster(files: NodeFiles, token: JoinToken) -> None:
-    """Raise ConfigError if joining would overwrite another cluster's secrets."""
-    directory = SecretsDirectory(files.secrets)
-    if directory.exists() and token.fingerprint not in [authority.fingerprint for authority in directory.authorities()]:
-        hint = "name another --data and --config-dir, or delete both directories"
-        raise ConfigError(f"the join token is for another cluster than the CA in {files.secrets}: {hint}")
-
-
-def fetch_authority(admin: tuple[str, int], fingerprint: str) -> tuple[str, str]:
-    """Download the cluster's CA certificate with this fingerprint from the node whose admin API is at `admin`.
-
-    Return it as PEM, with the local IP address of that connection. The server is not verified yet, so it is sent no secret.
-    Raises ConnectError, or CommandError if the node has no such CA.
-    """
-    address = join_address(*admin)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    try:
-        connection = open_connection(address, context)
-    except OSError as error:
-        hint = "" if isinstance(error, ssl.SSLError) else ": check the address, that its node runs, and any firewall"
-        if hint and parse_ip(admin[0]) and not is_loopback(admin[0]) and not is_public(admin[0]):
-            hint += ". The address is private, so this machine must be on the same network"
-        raise ConnectError(f"cannot connect to {address}: {describe_connect_error(error)}{hint}") from None
-    try:
-        with closing(connection):
-            own_host = connection.sock.getsockname()[0]
-            response = send(connection, API_PATH + "members/authorities", b"{}", "", CALL_TIMEOUT_S)
-            certificates = msgspec.json.decode(response.read(_CERTIFICATES_BYTES_MAX), type=list[bytes])
-    except RESPONSE_ERRORS:
-        hint = "use the address that `loggos members token` prints"
-        raise ConnectError(f"{address} does not respond like the admin port of a secured node: {hint}") from None
-    for certificate in certificates:
-        if hashlib.sha256(certificate).hexdigest() == fingerprint:
-            return ssl.DER_cert_to_PEM_cert(certificate), own_host
-    reason = f"the node at {address} belongs to another cluster than the join token, or its CA was replaced"
-    raise CommandError(Situation.REJECTED, f"{reason}: check the address, or {ANOTHER_TOKEN}")
-
-
-def _probe(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> dict[str, Any]:
-    """Check that the cluster can connect to this joining machine's node-to-node port, and return the cluster's response.
-
-    Raises CommandError if the cluster reaches another machine at that address.
-    """
-    family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
-    with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:
-        response: dict[str, Any] = call_repeatable(api, "members/probe", **request)
-        expected = response["sent"].encode()
-        server.settimeout(_PROBE_WAIT_S)
-        with suppress(TimeoutError):
-            for _ in range(_PROBE_CONNECTIONS_MAX):
-                with server.accept()[0] as connection, suppress(OSError):
-                    connection.settimeout(_PROBE_WAIT_S)
-                    if connection.recv(len(expected), socket.MSG_WAITALL) == expected:
-                        return response
-    raise CommandError(Situation.REJECTED, f"the cluster reaches another machine at {config.address}: correct --advertise")
+    return start_member(files, ensure_member(files, admin, token, machine, warn, wants_vote=wants_vote), start)

@@ -19,7 +19,7 @@ from loggos.cli.framework import (
     cluster_rules,
     command_group,
 )
-from loggos.cli.members_client import call_repeatable, find_member, refresh_profile, wait_for_drain, wait_for_maintenance
+from loggos.cli.members_client import find_member, refresh_profile, wait_for_drain, wait_for_maintenance
 from loggos.cli.options import Duration, as_typed, confirm
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
@@ -27,6 +27,7 @@ from loggos.client.membership import (
     TOKEN_MINUTES_MAX,
     Member,
     avoiding,
+    call_repeatable,
     describe_held,
     describe_loss,
     describe_remaining,

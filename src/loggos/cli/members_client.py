@@ -5,29 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from loggos.base.errors import ConfigError
 from loggos.base.plurals import counted
-from loggos.base.retrying import retry
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.client.admin_api import AdminClient
-from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.membership import Member, Progress, describe_remaining, member_id, with_addresses
+from loggos.client.membership import Member, Progress, call_repeatable, describe_remaining, member_id, with_addresses
 from loggos.security.profile import load_advertised_profile, read_profile
 
-RETRY_FOR_S: Final = 60.0  # long enough for an election, and for another change of members
 STALLED_AFTER_S: Final = 300.0  # a drain that is blocked and unchanged for this long needs the operator
 _RETRY_S: Final = 0.5
 _POLL_S: Final = 1.0
-
-
-def call_repeatable(api: AdminClient, route: str, **arguments: Any) -> Any:
-    """Make the idempotent admin API call `route`, and return its result.
-
-    If no node responds or the outcome is unknown, as during a leader election, it is retried for up to RETRY_FOR_S.
-    """
-    return retry(lambda: api.call(route, **arguments), (ConnectError, OutcomeUnknown), RETRY_FOR_S, _RETRY_S)
 
 
 def find_member(members: Sequence[Member], node: int) -> Member:

@@ -1,11 +1,13 @@
-"""`loggos proxy`: its options. The process itself is in proxy_process.py."""
+"""`loggos proxy`: its options. The process itself is in local/proxy_process.py."""
 
 from __future__ import annotations
 
+import json
 import os
-import ssl
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -17,19 +19,11 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
 from loggos.cli.options import MEBIBYTES, SECONDS, Size, as_typed, listen_option
 from loggos.client.fleet.api import ProxyClient
 from loggos.protocols.proxy_certificates import (
-    CERTIFICATE_VARIABLE,
-    CERTIFICATES_VARIABLE,
-    HTTP_PORT_VARIABLE,
     HTTPS_PORT_VARIABLE,
-    KEY_VARIABLE,
-    REDIRECT_VARIABLE,
     SHARED_VARIABLE,
 )
 from loggos.protocols.routes import parse_route
 from loggos.protocols.service_watch import Replica, ServiceListing
-
-if TYPE_CHECKING:
-    from loggos.cli.proxy_process import Listener
 
 DEFAULT_PORT: Final = 8000
 BASE_MIB: Final = 52  # of the process without clients
@@ -87,14 +81,14 @@ def proxy(
     """
     from loggos.balance.proxy.forwarding import EVERYONE
     from loggos.balance.proxy.settings import Settings
-    from loggos.cli.proxy_process import Listener, run_proxy
     from loggos.fleet.fleet_file.values import parse_network
+    from loggos.local.proxy_process import Listener, run_proxy, tls_context, with_https
 
     if policy and not route:
         raise ConfigError("--policy applies only to --route: set a service's policy in its fleet file")
-    listener = Listener("" if all_interfaces else host, port, tls_context(cert, key), as_json)
+    listener = Listener("" if all_interfaces else host, port, tls_context(cert, key), partial(_print_urls, as_json))
     if HTTPS_PORT_VARIABLE in os.environ:
-        listener = _with_https(listener)
+        listener = with_https(listener)
     settings = Settings(
         connections_max=connections,
         memory_bytes_max=max(memory - BASE_MIB, BUFFERS_MIB_MIN) << 20,
@@ -151,32 +145,5 @@ def _checked_address(address: str) -> str:
     raise ConfigError(f"the address {address!r} is not host:port: write for example 127.0.0.1:8001")
 
 
-def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    """Return the TLS context for these files or else for the task's secrets, or None if there are none. Raises ConfigError."""
-    from loggos.balance.proxy.https import server_context
-
-    if certificate is None and key is None and (secrets := os.environ.get("LOGGOS_SECRETS")):
-        names = (os.environ.get(CERTIFICATE_VARIABLE), os.environ.get(KEY_VARIABLE))
-        certificate, key = (Path(secrets, name) if name else None for name in names)
-    if certificate is None:
-        if key is not None:
-            raise ConfigError(f"the key {key} has no certificate: add --cert")
-        return None
-    return server_context(certificate, key)
-
-
-def _with_https(listener: Listener) -> Listener:
-    """Add the ports and certificates that the agent has passed on from [proxy]. Raises ConfigError."""
-    from loggos.balance.proxy.https import Certificates, HttpsGate
-
-    secrets = Path(os.environ["LOGGOS_SECRETS"])
-    pairs = [pair.split(":") for pair in os.environ[CERTIFICATES_VARIABLE].split()]
-    certificates = Certificates([(secrets / certificate, secrets / key) for certificate, key in pairs], secrets)
-    http_port = int(os.environ[HTTP_PORT_VARIABLE])
-    https_port = int(os.environ[HTTPS_PORT_VARIABLE])
-    return listener._replace(
-        tls=certificates.context if listener.tls else None,
-        further_ports=((http_port, None), (https_port, certificates.context)),
-        shares_further_ports=bool(os.environ.get(SHARED_VARIABLE)),
-        https_gate=HttpsGate(certificates, http_port, https_port, redirects=bool(os.environ.get(REDIRECT_VARIABLE))),
-    )
+def _print_urls(as_json: bool, urls: Sequence[str]) -> None:
+    print(json.dumps({"url": urls[0]}) if as_json else f"Listening on {', '.join(urls)}", flush=True)

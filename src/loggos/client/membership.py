@@ -10,10 +10,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from loggos.base.retrying import retry
 from loggos.base.sizes import format_size
 from loggos.base.volume_loss import describe_volumes
 from loggos.client.admin_api import AdminClient
+from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.security.profile import Profile
+
+RETRY_FOR_S: Final = 60.0  # long enough for an election, and for another change of members
+_RETRY_S: Final = 0.5
 
 Member = dict[str, Any]
 Progress = dict[str, Any]
@@ -162,3 +167,11 @@ def workloads_notice(removal: Mapping[str, Any] | None) -> str:
 def blank_profile(own: Profile, user: str, settings: Mapping[str, Any]) -> Profile:
     """Return a profile for `user` without its secret, from the result of the call `security/client-settings`."""
     return with_addresses(replace(own, user=user, secret="", ca=settings["ca"]), settings["nodes"], is_forced=True)
+
+
+def call_repeatable(api: AdminClient, route: str, **arguments: Any) -> Any:
+    """Make the idempotent admin API call `route`, and return its result.
+
+    If no node responds or the outcome is unknown, as during a leader election, it is retried for up to RETRY_FOR_S.
+    """
+    return retry(lambda: api.call(route, **arguments), (ConnectError, OutcomeUnknown), RETRY_FOR_S, _RETRY_S)

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from loggos.cli.proxy_process import RouterFollower
 from loggos.client.errors import ConnectError
 from loggos.client.fleet.service import Watcher, _PoolFollower
 from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
@@ -14,6 +13,7 @@ from loggos.fleet.history.sampler import Readings, Sampler
 from loggos.fleet.history.series import Key
 from loggos.fleet.state.commands import Release, Report, Scale
 from loggos.fleet.state.table_rows import TaskState
+from loggos.local.proxy_process import RouterFollower
 from loggos.node.api import Call
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
 from loggos.security.grants import ANONYMOUS, Principal

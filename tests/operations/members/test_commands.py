@@ -9,8 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError, LoggosError
-from loggos.cli.join import enrol, parse_admin_address
+from loggos.cli.exit_codes import warn
+from loggos.cli.join import parse_admin_address
 from loggos.client.admin_api import AdminClient, AdminError
+from loggos.local.joining import enrol
 from loggos.local.node_files import JOIN_CLAIM, NodeFiles
 from loggos.local.node_settings import MachineOptions
 from loggos.node.membership.saved_members_store import SecretsRecordStore
@@ -95,7 +97,7 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
     options = MachineOptions("127.0.0.1", site.free_base())
 
     def join(token, name="joiner"):
-        return enrol(NodeFiles.locate(tmp_path / name), console, token, options)
+        return enrol(NodeFiles.locate(tmp_path / name), console, token, options, warn)
 
     token = site.token()
     expired = site.token(lifetime_ms=1)
@@ -127,7 +129,7 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
     files = NodeFiles.locate(tmp_path / "joiner")
     files.config.mkdir()  # interrupts the join after the cluster has added the member
     with pytest.raises(ConfigError, match="cannot write"):
-        enrol(files, console, token, options)
+        enrol(files, console, token, options, warn)
     files.config.rmdir()
     with pytest.raises(AdminError, match="already used by the machine at"):
         join(token, "other")

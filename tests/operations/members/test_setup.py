@@ -6,13 +6,15 @@ import tomllib
 import pytest
 
 from loggos.base.errors import ConfigError
-from loggos.cli.init_cluster import StartOptions, init_from_backup, update_config
+from loggos.cli.exit_codes import warn
+from loggos.cli.init_cluster import StartOptions, init_from_backup
 from loggos.cli.join import parse_admin_address, read_token
 from loggos.cli.restore_source import RestoreSource
 from loggos.local.founder import prepare_founder
 from loggos.local.host_address import choose_host, default_interface
 from loggos.local.node_files import INIT_PENDING, NodeFiles, default_directories, format_toml
 from loggos.local.node_settings import MachineOptions, first_settings, validated, with_cluster_settings, with_options
+from loggos.local.reconfiguration import update_config
 from loggos.node.membership.saved_members_store import SecretsRecordStore
 from loggos.security.join_tokens import JoinToken
 from loggos.security.secrets_directory import SecretsDirectory
@@ -66,7 +68,7 @@ def test_a_founder_is_secured_and_runs_all_services(files, machine):
         "enforced",
         ["files", "fleet", "streams"],
     )
-    assert config == update_config(files, MachineOptions())
+    assert config == update_config(files, MachineOptions(), warn)
     assert {stat.S_IMODE(path.stat().st_mode) for path in files.directory.rglob("*") if path.is_file()} == {0o600}
     assert NodeFiles.locate(None, files.directory) == files
     with pytest.raises(ConfigError, match="names the data directory"):
@@ -98,13 +100,13 @@ def test_a_refused_init_writes_nothing(files, machine):
 def test_flags_change_only_their_own_keys(files, machine):
     prepare_founder(files, machine)
     files.config.write_text(files.config.read_text().replace("[streams]", "# by hand\n[streams]\npartitions = 9"))
-    update_config(files, machine)
+    update_config(files, machine, warn)
     assert "# by hand" in files.config.read_text()
-    config = update_config(files, MachineOptions("localhost", 30_000, "west"))
+    config = update_config(files, MachineOptions("localhost", 30_000, "west"), warn)
     assert (config.address, config.ports.console, config.place.zone) == ("localhost:30004", 30_003, "west")
     assert config.services["streams"] == {"partitions": 9, "port": 30_001, "replica_port": 30_005}
     with pytest.raises(ConfigError, match="is node 1 of cluster 'loggos'"):
-        update_config(files, machine, "other")
+        update_config(files, machine, warn, "other")
 
 
 def test_a_machine_that_lost_its_address_takes_its_current_one_unless_it_is_behind_nat():

@@ -1,4 +1,4 @@
-"""The admin API calls with which a machine joins the cluster (cli/join.py). It has no user, and presents a join token."""
+"""The admin API calls with which a machine joins the cluster (local/joining.py). It has no user, only a join token."""
 
 from __future__ import annotations
 

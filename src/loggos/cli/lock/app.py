@@ -16,13 +16,12 @@ from typer import Argument, Exit, Option
 from typer.core import TyperCommand
 
 from loggos.base.errors import ClientError, ConfigError
+from loggos.cli.cluster_choice import without_implied_cluster
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.fleet.text import one_line, table
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, choice_option, command_group
 from loggos.cli.lock import output
-from loggos.cli.lock.holder import end_by_interrupt, exit_on_signals, run_and_release
 from loggos.cli.lock.reader import LockReader, Report, read_lock
-from loggos.cli.lock.supervisor import Supervisor, name_list
 from loggos.cli.options import SECONDS, WHOLE_SECONDS, as_typed, confirm
 from loggos.cli.probe import require_cluster
 from loggos.cli.znode import Auth, zookeeper_session
@@ -35,6 +34,8 @@ from loggos.client.lock_inspection import QueueEntry
 from loggos.client.locking.node_names import EXCLUSIVE_NAMINGS, READ_NAMINGS
 from loggos.client.locking.sequencer import parse_sequencer
 from loggos.client.znodes import check_path
+from loggos.local.lock_run.holder import end_by_interrupt, exit_on_signals, run_and_release
+from loggos.local.lock_run.supervisor import Supervisor, name_list
 
 lock_app = command_group("Run a command under a lock, and inspect and break locks.")
 
@@ -130,7 +131,7 @@ def run(
         raise ConfigError(f"--names {names} has no read lock: use --names curator-write for the readers and the writers")
     with (
         exit_on_signals(),
-        closing(Supervisor()) as supervisor,
+        closing(Supervisor(warn)) as supervisor,
         _connected(cluster, auth, timeout=session_timeout, identifier=identifier, discover=not no_discover) as client,
     ):
         if session_timeout not in (_SESSION_TIMEOUT_S, client.session_timeout_s):
@@ -142,7 +143,9 @@ def run(
             raise
         except LockTimeout as busy:
             raise _end_run("busy", conflict_code, None, str(busy), (), as_json=as_json) from None
-        code, error, is_interrupted, stopped = run_and_release(supervisor, held, command, client.session_timeout_s, children_s)
+        code, error, is_interrupted, stopped = run_and_release(
+            supervisor, held, command, without_implied_cluster(), client.session_timeout_s, children_s
+        )
     if code is None:
         raise _end_run("lost", ExitCode.FAILED, held.token, error, stopped, as_json=as_json)
     ending = _end_run("exited", code, held.token, error, stopped, as_json=as_json)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import json
 import logging
 import os
 import ssl
@@ -19,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import msgspec
 import uvloop
 
-from loggos.balance.proxy.https import HttpsGate
+from loggos.balance.proxy.https import Certificates, HttpsGate, server_context
 from loggos.balance.proxy.routing import Router
 from loggos.balance.proxy.server import Proxy, open_proxy
 from loggos.balance.proxy.settings import Settings
@@ -30,6 +29,15 @@ from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.loop import tune_malloc
 from loggos.host.signals import stop_signals
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
+from loggos.protocols.proxy_certificates import (
+    CERTIFICATE_VARIABLE,
+    CERTIFICATES_VARIABLE,
+    HTTP_PORT_VARIABLE,
+    HTTPS_PORT_VARIABLE,
+    KEY_VARIABLE,
+    REDIRECT_VARIABLE,
+    SHARED_VARIABLE,
+)
 from loggos.protocols.service_watch import ServiceListing, Traffic
 from loggos.security.tls_contexts import client_context
 
@@ -49,7 +57,7 @@ class Listener(NamedTuple):
     host: str  # "" for all addresses of both families
     port: int
     tls: ssl.SSLContext | None
-    as_json: bool
+    announce: Callable[[Sequence[str]], None]  # receives the URLs, with that of `port` first
     further_ports: tuple[tuple[int, ssl.SSLContext | None], ...] = ()
     shares_further_ports: bool = False
     https_gate: HttpsGate | None = None
@@ -176,7 +184,7 @@ async def _listen(proxy: Proxy, listener: Listener) -> None:
     tls = further.pop(listener.port, listener.tls)
     urls = [await _open_port(proxy, listener.host, *each, is_shared=listener.shares_further_ports) for each in further.items()]
     url = await _open_port(proxy, listener.host, listener.port, tls)  # last, since it shows that the task is ready
-    print(json.dumps({"url": url}) if listener.as_json else f"Listening on {', '.join([url, *urls])}", flush=True)
+    listener.announce([url, *urls])
 
 
 async def _open_port(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext | None, *, is_shared: bool = False) -> str:
@@ -189,3 +197,30 @@ async def _open_port(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext | N
             advice = "choose a port above 1023, or set the node up with --install"
         raise ConfigError(f"cannot listen on {join_address(host or '0.0.0.0', port)}: {reason}: {advice}") from None
     return f"{'https' if tls else 'http'}://{join_address(host or '0.0.0.0', port)}"
+
+
+def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
+    """Return the TLS context for these files or else for the task's secrets, or None if there are none. Raises ConfigError."""
+    if certificate is None and key is None and (secrets := os.environ.get("LOGGOS_SECRETS")):
+        names = (os.environ.get(CERTIFICATE_VARIABLE), os.environ.get(KEY_VARIABLE))
+        certificate, key = (Path(secrets, name) if name else None for name in names)
+    if certificate is None:
+        if key is not None:
+            raise ConfigError(f"the key {key} has no certificate: add --cert")
+        return None
+    return server_context(certificate, key)
+
+
+def with_https(listener: Listener) -> Listener:
+    """Add the ports and certificates that the agent has passed on from [proxy]. Raises ConfigError."""
+    secrets = Path(os.environ["LOGGOS_SECRETS"])
+    pairs = [pair.split(":") for pair in os.environ[CERTIFICATES_VARIABLE].split()]
+    certificates = Certificates([(secrets / certificate, secrets / key) for certificate, key in pairs], secrets)
+    http_port = int(os.environ[HTTP_PORT_VARIABLE])
+    https_port = int(os.environ[HTTPS_PORT_VARIABLE])
+    return listener._replace(
+        tls=certificates.context if listener.tls else None,
+        further_ports=((http_port, None), (https_port, certificates.context)),
+        shares_further_ports=bool(os.environ.get(SHARED_VARIABLE)),
+        https_gate=HttpsGate(certificates, http_port, https_port, redirects=bool(os.environ.get(REDIRECT_VARIABLE))),
+    )

@@ -15,10 +15,10 @@ from urllib.parse import quote
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.cli.fleet.session import SessionClient
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.relay.tunnel import Login, Tunnel
+from loggos.operations.workloads.session_client import SessionClient
 
 LOOPBACK: Final = "127.0.0.1"
 CONNECTIONS_MAX: Final = 200  # within the 256 descriptors of macOS, and the memory of a session; further ones wait
@@ -36,12 +36,12 @@ class Entrance:
         listener.setblocking(False)
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # which its connections inherit
 
-    def serve(self, api: FleetClient, name: str, role: str) -> str:
+    def serve(self, api: FleetClient, name: str, role: str, warn: Callable[[str], None]) -> str:
         """Carry connections through one session, and return why it has ended. Raises AdminError if it is refused."""
         self.was_open = False
         ours, theirs = socket.socketpair()
         carrier = threading.Thread(target=lambda: asyncio.run(self._carry(theirs)), daemon=True)
-        with closing(SessionClient(api, name, streams=(ours.fileno(), ours.fileno()))) as session, ours:
+        with closing(SessionClient(api, name, warn, streams=(ours.fileno(), ours.fileno()))) as session, ours:
             carrier.start()
             is_accepted = False
             try:

@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from multiprocessing.connection import wait
 from typing import Final
 
-from loggos.cli.cluster_choice import without_implied_cluster
-from loggos.cli.lock.supervisor import POLL_S, SIGNALS_PER_READ, Outcome, Renewal, Start, Supervisor, forwarded_signals
 from loggos.client.errors import LockLost
 from loggos.client.locking.held import SAFE_SHARE, Held
 from loggos.fleet.runner.kernel import signal_pipe
+from loggos.local.lock_run.supervisor import POLL_S, SIGNALS_PER_READ, Outcome, Renewal, Start, Supervisor, forwarded_signals
 
 _KILL_SHARE: Final = (1 - SAFE_SHARE) / 2  # of the session timeout: half the time from the loss to the earliest expiry
 _KEYBOARD_SIGNALS: Final = (signal.SIGINT, signal.SIGQUIT)
@@ -43,11 +42,16 @@ def end_by_interrupt() -> None:
 
 
 def run_and_release(
-    supervisor: Supervisor, held: Held, command: Sequence[str], session_timeout_s: float, children_s: float | None
+    supervisor: Supervisor,
+    held: Held,
+    command: Sequence[str],
+    variables: Mapping[str, str],
+    session_timeout_s: float,
+    children_s: float | None,
 ) -> Outcome:
     """Run a command while the lock is held, and release the lock once the command's last process has ended."""
     variables = {
-        **without_implied_cluster(),
+        **variables,
         "LOGGOS_LOCK_TOKEN": str(held.token),
         "LOGGOS_LOCK_SEQUENCER": held.sequencer,
         "LOGGOS_LOCK_ZNODE": held.full_path,

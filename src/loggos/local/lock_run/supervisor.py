@@ -21,7 +21,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from multiprocessing import get_context
@@ -29,7 +29,6 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from loggos.cli.exit_codes import warn
 from loggos.client.timeouts import now_s
 from loggos.fleet.runner import kernel
 from loggos.fleet.runner.processes import Process, descendants, read_proc, reap, send_signal
@@ -96,12 +95,13 @@ def forwarded_signals() -> list[signal.Signals]:
 class Supervisor:
     """The handle by which `lock run` uses its supervisor. Creating it forks, so it must precede every thread and connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
         kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
         self._unrelated = [each.pid for each in descendants(os.getpid())]  # a shell's `exec` leaves its children to us
         context = get_context("fork")
         self.connection, other_end = context.Pipe()
-        self._process = context.Process(target=_serve, args=(other_end, self.connection))
+        self._process = context.Process(target=_serve, args=(other_end, self.connection, warn))
         self._process.start()
         other_end.close()
 
@@ -116,7 +116,7 @@ class Supervisor:
             outcome: Outcome = self.connection.recv()
         except (EOFError, ConnectionError):
             self._process.join()
-            stopped = _stop_descendants(min(now_s(), held_until_s) + kill_after_s, self._unrelated)
+            stopped = _stop_descendants(min(now_s(), held_until_s) + kill_after_s, self._warn, self._unrelated)
             error = "the command was stopped, because its supervising process was killed: run it again"
             return Outcome(None, error, stopped=list(stopped.values()))
         return outcome
@@ -127,15 +127,15 @@ class Supervisor:
         self._process.join()
 
 
-def _serve(connection: Connection, parents_end: Connection) -> None:
+def _serve(connection: Connection, parents_end: Connection, warn: Callable[[str], None]) -> None:
     parents_end.close()
     kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
     wakeups = kernel.signal_pipe(signal.SIGCHLD, *forwarded_signals())
     with suppress(EOFError, ConnectionError):  # `lock run` has ended, so there is no process to report to
-        connection.send(_supervise(connection.recv(), connection, wakeups))
+        connection.send(_supervise(connection.recv(), connection, wakeups, warn))
 
 
-def _supervise(start: Start, connection: Connection, wakeups: int) -> Outcome:
+def _supervise(start: Start, connection: Connection, wakeups: int, warn: Callable[[str], None]) -> Outcome:
     if now_s() >= start.held_until_s:
         return Outcome(None)
     try:
@@ -143,7 +143,7 @@ def _supervise(start: Start, connection: Connection, wakeups: int) -> Outcome:
     except OSError as error:
         code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
         return Outcome(code, f"cannot run {start.command[0]!r}: {error.strerror}. Check its path and its permissions")
-    return _Run(start, command.pid, connection, wakeups).supervise()
+    return _Run(start, command.pid, connection, wakeups, warn).supervise()
 
 
 class _UnconfirmedError(Exception):
@@ -153,11 +153,12 @@ class _UnconfirmedError(Exception):
 class _Run:
     """Supervises one started command, and then the descendants that it leaves behind."""
 
-    def __init__(self, start: Start, pid: int, connection: Connection, wakeups: int) -> None:
+    def __init__(self, start: Start, pid: int, connection: Connection, wakeups: int, warn: Callable[[str], None]) -> None:
         self._start = start
         self._pid = pid
         self._connection = connection
         self._wakeups = wakeups
+        self._warn = warn
         self._held_until_s = start.held_until_s
         self._is_running = True  # the command itself; afterwards its pid may be reused
         self._requested_s = -math.inf  # when the last of the _STOP_REQUESTS arrived
@@ -175,12 +176,12 @@ class _Run:
                 self._wait_for_children(self._start.children_s)
                 self._stop_children()
         except BaseException as error:
-            self._stopped |= _stop_descendants(min(now_s(), self._held_until_s) + self._start.kill_after_s)
+            self._stopped |= _stop_descendants(min(now_s(), self._held_until_s) + self._start.kill_after_s, self._warn)
             stopped = list(self._stopped.values())
             if isinstance(error, _UnconfirmedError):
                 return Outcome(None, stopped=stopped)
             if stopped:
-                warn(f"stopped {name_list(stopped)}, because `lock run` has ended and its lock will expire: run it again")
+                self._warn(f"stopped {name_list(stopped)}, because `lock run` has ended and its lock will expire: run it again")
             raise
         return self._outcome(exited[self._pid])
 
@@ -197,7 +198,7 @@ class _Run:
             renewal: Renewal = self._connection.recv()
             self._held_until_s = renewal.held_until_s
             if self._is_running:
-                _pass_on_signals(renewal, self._pid)
+                _pass_on_signals(renewal, self._pid, self._warn)
             for number in (*renewal.signals, *renewal.keyboard_signals):
                 if number in _STOP_REQUESTS and not self._late_signal:
                     self._requested_s = now_s()
@@ -206,7 +207,8 @@ class _Run:
     def _wait_for_children(self, timeout_s: float) -> None:
         exited_s = now_s()
         end_s = exited_s + timeout_s
-        notice = threading.Timer(_NOTICE_S, _show_wait, [timeout_s])  # A terminal can block a write, and this thread must not.
+        # A terminal can block a write, and this thread must not.
+        notice = threading.Timer(_NOTICE_S, _show_wait, [timeout_s, self._warn])
         notice.start()
         try:
             while reap()[1]:
@@ -227,7 +229,7 @@ class _Run:
         kill_at_s = now_s() + _CLEANUP_S
         while reap()[1] and now_s() < kill_at_s:
             self._wait()
-        self._stopped |= _stop_descendants(now_s())
+        self._stopped |= _stop_descendants(now_s(), self._warn)
 
     def _outcome(self, status: int) -> Outcome:
         """Return the outcome of a command that ended with `status`, which is negative after a signal."""
@@ -244,7 +246,7 @@ class _Run:
         return Outcome(status if status >= 0 else 128 - status, error, status == -signal.SIGINT, list(self._stopped.values()))
 
 
-def _show_wait(timeout_s: float) -> None:
+def _show_wait(timeout_s: float, warn: Callable[[str], None]) -> None:
     if os.isatty(2) and (names := _names(descendants(os.getpid()))):
         warn(f"the command has exited; the lock is kept for {name_list(list(names.values()))}, for up to {timeout_s:g} s")
 
@@ -264,7 +266,7 @@ def _signal_all(processes: Sequence[Process], *numbers: int) -> dict[int, str]:
     return names
 
 
-def _pass_on_signals(renewal: Renewal, pid: int) -> None:
+def _pass_on_signals(renewal: Renewal, pid: int, warn: Callable[[str], None]) -> None:
     """Signal the command. The keyboard's signals have missed it only if it made its own process group, as timeout(1) does."""
     for send, numbers in ((os.kill, renewal.signals), (os.killpg, renewal.keyboard_signals)):
         for number in numbers:
@@ -273,7 +275,7 @@ def _pass_on_signals(renewal: Renewal, pid: int) -> None:
             except ProcessLookupError:
                 pass  # it has no group of its own
             except PermissionError:
-                _warn_of_other_user(pid, number)
+                warn(_cannot_signal(pid, number))
 
 
 def _spawn(start: Start) -> subprocess.Popen[Any]:
@@ -301,7 +303,7 @@ def _callers_environment() -> dict[str, str]:
     return environment
 
 
-def _stop_descendants(kill_at_s: float, excluded: Collection[int] = ()) -> dict[int, str]:
+def _stop_descendants(kill_at_s: float, warn: Callable[[str], None], excluded: Collection[int] = ()) -> dict[int, str]:
     """Send SIGTERM to all descendants, and SIGKILL from the time `kill_at_s` on. Return their `_names` when none is left."""
     stopped: dict[int, str] = {}
     for process in descendants(os.getpid(), excluded):
@@ -316,7 +318,7 @@ def _stop_descendants(kill_at_s: float, excluded: Collection[int] = ()) -> dict[
         if now_s() >= kill_at_s:
             stopped |= _signal_all(remaining, signal.SIGKILL)
             if not has_warned and (survivors := [each.pid for each in remaining if _is_of_other_user(each.pid)]):
-                _warn_of_other_user(survivors[0], signal.SIGKILL)
+                warn(_cannot_signal(survivors[0], signal.SIGKILL))
                 has_warned = True
         time.sleep(_STOP_POLL_S)
     return stopped
@@ -330,8 +332,8 @@ def _is_of_other_user(pid: int) -> bool:
     return False
 
 
-def _warn_of_other_user(pid: int, number: int) -> None:
-    warn(
+def _cannot_signal(pid: int, number: int) -> str:
+    return (
         f"cannot send {signal.Signals(number).name} to process {pid}, which belongs to another user and keeps running even "
         "without the lock: send the signal as that user, and next time start `lock run` as that user"
     )

@@ -1,0 +1,77 @@
+"""The first start of a cluster's first node, in a child of `loggos init`, which creates the administrator and join tokens."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from loggos.base.errors import ConfigError, ExitCode, OperationError
+from loggos.client.admin_api import AdminClient
+from loggos.client.membership import call_repeatable, join_command
+from loggos.host.signals import exit_on_stop_signals, stop_signals
+from loggos.local.child_node import ChildNode
+from loggos.local.node_files import INIT_PENDING, NodeFiles
+from loggos.local.node_process import run_node
+from loggos.local.node_settings import as_seen_locally
+from loggos.local.reconfiguration import move_in_profile
+from loggos.local.security import ensure_admin_profile
+from loggos.node.config import NodeConfig
+
+_JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
+
+
+@contextmanager
+def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool) -> Iterator[ChildNode]:
+    """A context manager that runs a node in a child process. It waits until the node accepts clients, and yields the child.
+
+    Leaving the block, or a signal such as SIGTERM, stops the node.
+    """
+    lifeline, lifeline_writer = os.pipe()
+
+    def run(report_to: int) -> int:
+        os.close(lifeline_writer)
+        exit_on_stop_signals(is_graceful=True)
+        return run_node(config, report_to, quiet=quiet, lifeline=lifeline)
+
+    child = ChildNode(config)
+    child.fork(run)
+    os.close(lifeline)
+    handlers = {number: signal.signal(number, lambda *_: sys.exit(ExitCode.OK)) for number in stop_signals()}
+    try:
+        while child.is_starting:
+            for warning in child.read_messages():
+                warn(warning)
+        if child.error:
+            raise ConfigError(child.error) if child.is_config_error else OperationError(child.error)
+        child.close_pipe()
+        yield child
+    finally:
+        if child.pid:
+            with suppress(ProcessLookupError, ChildProcessError):  # it was reaped just before a signal arrived
+                os.kill(child.pid, signal.SIGTERM)
+                wait_for_exit(child)
+        os.close(lifeline_writer)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def wait_for_exit(child: ChildNode) -> int:
+    """Wait until the node's process has ended, and return its exit code. A signal counts as a failure."""
+    code = os.waitstatus_to_exitcode(os.waitpid(child.pid, 0)[1])
+    child.pid = 0
+    return code if code >= 0 else ExitCode.FAILED
+
+
+def finish_founding(files: NodeFiles, config: NodeConfig) -> list[str]:
+    """Write the administrator's profile, and return commands with which other machines join. The node must be running."""
+    local = as_seen_locally(config)
+    profile = ensure_admin_profile([local], files.admin_profile)
+    move_in_profile(files.admin_profile, local, config)
+    api = AdminClient(profile.consoles, profile)
+    commands = [join_command(call_repeatable(api, "members/token")) for _ in range(_JOIN_COMMANDS)]
+    files.write(INIT_PENDING, None)
+    return commands

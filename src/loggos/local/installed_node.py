@@ -1,0 +1,130 @@
+"""The procedures that install, restart and purge this machine's node, made of the steps in installation.py and firewall/."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from loggos.base.errors import ConfigError, OperationError
+from loggos.client.admin_api import AdminClient
+from loggos.fleet.runner.client import shut_down_runner
+from loggos.host.child import lock_holders
+from loggos.local import installation
+from loggos.local.backup_folder import close_all_to_node
+from loggos.local.firewall.inputs import SETTINGS_FILE, Settings, read_settings
+from loggos.local.firewall.unit import apply_settings
+from loggos.local.node_files import NodeFiles
+from loggos.local.node_settings import as_seen_locally, validated
+from loggos.local.own_node import OwnNode
+from loggos.local.ownership import data_entries, runner_entries
+from loggos.local.prepare import started_config
+from loggos.local.restart_turn import NoTurnError, RestartTurn
+from loggos.local.systemctl import NODE, show
+from loggos.local.units import Units
+from loggos.node.config import NodeConfig, read
+
+
+def install(files: NodeFiles, units: Units, directory: Path, *, no_firewall: bool) -> None:
+    """Write and enable the node's units in `directory`, without starting them."""
+    installation.check_layout(units)
+    _set_up_firewall(files, directory, starts=False, no_firewall=no_firewall)
+    installation.write_units(units, directory)
+
+
+def install_and_start(files: NodeFiles, units: Units, directory: Path, warn: Callable[[str], None], *, no_firewall: bool) -> bool:
+    """Write and start the node's units, and return whether a trial task has run. Raises OperationError if the start fails."""
+    installation.check_startable(units)
+    _set_up_firewall(files, directory, starts=True, no_firewall=no_firewall)
+    return _restart(units, directory, warn, keeps_tasks=True)
+
+
+def restart(
+    files: NodeFiles, directory: Path, warn: Callable[[str], None], *, keep_tasks: bool, force: bool, timeout_ms: int
+) -> tuple[NodeConfig, bool]:
+    """Restart the node once the cluster can spare it, and return its configuration and whether a trial task has run.
+
+    Raises OperationError if the node gets no turn within `timeout_ms`, or does not start.
+    """
+    installation.check_installable(files.config, files.data, directory, starts=True)
+    config = installation.configure_for_systemd(files, validated(read(files.config), files), is_system_wide=True)
+    units = Units(files.config, config, os.geteuid())
+    installation.check_startable(units)
+    if keep_tasks and installation.is_runner_outdated(units, directory):
+        raise ConfigError("the runner's unit has changed, so its tasks must restart too: omit --keep-tasks")
+    is_up = show(NODE, "ActiveState") == "active"
+    turn = RestartTurn(_own_api(files, config), config.id, warn)
+    try:
+        with turn.held(timeout_ms / 1000) if is_up and not force else nullcontext():
+            _set_up_firewall(files, directory, starts=True)
+            has_run_trial = _restart(units, directory, warn, keeps_tasks=keep_tasks)
+    except NoTurnError as error:
+        message = f"nothing was restarted, because the cluster cannot spare this node: {error}. Fix that, or add --force"
+        raise OperationError(message) from None
+    if has_run_trial and (force or not is_up):
+        turn.release()  # of an earlier restart that has failed
+    return config, has_run_trial
+
+
+def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_firewall: bool = False) -> None:
+    """Apply the owner's choice. Without one, only a first installation gets the firewall: clients may rely on an open port."""
+    settings = read_settings(files.directory) or Settings(is_on=None)
+    if no_firewall or (settings.is_on is None and not (directory / NODE).exists()):
+        settings = replace(settings, is_on=not no_firewall)
+    if directory == installation.SYSTEM_UNITS and settings.is_on is not None:
+        apply_settings(files, settings, starts=starts)
+
+
+def _restart(units: Units, directory: Path, warn: Callable[[str], None], *, keeps_tasks: bool) -> bool:
+    """Restart the node under these units, and return whether a trial task has run on it."""
+    # Neither a lost terminal nor SIGTERM may leave the runner stopped.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        installation.restart(units, directory, keeps_tasks=keeps_tasks)
+        if not units.fleet:
+            return False
+        if obstacle := OwnNode(as_seen_locally(units.config)).run_trial_task():
+            warn(f"no trial task was run, because {obstacle}")
+    except installation.StartError as error:
+        raise OperationError(str(error)) from None
+    return not obstacle
+
+
+def _own_api(files: NodeFiles, config: NodeConfig) -> AdminClient:
+    """Return a client that reaches the node both before and after a restart that changes its address or port."""
+    api = OwnNode(as_seen_locally(config)).api
+    with suppress(ConfigError):
+        running = as_seen_locally(validated(read(started_config(files.config)), files))
+        return api.at(list(dict.fromkeys([running.admin_address, *api.consoles])))
+    return api
+
+
+def return_runner_to_node(files: NodeFiles) -> None:
+    """Let the node start its own runner, in case that it runs in the foreground next."""
+    table = read(files.config)
+    if table.get("fleet", {}).pop("runner", None):
+        files.write_config(table)
+
+
+def purge(files: NodeFiles, units: Units, warn: Callable[[str], None]) -> None:
+    """Delete what Loggos has stored, and the directories that this leaves empty. The configuration goes last, for a retry."""
+    if lock_holders(str(files.data)):
+        raise ConfigError(f"nothing was deleted, because a node still uses {files.data}: stop it first")
+    directories = [files.data, files.directory]
+    if units.fleet:
+        shut_down_runner(units.fleet.directory)
+        directories.append(Path(units.fleet.directory))
+        installation.delete(runner_entries(directories[-1]))
+    close_all_to_node()
+    installation.delete(
+        [*data_entries(files.data), started_config(files.config), files.directory / SETTINGS_FILE, *files.entries()]
+    )
+    for directory in directories:
+        with suppress(OSError):  # it is a mount point, or holds other files
+            directory.rmdir()
+        if left := sorted(path.name for path in directory.glob("*") if path.name != "lost+found"):
+            warn(f"{directory} stays, because it holds files that are not the node's, such as {left[0]}")
