@@ -1,11 +1,11 @@
 """A service that has finished its own rollout, and crashes while its release waits for another."""
 
 import pytest
-from tests.fleet.controller.test_trials import crash
-from tests.fleet.machine.test_releases import SETTLE, Shop, shop
 
 from loggos.fleet.state.applications import Deploy
 from loggos.fleet.state.commands import EndTrial
+from tests.fleet.controller.test_trials import crash
+from tests.fleet.machine.test_releases import SETTLE, Shop, shop
 
 
 @pytest.mark.parametrize(("worker", "states"), [("serve 2", "done failed"), ("serve", "done done")])

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+
 from tests.fleet.images.test_registry import web_archive
 from tests.fleet.nginx_image import has_registry, push, registry
 from tests.reserved_ports import free_ports

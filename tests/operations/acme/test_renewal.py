@@ -8,15 +8,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
-from tests.fleet.pebble import HAS_PEBBLE, RECENT_PEBBLE, running_pebble
-from tests.operations.acme.test_orders import DAY_MS, Node, World, responding
-from tests.reserved_ports import free_ports
 
 from loggos.operations.acme.accounts import Account
 from loggos.operations.acme.ca_client import renewal_id
 from loggos.operations.acme.renewal import informed, uninformed
 from loggos.operations.certificates.state import HOUR_MS, OrderError, Renewal, Window, account_name
 from loggos.operations.certificates.views import ordered_view
+from tests.fleet.pebble import HAS_PEBBLE, RECENT_PEBBLE, running_pebble
+from tests.operations.acme.test_orders import DAY_MS, Node, World, responding
+from tests.reserved_ports import free_ports
 
 
 @pytest.fixture(scope="module")

@@ -7,10 +7,6 @@ import urllib.request
 from contextlib import ExitStack
 
 import pytest
-from tests.fleet.running import RunningFleet
-from tests.operations.capacity.months import GIB, tables
-from tests.operations.monitored import CAUSES, monitored, table_errors
-from tests.waiting import wait_for
 
 from loggos.fleet.api.forecasts import DAY_S, PlanInputs
 from loggos.fleet.history.merge import Point
@@ -22,6 +18,10 @@ from loggos.operations.checks.duty import FAILURES_TOLERATED, FINDINGS_MAX, Slow
 from loggos.operations.checks.groups import GroupLagCheck, Position, Sample
 from loggos.operations.checks.tables import check_tables, unreadable
 from loggos.operations.checks.target import Target
+from tests.fleet.running import RunningFleet
+from tests.operations.capacity.months import GIB, tables
+from tests.operations.monitored import CAUSES, monitored, table_errors
+from tests.waiting import wait_for
 
 
 def lag_findings(positions, has_members=True, found=()):

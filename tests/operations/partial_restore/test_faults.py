@@ -12,11 +12,6 @@ from types import SimpleNamespace
 import psutil
 import pytest
 from confluent_kafka import Producer
-from tests.chaos.releases import released
-from tests.cli.kit import LOGGOS, environment
-from tests.operations.partial_restore.test_end_to_end import DEADLINE_S, reader, records
-from tests.reserved_ports import reserved_base
-from tests.skip_ledger import has_released_commit
 
 from loggos import connect
 from loggos.client import kafka_admin
@@ -25,6 +20,11 @@ from loggos.operations.partial_restore.topics import restore_topic
 from loggos.protocols.kafka.client import Kafka
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster
+from tests.chaos.releases import released
+from tests.cli.kit import LOGGOS, environment
+from tests.operations.partial_restore.test_end_to_end import DEADLINE_S, reader, records
+from tests.reserved_ports import reserved_base
+from tests.skip_ledger import has_released_commit
 
 pytestmark = [pytest.mark.process, pytest.mark.full]
 NOISE = random.Random(1).randbytes(1 << 20)
