@@ -1,6 +1,6 @@
 """Curator keeps its chroot across the loss of a session, however the cluster was started.
 
-Its older releases drop the chroot if /zookeeper/config has client addresses (docs/decisions/machines.md).
+Its older releases drop the chroot if /zookeeper/config has client addresses (docs/decisions/coordination.md).
 """
 
 import subprocess

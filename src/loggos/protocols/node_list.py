@@ -1,4 +1,4 @@
-"""How a ZooKeeper client learns the other nodes. /zookeeper/config cannot list them (docs/decisions/machines.md)."""
+"""How a ZooKeeper client learns the other nodes. /zookeeper/config cannot list them (docs/decisions/coordination.md)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Each partition is copied in order to the partition with the same number. The records and a checkpoint, which records how far the
 copy has got, commit in one Kafka transaction at the target, so an interrupted mirror resumes without duplicates.
-docs/decisions/coordination.md has the reasons.
+docs/decisions/streams.md has the reasons.
 """
 
 from importlib.util import find_spec

@@ -19,7 +19,7 @@ PORT_MAX: Final = 65_535
 def members_text(nodes: Mapping[NodeId, NodeInfo], client_addresses: Mapping[NodeId, str] | None, version: int = 0) -> bytes:
     """Return the content of /zookeeper/config in ZooKeeper's format. `version` is the log slot of the last change of members.
 
-    `client_addresses` is None unless they are to be published (docs/decisions/machines.md). Curator connects only to
+    `client_addresses` is None unless they are to be published (docs/decisions/coordination.md). Curator connects only to
     the addresses that are listed, so the text is empty until all are known. It is also empty for a single node, as for a
     standalone server. ZooKeeper's format has two peer ports, which must differ. Loggos has only one, so the second is a
     placeholder that is never dialled.
