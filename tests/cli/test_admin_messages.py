@@ -4,9 +4,9 @@ import pytest
 
 from loggos.base.errors import ConfigError
 from loggos.cli.backup import _local_configs
-from loggos.cli.cluster_choice import managed_target, using
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
-from loggos.cli.framework import DEFAULT_CLUSTER
+from loggos.cli.framework import DEFAULT_CHOICE
 from loggos.cli.init_cluster import StartOptions
 from loggos.cli.join import join, parse_admin_address
 from loggos.client.admin_api import AdminClient
@@ -38,12 +38,23 @@ def test_an_unsecured_node_of_this_machine_is_used_only_if_no_cluster_is_named(t
     prepare_founder(files, MachineOptions("127.0.0.1", reserved_base(1)))
     files.write_config({key: value for key, value in read(files.config).items() if key != "security"})
     with variables(LOGGOS_NODE_DIR=str(files.directory)):
-        own = AdminOptions(DEFAULT_CLUSTER).client()
+        own = AdminOptions(DEFAULT_CHOICE).client()
         assert own.profile is None and own.consoles[0].startswith("127.0.0.1:")
-        with using(Target(DEFAULT_CLUSTER, Source.ARGUMENT)):  # or `erase` would act on the node's cluster in place of this one
-            assert managed_target(DEFAULT_CLUSTER).source is Source.ARGUMENT
+        typed = ClusterChoice.of(Target(source=Source.ARGUMENT))
+        assert typed.managed.source is Source.ARGUMENT, "or `erase` would act on the node's cluster in place of this one"
         with pytest.raises(ConfigError, match="node is not secured, so it has no users"):
             AdminOptions().secured_client()
+
+
+def test_an_error_names_this_machines_node_if_that_replaced_the_default_address(tmp_path):
+    files = NodeFiles.locate(tmp_path / "data")
+    prepare_founder(files, MachineOptions("127.0.0.1", reserved_base(1)))
+    with (
+        variables(LOGGOS_NODE_DIR=str(files.directory)),
+        pytest.raises(ConnectError, match="from this machine's node in"),
+        DEFAULT_CHOICE.explaining_errors() as choice,
+    ):
+        AdminOptions(choice).client().call("members/list")
 
 
 def test_a_node_without_a_console_is_not_replaced_by_the_default_address(tmp_path):

@@ -109,18 +109,18 @@ def test_a_wrong_port_is_named(cluster: Cluster) -> None:
     addresses = {name: service["address"] for name, service in services(cluster).items()}
     for name, protocol in (("kafka", "Kafka"), ("webhdfs", "HTTP"), ("console", "HTTP")):
         with pytest.raises(UnreachableError, match=f"the port speaks {protocol}, not ZooKeeper. Give --cluster"):
-            require_cluster(addresses[name])
+            require_cluster(addresses[name], None)
     with pytest.raises(UnreachableError, match=r"the port speaks ZooKeeper, not Kafka\. Give --kafka"):
-        require_brokers(addresses["zookeeper"])
+        require_brokers(addresses["zookeeper"], None)
     for name in ("peer", "replicas", "blocks"):
         with pytest.raises(UnreachableError):
-            require_cluster(addresses[name])
+            require_cluster(addresses[name], None)
     loggos("fs", "ls", "--cluster", addresses["webhdfs"])  # a command asks that port for the right one
 
 
 def test_one_responding_address_is_enough(cluster: Cluster, closed: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        require_cluster(f"{closed},127.0.0.1:{silent.getsockname()[1]},{cluster.hosts}/chroot")
+        require_cluster(f"{closed},127.0.0.1:{silent.getsockname()[1]},{cluster.hosts}/chroot", None)
 
 
 def test_a_missing_service_and_a_missing_leader_are_named() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import io
+import os
 import shlex
 import signal
 import socket
@@ -21,6 +22,7 @@ import loggos
 from loggos.cli.cluster import announce
 from loggos.cli.context import add as add_context
 from loggos.cli.exit_codes import situation_of
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, run_command
 from loggos.cli.main import build_app
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.locking.sequencer import Sequencer
@@ -287,6 +289,48 @@ def test_a_context_redirects_nothing_that_names_a_server(cluster, other, closed,
         for variable in ("LOGGOS_TASK", "PYTEST_CURRENT_TEST", "PYTEST_VERSION"):
             with kit.variables(**{variable: "1"}):
                 assert resolve(None, None, may_imply=True).source is not Source.CONTEXT
+
+
+@pytest.mark.parametrize("way", ORIGINS)
+def test_a_command_receives_its_cluster_and_the_environment_stays_unchanged(way, cluster, closed, tmp_path):
+    app = typer.Typer()
+    seen = []
+
+    @app.command()
+    def observe(cluster: ClusterOption = DEFAULT_CHOICE):
+        seen.append((cluster.hosts, cluster.profile is not None, dict(os.environ)))
+
+    with shell(tmp_path), named(way, cluster, load_profile(cluster.profile), closed) as run_named:
+        before = dict(os.environ)
+        assert run_command(app, run_named.flags, "observe") == 0
+    assert seen == [(cluster.hosts, True, before)]
+
+
+CONNECTING_JOB = """
+import loggos
+
+@loggos.job
+class where:
+    def map(self, line):
+        with loggos.connect() as cluster:
+            yield cluster.fs.cluster, cluster.fs.profile.user
+"""
+
+
+@pytest.mark.parametrize(("way", "engine"), [("profile", "inline"), ("profile", "local"), ("context", "local")])
+def test_a_jobs_code_connects_to_the_chosen_cluster(way, engine, cluster, closed, tmp_path):
+    (tmp_path / "where.py").write_text(CONNECTING_JOB)
+    output = f"/where-{way}-{engine}"
+    with shell(tmp_path), named(way, cluster, load_profile(cluster.profile), closed) as run_named:
+        line = f"job run where.py:where --input file --output loggos://{output} --engine {engine} --workers 1"
+        kit.loggos(*line.split(), *run_named.flags)
+        assert run_named(f"fs cat {output}/part-*") == (0, f"{cluster.hosts}\tadmin\n")
+
+
+def test_a_command_under_a_lock_finds_the_profile_that_was_typed(cluster, closed, tmp_path):
+    with shell(tmp_path), named("profile", cluster, load_profile(cluster.profile), closed) as run_named:
+        done = kit.loggos("lock", "run", "/typed", *run_named.flags, "--", "printenv", "LOGGOS_PROFILE")
+    assert done.stdout.decode() == f"{tmp_path / 'own.profile'}\n"
 
 
 def test_contexts_are_added_switched_and_removed(closed, tmp_path):

@@ -55,15 +55,15 @@ def test_one_address_is_enough_for_the_cluster() -> None:
         reported = {"node": 2, "nodes": {"10": "", "2": "127.0.0.1:1", "1": f"{HOST}:{other}"}}
         console = stack.enter_context(answering(**{"GET ": page(json.dumps(reported).encode())}))
         named = f"localhost:{stack.enter_context(answering(srvr=SRVR, conf=conf(console)))}"
-        assert cluster_addresses(named, TIMEOUT_S) == [f"{HOST}:{other}", named]
-        answers = cluster_status(named, TIMEOUT_S)
+        assert cluster_addresses(named, None, TIMEOUT_S) == [f"{HOST}:{other}", named]
+        answers = cluster_status(named, None, TIMEOUT_S)
         assert [(answer["address"], answer["mode"]) for answer in answers] == [
             (f"{HOST}:{other}", "follower"),
             (named, "follower"),
         ]
-        assert [answer["address"] for answer in cluster_status(named, TIMEOUT_S, only=True)] == [named]
+        assert [answer["address"] for answer in cluster_status(named, None, TIMEOUT_S, only=True)] == [named]
         both = f"{named}, {HOST}:{other}"
-        assert [answer["address"] for answer in cluster_status(both, TIMEOUT_S)] == both.split(", "), "several: just those"
+        assert [answer["address"] for answer in cluster_status(both, None, TIMEOUT_S)] == both.split(", "), "several: just those"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_one_address_is_enough_for_the_cluster() -> None:
 )
 def test_a_console_that_makes_no_sense_is_as_none(text: bytes) -> None:
     with answering(**{"GET ": page(text)}) as console, answering(conf=conf(console)) as port:
-        assert cluster_addresses(f"{HOST}:{port}", TIMEOUT_S) == [f"{HOST}:{port}"]
+        assert cluster_addresses(f"{HOST}:{port}", None, TIMEOUT_S) == [f"{HOST}:{port}"]
 
 
 @pytest.mark.parametrize(
@@ -89,17 +89,17 @@ def test_a_console_that_makes_no_sense_is_as_none(text: bytes) -> None:
 )
 def test_a_node_that_tells_nothing_is_asked_alone(words: dict[str, bytes]) -> None:
     with answering(**words) as port:
-        assert cluster_addresses(f"{HOST}:{port}", TIMEOUT_S) == [f"{HOST}:{port}"]
+        assert cluster_addresses(f"{HOST}:{port}", None, TIMEOUT_S) == [f"{HOST}:{port}"]
 
 
 def test_a_console_that_speaks_no_http_is_as_none() -> None:
     with answering(**{"GET ": b"what?\r\n\r\n"}) as console, answering(conf=conf(console)) as port:
-        assert cluster_addresses(f"{HOST}:{port}", TIMEOUT_S) == [f"{HOST}:{port}"]
+        assert cluster_addresses(f"{HOST}:{port}", None, TIMEOUT_S) == [f"{HOST}:{port}"]
 
 
 def test_no_address_at_all() -> None:
     with pytest.raises(ConfigError, match="--cluster names no address"):
-        cluster_status(" , ", TIMEOUT_S)
+        cluster_status(" , ", None, TIMEOUT_S)
 
 
 @pytest.mark.parametrize(("named", "meant"), [("localhost", "localhost:2181"), ("::1", "[::1]:2181"), ("a:3", "a:3")])
@@ -109,18 +109,18 @@ def test_a_host_alone_is_at_the_port_of_every_client(named: str, meant: str) -> 
 
 def test_what_is_no_address_is_refused_with_one_for_clients() -> None:
     with pytest.raises(ConfigError, match=r"'localhost:x' is not host:port: write for example 127\.0\.0\.1:2181$"):
-        cluster_status("localhost:x", TIMEOUT_S)
+        cluster_status("localhost:x", None, TIMEOUT_S)
 
 
 def test_a_port_that_takes_connections_and_says_nothing_is_distinguished_from_none() -> None:
     with socket.create_server((HOST, 0)) as server:
-        (answer,) = cluster_status(f"{HOST}:{server.getsockname()[1]}", 0.05, only=True)
+        (answer,) = cluster_status(f"{HOST}:{server.getsockname()[1]}", None, 0.05, only=True)
     assert "or this is another port" in answer["error"]
 
 
 def test_a_node_without_a_leader_is_distinguished_from_one_that_is_down() -> None:
     with answering(srvr=b"This ZooKeeper instance is not currently serving requests\n") as port:
-        (answer,) = cluster_status(f"{HOST}:{port}", TIMEOUT_S, only=True)
+        (answer,) = cluster_status(f"{HOST}:{port}", None, TIMEOUT_S, only=True)
     assert "has no leader" in answer["error"]
 
 
@@ -128,12 +128,12 @@ def test_a_node_without_a_leader_is_distinguished_from_one_that_is_down() -> Non
 def test_a_crash_loop_shows_in_the_exit_code(crash_looping: bool, code: int) -> None:
     status = {"processes": {"data": {"runs": True, "starts": 4, "why": "killed"}}, "crash_looping": crash_looping}
     with answering(**{"GET ": page(json.dumps(status).encode())}) as console, answering(srvr=SRVR, conf=conf(console)) as port:
-        assert exit_code(cluster_status(f"{HOST}:{port}", TIMEOUT_S, only=True)) == code
+        assert exit_code(cluster_status(f"{HOST}:{port}", None, TIMEOUT_S, only=True)) == code
 
 
 def test_a_crash_loop_shows_although_the_console_is_unreachable(capsys: pytest.CaptureFixture[str]) -> None:
     with answering() as console, answering(srvr=SRVR + b"Data process crash loop: killed\n", conf=conf(console)) as port:
-        answers = cluster_status(f"{HOST}:{port}", TIMEOUT_S)
+        answers = cluster_status(f"{HOST}:{port}", None, TIMEOUT_S)
     assert exit_code(answers) == 1
     show_status(answers)
     assert "its data process is in a crash loop: killed" in capsys.readouterr().out

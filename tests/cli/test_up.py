@@ -287,7 +287,7 @@ def test_a_crash_loop_at_the_start_shows_in_up_in_status_and_in_the_probes(tmp_p
             assert process.stderr is not None
             line = process.stderr.readline()
             assert "node 1: its data process is in a crash loop" in line and "blocks" in line
-            assert status_code(answers := cluster_status(f"{HOST}:{base}", DEADLINE_S)) == 1 and "error" not in answers[0]
+            assert status_code(answers := cluster_status(f"{HOST}:{base}", None, DEADLINE_S)) == 1 and "error" not in answers[0]
             assert "blocks" in answers[0]["crash_loop"], "srvr reports it, too"
             for page, code in (("/health", 200), ("/health/streams", 503), ("/health/files", 503)):
                 with closing(HTTPConnection(HOST, ports_of(base, 1).console, timeout=DEADLINE_S)) as console:
@@ -337,7 +337,9 @@ def test_status_of_any_node_is_that_of_the_cluster(tmp_path: Path) -> None:
     with running(tmp_path, "--no-fleet", "--ephemeral", "--base-port", str(base_port())) as (_, description):
         addresses = [node["zookeeper"] for node in description["nodes"]]
         for address in addresses:
-            answers = wait_for(lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found, "all are heard of")
+            answers = wait_for(
+                lambda at=address: len(found := cluster_status(at, None, DEADLINE_S)) == 3 and found, "all are heard of"
+            )
             assert [answer["address"] for answer in answers] == addresses
         followers = [place for place in range(3) if answers[place]["mode"] == "follower"]
         assert len(followers) == 2 and [answer["mode"] for answer in answers].count("leader") == 1
@@ -345,10 +347,10 @@ def test_status_of_any_node_is_that_of_the_cluster(tmp_path: Path) -> None:
         victim = psutil.Process(description["nodes"][dead]["pid"])
         victim.kill()
         wait_gone([victim])
-        reported = cluster_status(addresses[followers[1]], DEADLINE_S)
+        reported = cluster_status(addresses[followers[1]], None, DEADLINE_S)
         assert ["error" in answer for answer in reported] == [place == dead for place in range(3)]
         reported_by = addresses[followers[1]]
-        wait_for(lambda: admin_page(reported_by, DEADLINE_S).get("away") == [dead + 1], "the console tells of it")
+        wait_for(lambda: admin_page(reported_by, None, DEADLINE_S).get("away") == [dead + 1], "the console tells of it")
 
 
 def test_people_see_who_does_not_serve(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,6 +15,7 @@ from loggos.admin.api.routes import ROUTES
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
 from loggos.cli import grants, secure, users
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError
 from loggos.client.admin_api import AdminClient, AdminError
@@ -126,12 +127,12 @@ def test_a_number_that_no_log_command_can_hold_is_refused(secured):
 
 def test_a_command_with_a_nodes_secrets_finds_the_console_of_the_cluster_that_it_names(secured, tmp_path):
     cluster = ",".join(secured.admin.cluster)
-    api = AdminOptions(secrets=Path(secured.ca_file).parent, cluster=cluster).client()
+    api = AdminOptions(secrets=Path(secured.ca_file).parent, cluster=ClusterChoice(cluster)).client()
     assert api.consoles == secured.admin.consoles
     assert api.call("backup/node") == 1
     SecretsDirectory(tmp_path).create("other", 1_800_000_000)
     with pytest.raises(CommandError, match="cannot connect to"):
-        AdminOptions(secrets=tmp_path, cluster=cluster).client()
+        AdminOptions(secrets=tmp_path, cluster=ClusterChoice(cluster)).client()
 
 
 def test_a_grant_for_an_administrator_is_reported_as_having_no_effect(secured, capsys):

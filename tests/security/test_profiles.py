@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from loggos import DistributedLock
 from loggos.base.errors import ConfigError
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, run_command
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, run_command
 from loggos.client.cluster import DEFAULT_HOSTS, make_session
+from loggos.client.resolver.target import DEFAULT_CLUSTER
 from loggos.jobs.shipping import pickle_by_value
 from loggos.security.certificates import create_authority
 from loggos.security.profile import Profile, load_profile
@@ -103,8 +104,8 @@ def test_a_profile_replaces_only_an_address_that_was_left_out(path):
     chosen = []
 
     @app.command()
-    def choose(cluster: ClusterOption = DEFAULT_CLUSTER):
-        chosen.append(cluster)
+    def choose(cluster: ClusterOption = DEFAULT_CHOICE):
+        chosen.append(cluster.hosts)
 
     run_command(app, ["--profile", str(path), "--cluster", DEFAULT_CLUSTER], "choose")
     run_command(app, ["--profile", str(path)], "choose")

@@ -19,11 +19,10 @@ from loggos.base.sizes import format_size
 from loggos.cli.backup_drill import drill, print_protections, protection_keys, read_protections, status
 from loggos.cli.backup_output import Url, conclude, format_time, unwind_on_stop_signals, working
 from loggos.cli.backup_schedule import dismiss, schedule_app
-from loggos.cli.cluster_choice import names_cluster
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.framework import (
-    DEFAULT_CLUSTER,
+    DEFAULT_CHOICE,
     ClusterOption,
     CommandGroup,
     JsonOption,
@@ -255,7 +254,7 @@ def restore(
     path: PathOption = None,
     table: TableOption = None,
     target: AsOption = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Start a new cluster from a backup, or bring back one topic, path or table.
@@ -381,7 +380,7 @@ def reported(step: str, url: str, admin: AdminOptions) -> Iterator[Report]:
             location = location_of(url)
             if step != "verify":
                 keep_owner(Path(location))
-            is_named = admin.profile or admin.address or admin.secrets or names_cluster(admin.cluster)
+            is_named = admin.profile or admin.address or admin.secrets or admin.cluster.is_named
             has_cluster = step == "backup" or is_named or own_node_directory()
             if has_cluster and (report.damage or not report.is_partial):
                 api = admin.client()

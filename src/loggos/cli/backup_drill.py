@@ -16,7 +16,6 @@ from loggos.base.durations import duration
 from loggos.base.errors import ConfigError
 from loggos.cli.backup_output import format_time, unwind_on_stop_signals, working
 from loggos.cli.backup_schedule import find_schedule
-from loggos.cli.cluster_choice import managed_target
 from loggos.cli.connection import AdminOptions
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
@@ -83,7 +82,7 @@ def _drill_here(
     drills = {}
     for each in _chosen(sorted(backup.databases), database, f"backup {backup.manifest.name}"):
         named = lambda step, done, total, each=each: progress(f"{each}: {step}", done, total)
-        drills[each] = backup.run(each, managed_target(admin.cluster).hosts, api.profile, named)
+        drills[each] = backup.run(each, admin.cluster.managed.hosts, api.profile, named)
         if backup.is_newest:
             with suppress(AdminError):  # A node of release 0.17 or earlier lacks the route, and has refused the drill too.
                 api.call("backup/drilled", location=repository.location, database=each, drill=drills[each])

@@ -15,9 +15,9 @@ from typer import Argument, Option
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.base.task_identity import task_cluster, task_kafka_settings
-from loggos.cli.cluster_choice import KAFKA_VARIABLE, current_target
+from loggos.cli.cluster_choice import KAFKA_VARIABLE, NO_CHOICE, ClusterChoice
 from loggos.cli.exit_codes import CommandError, Situation
-from loggos.cli.framework import ADDRESSES, CLUSTER_FLAG, OptionGroup, current_profile
+from loggos.cli.framework import ADDRESSES, ClusterOption, OptionGroup
 from loggos.cli.probe import node_configuration, parse_cluster, require_brokers, require_cluster, require_service
 from loggos.cli.record_options import KafkaConfigOption, read_kafka_config
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
@@ -32,10 +32,8 @@ _KAFKA_HELP = f"Address of any broker, of Loggos or another Kafka [default: ${KA
 TopicName = Annotated[str, Argument(metavar="TOPIC", help="Name of the topic")]
 
 
-def kafka_settings(config: Path | None, option: str = "--kafka-config") -> dict[str, str]:
-    """Return the librdkafka settings in the file of --kafka-config, or else those of the profile."""
-    if config is None:
-        return librdkafka_settings(current_profile())
+def kafka_settings(config: Path, option: str = "--kafka-config") -> dict[str, str]:
+    """Return the librdkafka settings in the file of --kafka-config."""
     return {name: value for name, value in read_kafka_config(config, option).items() if name != "bootstrap.servers"}
 
 
@@ -53,37 +51,37 @@ def require_configured(servers: str, settings: dict[str, str]) -> str:
     return servers
 
 
-def brokers_of(cluster: str) -> str:
+def brokers_of(cluster: ClusterChoice) -> str:
     """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
     from loggos.cli.status import admin_page
 
-    addresses = parse_cluster(cluster)
-    require_cluster(",".join(addresses))
+    addresses = parse_cluster(cluster.hosts)
+    require_cluster(",".join(addresses), cluster.profile)
 
     def from_admin_ports() -> list[str]:
         registrations: list[dict[str, Any]] = []
         for address in addresses:
-            registrations = registrations or admin_page(address, STATUS_TIMEOUT_MS / 1000).get("parts", [])
+            registrations = registrations or admin_page(address, cluster.profile, STATUS_TIMEOUT_MS / 1000).get("parts", [])
         return [each["addresses"]["kafka"] for each in registrations if "kafka" in each["addresses"]]
 
     def from_client_ports() -> list[str]:
-        nodes = [node_configuration(address, STATUS_TIMEOUT_MS / 1000) for address in addresses]
+        nodes = [node_configuration(address, cluster.profile, STATUS_TIMEOUT_MS / 1000) for address in addresses]
         return [node["kafka"] for node in nodes if "kafka" in node and not node["kafka"].endswith(":0")]
 
     # An admin port lists all brokers, but may be unreachable. A secured one refuses most users, and audits each refusal.
-    is_secured = current_profile() is not None
+    is_secured = cluster.profile is not None
     servers = (from_client_ports() or from_admin_ports()) if is_secured else (from_admin_ports() or from_client_ports())
     if not servers:
-        require_service(cluster, "kafka")
-        raise Situation.NO_CLUSTER.error(address=cluster, reason="its nodes respond too slowly", option="--cluster")
-    return require_brokers(",".join(servers))
+        require_service(cluster.hosts, cluster.profile, "kafka")
+        raise Situation.NO_CLUSTER.error(address=cluster.hosts, reason="its nodes respond too slowly", option="--cluster")
+    return require_brokers(",".join(servers), cluster.profile)
 
 
 @dataclass(frozen=True)
 class BrokerOptions(OptionGroup):
     """The brokers of a command: those of its cluster, or of another Kafka."""
 
-    cluster: Annotated[str | None, CLUSTER_FLAG] = None  # None if other brokers are named
+    cluster: ClusterOption = NO_CHOICE  # it has no addresses if other brokers are named
     kafka: Annotated[str | None, Option("--kafka", metavar=ADDRESSES, help=_KAFKA_HELP)] = None
     kafka_config: KafkaConfigOption = None
 
@@ -92,23 +90,23 @@ class BrokerOptions(OptionGroup):
         """The brokers' addresses. Raises CommandError if none can be reached."""
         config = self.kafka_config
         named = self.kafka
-        if self.cluster is None and named is None:
+        if not (self.cluster.hosts or self.cluster.is_named) and named is None:
             named = (read_kafka_config(config).get("bootstrap.servers") if config else None) or os.environ.get(KAFKA_VARIABLE)
         if named:
-            return require_configured(named, self.settings) if config else require_brokers(named)
+            return require_configured(named, self.settings) if config else require_brokers(named, self.cluster.profile)
         if config:
             raise ConfigError("--kafka-config is for other brokers than the cluster's: name them with --kafka")
-        return brokers_of(current_target().hosts if self.cluster is None else self.cluster)
+        return brokers_of(self.cluster.at(self.cluster.hosts or self.cluster.target.hosts))
 
     @property
     def settings(self) -> dict[str, str]:
         """The librdkafka settings with which to connect."""
-        return kafka_settings(self.kafka_config)
+        return kafka_settings(self.kafka_config) if self.kafka_config else librdkafka_settings(self.cluster.profile)
 
     @contextmanager
     def admin(self, *, topic: str = "", group: str = "") -> Iterator[Kafka]:
         """Yield a Kafka admin connection. If the broker does not know or denies `topic` or `group`, the error names it."""
-        profile = None if self.kafka_config else current_profile()
+        profile = None if self.kafka_config else self.cluster.profile
         with Kafka(self.servers, profile=profile, settings=self.settings) as kafka:
             try:
                 yield kafka
@@ -125,9 +123,9 @@ class BrokerOptions(OptionGroup):
         """Yield a client that sends and reads the records of a topic as raw bytes."""
         from loggos.client.streams.topic import BrokerAccess, Topic
 
-        if self.kafka and not self.kafka_config and current_profile():  # Through --cluster, `servers` checks the secret.
+        if self.kafka and not self.kafka_config and self.cluster.profile:  # Through --cluster, `servers` checks the secret.
             with self.admin() as kafka:
                 kafka.brokers()
-        fencing = {} if self.kafka or self.kafka_config else task_kafka_settings(self.cluster or task_cluster())
+        fencing = {} if self.kafka or self.kafka_config else task_kafka_settings(self.cluster.hosts or task_cluster())
         with closing(BrokerAccess(self.servers, lambda: "", self.settings | fencing)) as access:
             yield Topic(access, name, bytes, partitioner)

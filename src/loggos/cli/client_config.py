@@ -19,10 +19,10 @@ from typer import Argument, Option
 
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import current_target
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import warn
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, ProfileOption, cluster_rules
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, ProfileOption, cluster_rules
 from loggos.cli.probe import node_configuration, parse_cluster, require_service
 from loggos.cli.s3_settings import S3_CLIENTS, S3Access
 from loggos.client.resolver.target import Source
@@ -65,7 +65,7 @@ class Target:
 
     def addresses(self, service: str) -> list[str]:
         """Return the "host:port" of "kafka" or "webhdfs" on each node that responds. Raises CommandError if there is none."""
-        return self.checked(require_service(self.zookeeper, service))
+        return self.checked(require_service(self.zookeeper, self.profile, service))
 
     def checked(self, addresses: Sequence[str]) -> list[str]:
         """Return the "host:port" `addresses`, after a warning for each one whose certificate a stock client will not accept.
@@ -220,7 +220,7 @@ def _hadoop(target: Target) -> str:
     from loggos.client.files.hadoop_credentials import write_hadoop_credentials
 
     target.addresses("webhdfs")
-    names = (node_configuration(address, _TIMEOUT_S).get("cell") for address in target.profile.cluster)
+    names = (node_configuration(address, target.profile, _TIMEOUT_S).get("cell") for address in target.profile.cluster)
     files = LoggosFileSystem(target.zookeeper, profile=target.profile)
     written = write_hadoop_credentials(files, target.directory, nameservice=nameservice_of(next(filter(None, names), "")))
     for address in written.addresses:
@@ -263,13 +263,13 @@ def _secured_s3(target: Target, admin: AdminOptions) -> S3Access:
     return access
 
 
-def _unsecured_s3(cluster: str) -> S3Access:
+def _unsecured_s3(cluster: ClusterChoice) -> S3Access:
     """Return access to S3 as the owner of the root directory, who may create buckets."""
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.security.access_keys import UNCHECKED_SECRET
 
-    endpoint = f"http://{require_service(cluster, 'webhdfs')[0]}"
-    return S3Access(endpoint, LoggosFileSystem(cluster).info("/")["owner"], UNCHECKED_SECRET)
+    endpoint = f"http://{require_service(cluster.hosts, None, 'webhdfs')[0]}"
+    return S3Access(endpoint, LoggosFileSystem(cluster.hosts).info("/")["owner"], UNCHECKED_SECRET)
 
 
 CLIENTS: Final[dict[str, Callable[[Target], str]]] = {
@@ -295,7 +295,7 @@ def client_config(
         Path | None, Option(metavar="DIR", help="Where to write files such as ca.pem [default: the profile's path with .d]")
     ] = None,
     profile: ProfileOption = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
 ) -> None:
     """Print the settings with which a stock client uses a secured cluster.
 
@@ -307,14 +307,14 @@ def client_config(
     name = client.lower()
     if name not in _NAMES:
         raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(_NAMES)}")
-    if profile is None and name in S3_CLIENTS and not current_target().profile:
+    if profile is None and name in S3_CLIENTS and not cluster.profile:
         print(S3_CLIENTS[name](_unsecured_s3(cluster)))
         return
     if profile is None:
         raise ConfigError("the settings are made from a profile: name one with --profile or LOGGOS_PROFILE")
     loaded = load_profile(profile)
-    if current_target().source in (Source.ARGUMENT, Source.CONTEXT):
-        loaded = replace(loaded, cluster=tuple(cluster.split(",")))
+    if cluster.source in (Source.ARGUMENT, Source.CONTEXT):
+        loaded = replace(loaded, cluster=tuple(cluster.hosts.split(",")))
     target = Target(loaded, directory or Path(f"{profile}.d"))
     admin = AdminOptions(cluster, profile)
     settings = CLIENTS[name](target) if name in CLIENTS else S3_CLIENTS[name](_secured_s3(target, admin))

@@ -12,9 +12,8 @@ from typer import Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
-from loggos.cli.cluster_choice import current_target
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, consensus_option
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, consensus_option
 from loggos.cli.options import SECONDS, Duration, as_typed, listen_option
 from loggos.cli.tables import show_nodes, show_status
 from loggos.client.resolver.target import Source, current_context, resolve
@@ -187,7 +186,7 @@ def node(
 
 
 def status(
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     only: Annotated[bool, Option("--only", help="With one address, show only that node")] = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -206,16 +205,16 @@ def status(
     from loggos.cli.status_problems import fetch_problems, public_fleet_hosts, show_plain_traffic, show_problems
 
     try:
-        require_cluster(",".join(parse_cluster(cluster)))
+        require_cluster(",".join(parse_cluster(cluster.hosts)), cluster.profile)
     except UnreachableError as error:
         if as_json:
             print(json.dumps({"nodes": [{"address": at, "error": failure.reason} for at, failure in error.failures.items()]}))
         raise
-    nodes = cluster_status(cluster, STATUS_TIMEOUT_MS / 1000, only)
-    is_list_of_profile = "," in cluster and current_target().source not in (Source.ARGUMENT, Source.VARIABLE)
+    nodes = cluster_status(cluster.hosts, cluster.profile, STATUS_TIMEOUT_MS / 1000, only)
+    is_list_of_profile = "," in cluster.hosts and cluster.source not in (Source.ARGUMENT, Source.VARIABLE)
     if is_list_of_profile and not only:
-        nodes += unlisted_nodes(nodes, STATUS_TIMEOUT_MS / 1000)
-    listed = fetch_problems(nodes, STATUS_TIMEOUT_MS / 1000)
+        nodes += unlisted_nodes(nodes, cluster.profile, STATUS_TIMEOUT_MS / 1000)
+    listed = fetch_problems(nodes, cluster.profile, STATUS_TIMEOUT_MS / 1000)
     code = exit_code(nodes)
     public = public_fleet_hosts(nodes)
     if as_json:
@@ -225,13 +224,13 @@ def status(
         show_status(nodes)
         show_plain_traffic(public)
         show_problems(listed, is_all_reached=code == ExitCode.OK)
-    is_selection = only or ("," in cluster and not is_list_of_profile)
+    is_selection = only or ("," in cluster.hosts and not is_list_of_profile)
     shown = {each.get("node") for each in nodes}
     counts_problems = not is_selection or shown >= set(listed.members)  # a node that was left out must not decide the code
     if code == ExitCode.OK and counts_problems and any(each.is_critical for each in listed.problems):
         code = ExitCode.FAILED
     if code == ExitCode.UNREACHABLE and any(each["error"] == NO_LEADER for each in nodes):
-        raise Situation.NO_LEADER.error(address=cluster)
+        raise Situation.NO_LEADER.error(address=cluster.hosts)
     raise typer.Exit(code)
 
 

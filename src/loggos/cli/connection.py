@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import current_target, managed_target, names_cluster, node_credentials
+from loggos.cli.cluster_choice import ClusterChoice, node_credentials
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, DEFAULT_CLUSTER, ClusterOption, OptionGroup, ProfileOption
+from loggos.cli.framework import ADDRESSES, DEFAULT_CHOICE, ClusterOption, OptionGroup, ProfileOption
 from loggos.cli.probe import require_cluster
 from loggos.client.admin_api import AdminClient
 from loggos.client.fleet.api import FleetClient
@@ -34,14 +34,14 @@ SecretsOption = Annotated[
 ]
 
 
-def _node_to_manage(cluster: str) -> Path | None:
-    target = managed_target(cluster)
+def _node_to_manage(cluster: ClusterChoice) -> Path | None:
+    target = cluster.managed.target
     return Path(target.name) if target.source is Source.NODE else None
 
 
-def fleet_client(cluster: str) -> FleetClient:
+def fleet_client(cluster: ClusterChoice) -> FleetClient:
     """Return a client of the fleet of the command's cluster."""
-    target = managed_target(cluster)
+    target = cluster.managed
     return FleetClient(target.hosts, target.profile)
 
 
@@ -49,7 +49,7 @@ def fleet_client(cluster: str) -> FleetClient:
 class AdminOptions(OptionGroup):
     """How a command reaches the admin API of its cluster, and signs in. `secrets` takes precedence over `profile`."""
 
-    cluster: ClusterOption = DEFAULT_CLUSTER
+    cluster: ClusterOption = DEFAULT_CHOICE
     profile: ProfileOption = None
     address: AdminAddressOption = ""
     secrets: SecretsOption = None
@@ -82,23 +82,23 @@ class AdminOptions(OptionGroup):
         """Return a client with the secrets of the node that `directory` configures. By default, it connects to that node."""
         node = read_node(directory)
         address = self.address
-        if not address and current_target().source is not Source.ARGUMENT:
+        if not address and self.cluster.source is not Source.ARGUMENT:
             address = node.admin_address
             if not address:
                 raise ConfigError(f"the node in {directory} has no fixed admin port: set ports.console, or use --cluster")
         return AdminOptions(self.cluster, None, address, Path(node.secrets) if node.secrets else None).client()
 
 
-def admin_addresses(cluster: str, profile: Profile | None) -> list[str]:
+def admin_addresses(cluster: ClusterChoice, profile: Profile | None) -> list[str]:
     """Return the admin addresses of a cluster. Those of the profile count only if no other cluster is named."""
-    has_address = names_cluster(cluster) and current_target().source is not Source.PROFILE
-    if profile is not None and not (has_address and set(cluster.split(",")).isdisjoint(profile.cluster)):
+    has_address = cluster.is_named and cluster.source is not Source.PROFILE
+    if profile is not None and not (has_address and set(cluster.hosts.split(",")).isdisjoint(profile.cluster)):
         return list(profile.consoles)
     if profile is None:
-        require_cluster(cluster)
+        require_cluster(cluster.hosts, cluster.profile)
     addresses: list[str] = []
     errors: list[OSError] = []
-    nodes = split_cluster(cluster)
+    nodes = split_cluster(cluster.hosts)
     for host, port in nodes:
         try:
             if admin_port := read_settings(host, port, profile).get("consolePort"):
@@ -109,7 +109,7 @@ def admin_addresses(cluster: str, profile: Profile | None) -> list[str]:
         is_rejected = any(isinstance(each, ssl.SSLError | WrongSecretError) for each in errors)
         situation = Situation.NOT_ADMITTED if is_rejected else Situation.NO_CLUSTER
         reason = "; ".join(dict.fromkeys(map(describe_connect_error, errors)))
-        raise situation.error(address=cluster, reason=reason, option="--cluster")
+        raise situation.error(address=cluster.hosts, reason=reason, option="--cluster")
     if not addresses:
-        raise Situation.NO_LEADER.error(address=cluster)
+        raise Situation.NO_LEADER.error(address=cluster.hosts)
     return addresses

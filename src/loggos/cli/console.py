@@ -11,8 +11,7 @@ from typing import Annotated, Final
 from typer import Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import current_target
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, current_profile
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import listen_option
 from loggos.cli.probe import parse_cluster, require_cluster
 from loggos.host.signals import stop_signals
@@ -24,7 +23,7 @@ DEFAULT_PORT: Final = 8090
 
 
 def console(
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     host: Annotated[str, listen_option("; any but loopback needs users and --certificate")] = "127.0.0.1",
     port: Annotated[int, Option(min=0, max=65535, help="Port to listen on; 0 picks a free one")] = DEFAULT_PORT,
     certificate: Annotated[Path | None, Option(metavar="FILE", help="Serve HTTPS with this PEM certificate chain")] = None,
@@ -38,16 +37,16 @@ def console(
 
     Example: loggos console --cluster 127.0.0.1:2181 --port 8091
     """
-    loaded = current_profile()
+    loaded = cluster.profile
     _check_exposure(host, has_users=loaded is not None, has_certificate=certificate is not None)
     if key and not certificate:
         raise ConfigError("--key belongs to --certificate, which is missing")
-    hosts = parse_cluster(cluster)
+    hosts = parse_cluster(cluster.hosts)
     is_profiles_cluster = loaded is not None and (not loaded.cluster or not set(hosts).isdisjoint(loaded.cluster))
     settings = Settings(
         hosts=",".join(hosts),
         consoles=loaded.consoles if loaded and is_profiles_cluster else (),
-        profile=current_target().profile_path,
+        profile=cluster.profile_path,
         certificate=str(certificate or ""),
         key=str(key or ""),
         names=(host, *(http_name or ())),
@@ -56,7 +55,7 @@ def console(
         from loggos.ui.server import serve
 
         if not settings.consoles:
-            require_cluster(settings.hosts)
+            require_cluster(settings.hosts, cluster.profile)
         stop = threading.Event()
         for number in stop_signals():
             signal.signal(number, lambda *_: stop.set())

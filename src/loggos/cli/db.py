@@ -18,7 +18,7 @@ from loggos.cli.db_upgrade import upgrade
 from loggos.cli.db_views import find_database, list_databases, slowest_statements, status_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, command_group
 from loggos.fleet.managed.views import DatabaseView
 
 SWITCHOVER_S: Final = 60.0
@@ -29,7 +29,7 @@ _Name = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.
 
 
 @db_app.command()
-def ls(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def ls(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """List the databases, with their primaries and their lag.
 
     Example: loggos db ls
@@ -44,7 +44,7 @@ def ls(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) ->
 
 
 @db_app.command()
-def show(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def show(name: _Name, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """Show a database's health, its instances, its slowest statements, and the times to which it can be restored.
 
     Example: loggos db show notes.db
@@ -64,7 +64,7 @@ db_app.command()(tunnel)
 
 
 @db_app.command()
-def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """Make a standby that has every write the primary, and wait until it can commit.
 
     Open connections are closed. The former primary becomes a standby.

@@ -16,12 +16,13 @@ from typer import Argument, Option
 from loggos.base.errors import LoggosError
 from loggos.base.retrying import poll
 from loggos.cli.backup_output import working
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.rollout import DEFAULT_TIMEOUT, ChangeOptions, TimeoutOption, await_rollout, require_success
 from loggos.cli.fleet.run import call_apply
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption
 from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
 from loggos.client.fleet.api import FleetClient
@@ -104,7 +105,7 @@ def _showing_progress(api: FleetClient, name: str) -> Iterator[None]:
             done.set()
 
 
-def _warnings_of(cluster: str, name: str) -> tuple[str, ...]:
+def _warnings_of(cluster: ClusterChoice, name: str) -> tuple[str, ...]:
     """Return what a restored database runs without. The restore has succeeded even if the admin port cannot be reached."""
     try:
         return find_database(status_client(cluster), name).warnings
@@ -115,7 +116,7 @@ def _warnings_of(cluster: str, name: str) -> tuple[str, ...]:
 def base_backup(
     name: _Database,
     timeout_s: TimeoutOption = DEFAULT_TIMEOUT,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Add a base backup to a database's archive at once, as after a failed restore drill.
@@ -138,7 +139,7 @@ def base_backup(
 def delete_archive(
     name: _Database,
     yes: YesOption = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Delete the base backups and the WAL of a database that is gone.

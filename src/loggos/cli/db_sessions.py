@@ -11,10 +11,11 @@ from typer import Argument, Option
 
 from loggos.base.errors import InputError
 from loggos.base.retrying import poll
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.session import exec_command, run_database_session
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 
 FAILOVER_S: Final = 35.0
 
@@ -28,7 +29,7 @@ def psql(
     options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of psql")] = None,
     admin: _Admin = False,
     role: RoleOption = "",
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
 ) -> None:
     """Run psql on the primary, as the database's owner.
 
@@ -48,7 +49,7 @@ def dump(
     name: DatabaseName,
     options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of pg_dump")] = None,
     admin: _Admin = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
 ) -> None:
     """Write a database to standard output with pg_dump.
 
@@ -67,7 +68,7 @@ def dump(
 def import_dump(
     name: DatabaseName,
     file: Annotated[str, Argument(metavar="FILE", help="A dump of pg_dump: plain, custom or tar. - is standard input")],
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Load a dump from any PostgreSQL, whole or not at all.
@@ -87,7 +88,7 @@ def import_dump(
         run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
 
 
-def running_database(cluster: str, name: str, *, is_any_kind: bool = False) -> str:
+def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = False) -> str:
     """Return the name if it is that of a PostgreSQL with a primary, for which this waits as long as a fail-over takes."""
     admin = status_client(cluster)
     view = find_database(admin, name)

@@ -17,7 +17,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.db_sessions import DatabaseName, RoleOption, running_database
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.session import exiting_on_signals
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 
 ATTEMPTS: Final = 5  # in a row, at opening a lost tunnel again
 PAUSE_S: Final = 1.0
@@ -27,7 +27,7 @@ def tunnel(
     name: DatabaseName,
     port: Annotated[int, Option(min=0, max=65_535, show_default="a free one", help="The local port")] = 0,
     role: RoleOption = "",
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Open a local port that leads to the primary, and print its URL.

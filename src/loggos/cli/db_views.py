@@ -8,7 +8,7 @@ import msgspec
 
 from loggos.base.errors import LoggosError
 from loggos.base.retrying import poll
-from loggos.cli.cluster_choice import managed_target
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import admin_addresses, fleet_client
 from loggos.cli.exit_codes import Situation
 from loggos.cli.fleet import text
@@ -19,10 +19,10 @@ FIRST_COMMIT_S: Final = 5.0  # for which a command waits for the test commit of 
 STATEMENTS_S: Final = 8.0
 
 
-def status_client(cluster: str) -> AdminClient:
+def status_client(cluster: ClusterChoice) -> AdminClient:
     """Return the client for the status pages of a cluster."""
-    target = managed_target(cluster)
-    return AdminClient(admin_addresses(target.hosts, target.profile), target.profile)
+    target = cluster.managed
+    return AdminClient(admin_addresses(target, target.profile), target.profile)
 
 
 def _is_settled(listed: DatabaseList) -> bool:
@@ -44,7 +44,7 @@ def find_database(admin: AdminClient, name: str) -> DatabaseView:
     raise Situation.NOT_FOUND.error(kind="database", name=text.one_line(name), command="loggos db ls")
 
 
-def slowest_statements(cluster: str, view: DatabaseView) -> Statements:
+def slowest_statements(cluster: ClusterChoice, view: DatabaseView) -> Statements:
     """Return a database's slowest statements, or why they are not available."""
     if view.activity is None:
         return Statements()

@@ -14,16 +14,14 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, get_type_hints
 
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
 from loggos.base.engine_names import ENGINE_NAMES
-from loggos.client.resolver.target import DEFAULT_CLUSTER as DEFAULT_CLUSTER
-
-if TYPE_CHECKING:
-    from loggos.security.profile import Profile
+from loggos.cli.cluster_choice import DEFAULT_CHOICE as DEFAULT_CHOICE
+from loggos.cli.cluster_choice import ClusterChoice, cluster_of_command
 
 PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
 PROFILE_HELP: Final = "Profile for a secured cluster, which also supplies its address"
@@ -34,28 +32,18 @@ FORMER_FLAGS: Final = {"--listen": "--host", "--admin-port": "--console-port"}  
 _PLACEHOLDERS: Final = {"int": "N", "float": "NUMBER", "path": "PATH", "str": "TEXT"}  # by Python type
 _HELP_COLUMNS_MIN: Final = 24  # for the description of an option
 _TABLE_MARGIN_COLUMNS: Final = 17  # the borders, the gaps between cells, and the mark of a required option
-_Rule = Literal["takes_urls", "runs_locally", "always_connects", "prefers_profile", "finds_jobs"]
+_Rule = Literal["takes_urls", "runs_locally", "always_connects", "prefers_profile", "finds_jobs", "runs_jobs"]
 _F = TypeVar("_F", bound=Callable[..., Any])
 
 
-def export_profile(context: typer.Context, path: Any) -> Any:
-    """Put the value of --profile into $LOGGOS_PROFILE, where the clients in this process and a job's workers look for it."""
-    if path:
-        if (former := os.environ.get(PROFILE_VARIABLE)) is None:  # a command may run inside a longer-lived process
-            context.call_on_close(lambda: os.environ.pop(PROFILE_VARIABLE, None))
-        else:
-            context.call_on_close(lambda: os.environ.update({PROFILE_VARIABLE: former}))
-        os.environ[PROFILE_VARIABLE] = os.path.abspath(os.path.expanduser(path))
+def _note_profile(context: typer.Context, path: Any) -> Any:
+    """Keep the value of --profile for the choice of the cluster, because most commands have no parameter for it."""
+    context.meta[PROFILE_VARIABLE] = os.path.abspath(os.path.expanduser(path)) if path else ""
     return path
 
 
-def current_profile() -> Profile | None:
-    """Return the credentials for the command's cluster, or None. Raises ConfigError if it cannot be read."""
-    if not os.environ.get(PROFILE_VARIABLE):
-        return None
-    from loggos.security.profile import find_profile
-
-    return find_profile()
+def _parse_cluster(value: str | ClusterChoice) -> ClusterChoice:
+    return ClusterChoice(value) if isinstance(value, str) else value
 
 
 def cluster_rules(*rules: _Rule) -> Callable[[_F], _F]:
@@ -66,6 +54,7 @@ def cluster_rules(*rules: _Rule) -> Callable[[_F], _F]:
     - `always_connects`: it needs the cluster even if it is given another server.
     - `prefers_profile`: it was released without $LOGGOS_CLUSTER, and ignores it.
     - `finds_jobs`: the cluster on which this machine ran the job, or its last job, ranks above this machine's node.
+    - `runs_jobs`: it runs a job's code or opens a job's URLs, which find the cluster in environment variables.
     """
 
     def mark(function: _F) -> _F:
@@ -76,8 +65,8 @@ def cluster_rules(*rules: _Rule) -> Callable[[_F], _F]:
 
 
 _CLUSTER_HELP: Final = "Address of any node [default: $LOGGOS_CLUSTER, or as `loggos context` shows]"
-CLUSTER_FLAG: Final = typer.Option("--cluster", metavar=ADDRESSES, show_default=False, help=_CLUSTER_HELP)
-ClusterOption = Annotated[str, CLUSTER_FLAG]
+_CLUSTER_FLAG: Final = typer.Option("--cluster", metavar=ADDRESSES, parser=_parse_cluster, show_default=False, help=_CLUSTER_HELP)
+ClusterOption = Annotated[ClusterChoice, _CLUSTER_FLAG]
 ProfileOption = Annotated[
     Path | None,
     typer.Option(
@@ -87,7 +76,7 @@ ProfileOption = Annotated[
         help=PROFILE_HELP,
         is_eager=True,
         readable=False,
-        callback=export_profile,
+        callback=_note_profile,
     ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
@@ -100,6 +89,8 @@ def _process_value(parameter: Any, ctx: Any, value: Any) -> Any:
     Typer 0.29 imports pydantic for its first conversion, which would take a third of a short command's time.
     """
     declared = getattr(parameter, "type_descriptor", None)  # an older Typer has none, and uses no pydantic
+    if declared is not None and declared.annotation is ClusterChoice:
+        return _parse_cluster(value)
     if declared is None or parameter.multiple or parameter.nargs != 1:
         is_ready = False
     elif value is None:
@@ -165,7 +156,7 @@ def _with_profile(profile: ProfileOption = None) -> None:
 
 
 def _profile_option() -> Any:
-    """Return a --profile option to add to a command. It sets $LOGGOS_PROFILE, and is not passed to the command's function."""
+    """Return a --profile option to add to a command. The command's function receives it as a part of its cluster."""
     app = typer.Typer(add_completion=False)
     app.command()(_with_profile)
     (option,) = typer.main.get_command(app).params
@@ -187,9 +178,7 @@ class _Command(TyperCommand):
         """Run the command. If it takes a cluster's address, the resolver first chooses that."""
         if not any(each.name == "cluster" and each.metavar == ADDRESSES for each in self.params):
             return super().invoke(ctx)
-        from loggos.cli.cluster_choice import cluster_of_command
-
-        with cluster_of_command(ctx):
+        with cluster_of_command(ctx, ctx.meta[PROFILE_VARIABLE]):
             return super().invoke(ctx)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
@@ -11,11 +10,10 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from typer import Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import current_target, managed_target, using
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
-from loggos.cli.framework import PROFILE_VARIABLE, current_profile
 from loggos.cli.probe import require_cluster
 from loggos.client.admin_api import AdminClient
 from loggos.client.errors import Refused
@@ -54,16 +52,15 @@ def select(target: str | None, *, is_whole: bool, **sources: str | None) -> Sele
     return Selection(kind, name, target)
 
 
-def restore_selection(backup: BackupReader, selection: Selection, cluster: str, *, as_json: bool) -> str:
+def restore_selection(backup: BackupReader, selection: Selection, cluster: ClusterChoice, *, as_json: bool) -> str:
     """Restore the selection into the cluster, and return the text to print."""
     kind, source, target = selection
-    with using(managed_target(cluster), explains_errors=False):
-        address = current_target().hosts
-        if kind == "topic":
-            path = os.environ.get(PROFILE_VARIABLE)
-            result = _restore_topic(backup, selection, address, AdminOptions(address, Path(path) if path else None).client())
-        else:
-            result = _restore_files(backup, selection, address)
+    managed = cluster.managed
+    if kind == "topic":
+        admin = AdminOptions(managed, Path(managed.profile_path) if managed.profile_path else None)
+        result = _restore_topic(backup, selection, managed, admin.client())
+    else:
+        result = _restore_files(backup, selection, managed)
     if as_json:
         return json.dumps({"backup": backup.manifest.name, **selection._asdict(), **result})
     counts = ", ".join(f"{key}: {value:,}" for key, value in result.items() if isinstance(value, int))
@@ -73,25 +70,25 @@ def restore_selection(backup: BackupReader, selection: Selection, cluster: str, 
     return "\n".join(map(escape_controls, lines))
 
 
-def _restore_topic(backup: BackupReader, selection: Selection, cluster: str, admin: AdminClient) -> dict[str, Any]:
+def _restore_topic(backup: BackupReader, selection: Selection, cluster: ClusterChoice, admin: AdminClient) -> dict[str, Any]:
     from loggos.cli.brokers import brokers_of
     from loggos.operations.partial_restore.topics import restore_topic
     from loggos.protocols.kafka.client import Kafka
 
-    with Kafka(brokers_of(cluster), profile=current_profile()) as kafka:
+    with Kafka(brokers_of(cluster), profile=cluster.profile) as kafka:
         partitions, notes = restore_topic(backup, kafka, admin, selection.source, selection.target)
     records = sum(each.records for each in partitions)
     return {"records": records, "partitions": [each._asdict() for each in partitions], "notes": notes}
 
 
-def _restore_files(backup: BackupReader, selection: Selection, cluster: str) -> dict[str, Any]:
+def _restore_files(backup: BackupReader, selection: Selection, cluster: ClusterChoice) -> dict[str, Any]:
     from loggos.analytics.tables.pointers import Pointers
     from loggos.client.cluster import connect
     from loggos.operations.partial_restore.files import restore_path
 
-    require_cluster(cluster)
+    require_cluster(cluster.hosts, cluster.profile)
     try:
-        with connect(cluster, profile=current_profile()) as client:
+        with connect(cluster.hosts, profile=cluster.profile) as client:
             if selection.kind == "path":
                 return restore_path(backup, client.fs, selection.source, selection.target)._asdict()
             from loggos.operations.partial_restore.tables import restore_table

@@ -17,10 +17,10 @@ import typer
 from typer.core import TyperCommand
 
 from loggos.base.errors import ConfigError, InputError
-from loggos.cli.cluster_choice import current_target, names_cluster
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.measure import measure
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group, current_profile
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, command_group
 from loggos.cli.json_values import dumps_finite
 from loggos.cli.options import as_typed
 from loggos.cli.plan_data import DAY_S, IN_DAYS, DataOptions, load_observation, report_findings, request_rate
@@ -115,7 +115,7 @@ def make(
         typer.Option(metavar="[NODE=]PRICE", help="Without an intent: monthly cost of one machine; with --cluster also by node"),
     ] = None,
     months: Annotated[float, typer.Option(help="Without an intent: months to plan ahead")] = 6.0,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     load: Annotated[float | None, typer.Option(help="With --cluster: predict CPU at this times the load [default: 2]")] = None,
     force: Annotated[bool, typer.Option(help="Forecast beyond twice the history, or twice the load")] = False,
     as_json: JsonOption = False,
@@ -138,9 +138,9 @@ def make(
         return
     check_report(report)
     has_input = any(each is not None for each in (intent, per_node, data, series, every)) or bool(reading.server_options)
-    if has_input and (own_cluster or current_target().source is Source.ARGUMENT or load is not None):
+    if has_input and (own_cluster or cluster.source is Source.ARGUMENT or load is not None):
         raise InputError("--cluster and --load plan from the cluster's own history: leave out the intent and the data")
-    if not has_input and (own_cluster or names_cluster(cluster) or load is not None or current_profile() is not None):
+    if not has_input and (own_cluster or cluster.is_named or load is not None or cluster.profile is not None):
         if reading.csv:
             warn("--csv has no effect on the plan for a running cluster: it describes the file in --data")
         raise typer.Exit(
@@ -156,7 +156,7 @@ def make(
 
 
 def make_from_cluster(
-    cluster: str, months: float, load: float, force: bool, report: Path | None, as_json: bool, price: Sequence[str] = ()
+    cluster: ClusterChoice, months: float, load: float, force: bool, report: Path | None, as_json: bool, price: Sequence[str] = ()
 ) -> int:
     """Print the plan for a running cluster, and return the exit code."""
     from loggos.cli.fleet.plan import plan_cluster, show_report

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 
 _ADD_HELP = "Add N nodes like the largest [default: 1], or one of a size such as cpu=4,memory=8GiB; may be repeated"
 
@@ -30,7 +30,7 @@ def what_if(
     load: Annotated[str, typer.Option(metavar="FACTOR", help="A multiple of the busy load, such as 3x")] = "1x",
     file: Annotated[Path | None, typer.Option(help="This fleet file is applied first")] = None,
     env: Annotated[str | None, typer.Option(metavar="NAME", help="This environment of the fleet file is applied")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Show what keeps serving, what pauses, what is lost and what binds first, if something happens.

@@ -15,7 +15,7 @@ from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
 from loggos.base.task_identity import PROFILE_FILE, own_task
 from loggos.cli.connection import fleet_client
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MEBIBYTES, SECONDS, Size, as_typed, listen_option
 from loggos.client.fleet.api import ProxyClient
 from loggos.protocols.proxy_certificates import (
@@ -72,7 +72,7 @@ def proxy(
     access_log: Annotated[bool, typer.Option(envvar="LOGGOS_PROXY_ACCESS_LOG", help=_LOG_HELP)] = True,
     all_interfaces: Annotated[bool, typer.Option(envvar="LOGGOS_PROXY_ALL_INTERFACES", help=_ALL_HELP)] = False,
     zone: Annotated[str, typer.Option(envvar="LOGGOS_ZONE", help=_ZONE_HELP, show_default=False)] = "",
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Run a reverse proxy that routes HTTP and TCP to the ready replicas of the fleet's services.
@@ -107,8 +107,8 @@ def proxy(
     )
     if route:
         run_proxy(listener, settings, fixed_services(route, policy))
-    elif own_task(cluster) and os.environ.get("LOGGOS_WORKLOAD") == "proxy":
-        run_proxy(listener, settings, ProxyClient(cluster, Path(os.environ["LOGGOS_SECRETS"], PROFILE_FILE)))
+    elif own_task(cluster.hosts) and os.environ.get("LOGGOS_WORKLOAD") == "proxy":
+        run_proxy(listener, settings, ProxyClient(cluster.hosts, Path(os.environ["LOGGOS_SECRETS"], PROFILE_FILE)))
     else:
         run_proxy(listener, settings, fleet_client(cluster))
 

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError, InputError
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
@@ -20,7 +21,7 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.destroy import inventory_lines, should_ask
 from loggos.cli.fleet.releasing import await_release, require_done
 from loggos.cli.fleet.rollout import ChangeOptions
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
 from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
@@ -163,7 +164,7 @@ def _change(options: ChangeOptions, app: str, **changes: object) -> None:
         require_done(*outcome)
 
 
-def _confirm_removal(cluster: str, name: str) -> None:
+def _confirm_removal(cluster: ClusterChoice, name: str) -> None:
     """Ask, unless there is no such secret, which the removal itself reports."""
     with fleet_client(cluster) as api:
         found = [each for each in api.call("secret.list")["secrets"] if each["name"] == name]
@@ -193,7 +194,7 @@ def _row(secret: dict[str, Any], app: str) -> tuple[str, ...]:
 
 
 @secret_app.command()
-def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """List the secrets, without their values.
 
     Example: loggos secret ls

@@ -14,11 +14,10 @@ from msgspec.structs import replace
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import current_target
 from loggos.cli.connection import AdminAddressOption, AdminOptions, admin_addresses
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import (
-    DEFAULT_CLUSTER,
+    DEFAULT_CHOICE,
     ClusterOption,
     JsonOption,
     ProfileOption,
@@ -186,7 +185,7 @@ def update_profile(
     profile: ProfileOption = None,
     address: AdminAddressOption = "",
     ca: Annotated[Path | None, Option(metavar="FILE", help="Trust this CA instead of the profile's: a node's ca.pem")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
 ) -> None:
     """Write the cluster's current addresses and CAs into a profile.
 
@@ -199,10 +198,11 @@ def update_profile(
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
     loaded = load_profile(profile) if ca is None else replace(load_profile(profile), ca=_read_ca(ca))
     if ca is not None and not address:
-        cluster = zookeeper_addresses(cluster, loaded)  # the resolver could not ask a node whose CA the profile lacks
+        # The resolver could not ask a node whose CA the profile lacks.
+        cluster = cluster.at(zookeeper_addresses(cluster.hosts, loaded))
     api = AdminClient(address.replace(",", " ").split() or admin_addresses(cluster, loaded), loaded)
     settings = api.call("security/client-settings")
-    is_forced = bool(address) or current_target().source is Source.ARGUMENT
+    is_forced = bool(address) or cluster.source is Source.ARGUMENT
     _save(with_addresses(load_advertised_profile(profile), settings["nodes"], is_forced=is_forced), settings["ca"], profile)
     print(f"Updated {profile}.")
 

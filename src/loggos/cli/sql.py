@@ -20,7 +20,7 @@ from typer import Argument, Option
 from loggos.base.errors import ConfigError
 from loggos.cli.brokers import BrokerOptions
 from loggos.cli.exit_codes import warn
-from loggos.cli.framework import JsonOption, choice_option, current_profile
+from loggos.cli.framework import JsonOption, choice_option
 from loggos.cli.record_options import RegistryOption, SchemaOption, schema_options
 from loggos.cli.sql_output import FORMATS, choose_output, run_and_print
 from loggos.client.resolver.target import CLUSTER_VARIABLE
@@ -82,8 +82,8 @@ def _sources(brokers: BrokerOptions, schemas: SchemaOptions) -> Sources:
     from loggos.analytics.sql.sources import Sources
 
     return Sources(
-        brokers.cluster or ("" if brokers.kafka or brokers.kafka_config else os.environ.get(CLUSTER_VARIABLE, "")),
-        current_profile(),
+        brokers.cluster.hosts or ("" if brokers.kafka or brokers.kafka_config else os.environ.get(CLUSTER_VARIABLE, "")),
+        brokers.cluster.profile,
         lambda: replace(brokers).servers,  # a copy finds them again, since a prompt may outlast a broker
         kafka_settings=brokers.settings,
         schema_options=schemas,

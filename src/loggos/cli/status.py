@@ -7,17 +7,19 @@ node also lists the other nodes and the node's services, so one address is enoug
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import ExitCode
-from loggos.cli.framework import current_profile
 from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, node_configuration, parse_cluster, probe
 from loggos.client.resolver.listeners import ask, split_endpoint
 from loggos.client.transport import Transport
 from loggos.node.config import parse_address
 from loggos.security.tls_errors import describe_connect_error
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
 
 NO_LEADER: Final = "the node runs, but has no leader: its node.log names the missing nodes"
 STATUS_PAGE: Final = "/status?if-permitted"  # empty for a user without the right, and then no denial is logged
@@ -54,10 +56,10 @@ def parse_srvr(text: str) -> dict[str, Any]:
     return fields
 
 
-def node_status(address: str, timeout_s: float) -> dict[str, Any]:
+def node_status(address: str, profile: Profile | None, timeout_s: float) -> dict[str, Any]:
     """Return one node's entry in `status --json`. It has the key "error" if the node does not serve."""
     try:
-        text = ask(*split_endpoint(address), current_profile(), b"srvr", timeout_s, timeout_s).decode(errors="replace")
+        text = ask(*split_endpoint(address), profile, b"srvr", timeout_s, timeout_s).decode(errors="replace")
     except TimeoutError:
         return {"address": address, "error": f"no response within {timeout_s:g} s: the node hangs, or this is another port"}
     except OSError as error:
@@ -69,14 +71,16 @@ def node_status(address: str, timeout_s: float) -> dict[str, Any]:
         return {"address": address, "error": text.strip()[:200] or "the connection was closed without a response"}
     if "crash_loop" in entry:
         entry["crash_looping"] = True
-    settings = node_configuration(address, timeout_s)
-    document = _read_page(address, settings, timeout_s, STATUS_PAGE)
+    settings = node_configuration(address, profile, timeout_s)
+    document = _read_page(address, profile, settings, timeout_s, STATUS_PAGE)
     entry |= {key: document[key] for key in (*_PAGE_FIELDS, *_ZONE_FIELDS) if document.get(key)}
-    entry["services"] = _services(entry, settings, document, timeout_s)
+    entry["services"] = _services(entry, profile, settings, document, timeout_s)
     return entry
 
 
-def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+def _services(
+    entry: dict[str, Any], profile: Profile | None, settings: dict[str, str], document: dict[str, Any], timeout_s: float
+) -> dict[str, Any]:
     """Return the address and health of each service of a node that responds."""
     found = {"zookeeper": (entry["address"], READ_ONLY if "writes_refused" in entry else OK)}
     own = _own_registration(document, "data")
@@ -90,18 +94,18 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
             responds = (
                 process_health == OK
                 and is_bound
-                and probe(_probed(addresses[name], settings.get(name, "")), protocol, timeout_s) is None
+                and probe(_probed(addresses[name], settings.get(name, "")), profile, protocol, timeout_s) is None
             )
             found[name] = addresses[name], UNREACHABLE if process_health == OK and not responds else process_health
     if "consolePort" in settings:
         admin = f"{entry['address'].rpartition(':')[0]}:{settings['consolePort']}"
-        is_denied = not document and current_profile() is not None and probe(admin, HTTP, timeout_s) is None
+        is_denied = not document and profile is not None and probe(admin, profile, HTTP, timeout_s) is None
         found["console"] = admin, OK if document or is_denied else UNREACHABLE
     if "peer" in document:
         found["peer"] = document["peer"], OK  # the node has a leader, so its peer protocol works
     found |= {name: (addresses[name], process_health) for name in _INTERNAL_SERVICES if name in addresses}
     services = {name: {"address": address, "health": health} for name, (address, health) in found.items()}
-    return services | ({"fleet": _fleet_service(settings["fleet"], document, timeout_s)} if "fleet" in settings else {})
+    return services | ({"fleet": _fleet_service(settings["fleet"], profile, document, timeout_s)} if "fleet" in settings else {})
 
 
 def _probed(registered: str, given: str) -> str:
@@ -114,7 +118,7 @@ def _own_registration(document: dict[str, Any], kind: str) -> dict[str, Any]:
     return next((each for each in registrations if each.get("kind", "data") == kind), {})
 
 
-def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) -> dict[str, str]:
+def _fleet_service(configured: str, profile: Profile | None, document: dict[str, Any], timeout_s: float) -> dict[str, str]:
     """Return the address and health of a node's agent, and how its runner enforces limits if the admin port says so."""
     own = _own_registration(document, "agent")
     fleet = document.get("fleet", {})
@@ -129,7 +133,7 @@ def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) 
         health = (
             OK
             if not address.endswith(":0")
-            and probe(_probed(address, configured) if current_profile() else address, HTTP, timeout_s) is None
+            and probe(_probed(address, configured) if profile else address, profile, HTTP, timeout_s) is None
             else UNREACHABLE
         )
     details = {"limits": fleet.get("limits"), "cause": fleet.get("unavailable")}
@@ -145,23 +149,23 @@ def exit_code(nodes: list[dict[str, Any]]) -> int:
     return ExitCode.FAILED if is_node_down or is_service_down else ExitCode.OK
 
 
-def admin_page(address: str, timeout_s: float, page: str = STATUS_PAGE) -> dict[str, Any]:
+def admin_page(address: str, profile: Profile | None, timeout_s: float, page: str = STATUS_PAGE) -> dict[str, Any]:
     """Return a JSON page of the admin port of the node at this ZooKeeper address.
 
     The result is empty for Apache ZooKeeper, and if the admin port cannot be reached from this machine.
     """
-    return _read_page(address, node_configuration(address, timeout_s), timeout_s, page)
+    return _read_page(address, profile, node_configuration(address, profile, timeout_s), timeout_s, page)
 
 
-def _read_page(address: str, settings: dict[str, str], timeout_s: float, page: str) -> dict[str, Any]:
+def _read_page(address: str, profile: Profile | None, settings: dict[str, str], timeout_s: float, page: str) -> dict[str, Any]:
     port = settings.get("consolePort", "")
     host = split_endpoint(address)[0]
-    return Transport(current_profile()).read_page(join_address(host, int(port)), page, timeout_s) if port.isdecimal() else {}
+    return Transport(profile).read_page(join_address(host, int(port)), page, timeout_s) if port.isdecimal() else {}
 
 
-def cluster_addresses(address: str, timeout_s: float) -> list[str]:
+def cluster_addresses(address: str, profile: Profile | None, timeout_s: float) -> list[str]:
     """Return the ZooKeeper addresses of all nodes that this node knows, or only its own if it does not list them."""
-    document = admin_page(address, timeout_s)
+    document = admin_page(address, profile, timeout_s)
     try:
         known = {int(number): str(at) for number, at in document["nodes"].items() if at}
         for at in known.values():
@@ -171,22 +175,22 @@ def cluster_addresses(address: str, timeout_s: float) -> list[str]:
         return [address]
 
 
-def unlisted_nodes(listed: list[dict[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
+def unlisted_nodes(listed: list[dict[str, Any]], profile: Profile | None, timeout_s: float) -> list[dict[str, Any]]:
     """Query the members that are not among the entries `listed`, such as those that joined after a profile was written."""
     informed = next((entry for entry in listed if "node" in entry), None)
-    members = admin_page(informed["address"], timeout_s).get("nodes", {}) if informed else {}
+    members = admin_page(informed["address"], profile, timeout_s).get("nodes", {}) if informed else {}
     seen = {str(entry.get(key)) for entry in listed for key in ("node", "address")}
     missing = [address for node, address in members.items() if address and seen.isdisjoint((node, address))]
-    return cluster_status(",".join(missing), timeout_s, only=True) if missing else []
+    return cluster_status(",".join(missing), profile, timeout_s, only=True) if missing else []
 
 
-def cluster_status(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
+def cluster_status(cluster: str, profile: Profile | None, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
     """Query the nodes of "host:port,…" concurrently, and return their entries in order.
 
     A single address stands for its whole cluster, unless `only` is set. Raises ConfigError for an invalid address.
     """
     addresses = parse_cluster(cluster)
     if len(addresses) == 1 and not only:
-        addresses = cluster_addresses(addresses[0], timeout_s)
+        addresses = cluster_addresses(addresses[0], profile, timeout_s)
     with ThreadPoolExecutor(max_workers=len(addresses)) as pool:
-        return list(pool.map(lambda address: node_status(address, timeout_s), addresses))
+        return list(pool.map(lambda address: node_status(address, profile, timeout_s), addresses))

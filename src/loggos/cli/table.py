@@ -21,17 +21,17 @@ from loggos.analytics.tables.progress import GROUP_PREFIX, RecordsMissing
 from loggos.analytics.tables.summary import describe
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.plurals import counted
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import (
     ADDRESSES,
-    DEFAULT_CLUSTER,
+    DEFAULT_CHOICE,
     ClusterOption,
     JsonOption,
     YesOption,
     cluster_rules,
     command_group,
-    current_profile,
 )
 from loggos.cli.options import MILLISECONDS, as_typed, confirm
 from loggos.cli.probe import require_cluster
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from loggos.analytics.decoding.schema import TopicSchema
     from loggos.analytics.decoding.schema_store import SchemaOptions
     from loggos.analytics.tables.sink import Copied
+    from loggos.security.profile import Profile
 
 table_app = command_group("Copy topics into Apache Iceberg tables, and manage those tables.")
 
@@ -67,7 +68,7 @@ def sink(
     skip_missing: Annotated[
         bool, Option("--skip-missing", help="Continue if records were deleted before being copied, or the topic was recreated")
     ] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     kafka: Annotated[str, Option(metavar=ADDRESSES, help="Brokers that have the topic [default: the cluster's]")] = "",
     kafka_config: KafkaConfigOption = None,
     schema: SchemaOption = None,
@@ -114,7 +115,7 @@ def rebuild_table(
     ] = None,
     schema: SchemaOption = None,
     registry: RegistryOption = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Change the types of a table's columns, and repair its error rows.
@@ -170,7 +171,7 @@ def _require_extra(what: str) -> None:
 
 
 @table_app.command("ls")
-def list_tables(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def list_tables(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """List the tables, with their topics and sizes.
 
     Example: loggos table ls
@@ -193,7 +194,7 @@ def list_tables(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = 
 
 
 @table_app.command("show")
-def show_table(name: TableName, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def show_table(name: TableName, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """Show a table's columns, offsets, gaps and snapshots.
 
     Example: loggos table show orders
@@ -224,7 +225,7 @@ def show_table(name: TableName, cluster: ClusterOption = DEFAULT_CLUSTER, as_jso
 
 
 @table_app.command("accept-errors")
-def accept_table_errors(name: TableName, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def accept_table_errors(name: TableName, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """End the warnings about a table's error rows and columns, until there are further ones. The rows stay.
 
     Example: loggos table accept-errors orders
@@ -240,7 +241,7 @@ def accept_table_errors(name: TableName, cluster: ClusterOption = DEFAULT_CLUSTE
 
 @table_app.command("rm")
 def remove_table(
-    name: TableName, yes: YesOption = False, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False
+    name: TableName, yes: YesOption = False, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False
 ) -> None:
     """Delete a table with all its files. Its topic stays, and its running sinks stop.
 
@@ -249,19 +250,19 @@ def remove_table(
     with _connected(cluster) as client:
         pointers = Pointers(client)
         pointers.get(name)
-        confirm(f"This deletes table {name} at {cluster}, with all its files.", yes=yes, reads_pipe=True)
+        confirm(f"This deletes table {name} at {cluster.hosts}, with all its files.", yes=yes, reads_pipe=True)
         pointers.purge(pointers.get(name))
-        _delete_group(client, GROUP_PREFIX + name)
+        _delete_group(client, cluster.profile, GROUP_PREFIX + name)
     if as_json:
         print(json.dumps({"table": name, "deleted": True}))
 
 
 @contextmanager
-def _connected(cluster: str, kafka: str = "") -> Iterator[Cluster]:
+def _connected(cluster: ClusterChoice, kafka: str = "") -> Iterator[Cluster]:
     """Yield a connection, and give the errors of tables their exit codes."""
-    require_cluster(cluster)
+    require_cluster(cluster.hosts, cluster.profile)
     try:
-        with connect(cluster, kafka=kafka) as client:
+        with connect(cluster.hosts, profile=cluster.profile_path, kafka=kafka) as client:
             yield client
     except TableNotFound as error:
         raise CommandError(Situation.NOT_FOUND, str(error)) from None
@@ -272,7 +273,7 @@ def _connected(cluster: str, kafka: str = "") -> Iterator[Cluster]:
         raise CommandError(Situation.REJECTED, f"cannot use the table's files: {error}: {advice}") from None
 
 
-def _delete_group(client: Cluster, group: str) -> None:
+def _delete_group(client: Cluster, profile: Profile | None, group: str) -> None:
     """Delete the consumer group of a deleted table, whose lag would otherwise grow for ever."""
     from loggos.client.kafka_admin import delete_group
     from loggos.protocols.kafka.client import Kafka, KafkaFailure
@@ -280,7 +281,7 @@ def _delete_group(client: Cluster, group: str) -> None:
 
     try:
         if servers := client._session.kafka_address():
-            with Kafka(servers, profile=current_profile()) as brokers:
+            with Kafka(servers, profile=profile) as brokers:
                 delete_group(brokers, group)
     except LoggosError as error:
         if not (isinstance(error, KafkaFailure) and error.code == Code.GROUP_ID_NOT_FOUND):

@@ -15,16 +15,16 @@ from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.base.plurals import counted
 from loggos.cli.brokers import BrokerOptions, TopicName, brokers_of, kafka_settings, require_configured
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import (
     ADDRESSES,
-    DEFAULT_CLUSTER,
+    DEFAULT_CHOICE,
     ClusterOption,
     JsonOption,
     YesOption,
     command_group,
-    current_profile,
 )
 from loggos.cli.options import confirm
 from loggos.cli.probe import parse_cluster, require_brokers, require_cluster, require_service
@@ -37,7 +37,7 @@ from loggos.client.streams.records import TopicError
 
 _ADDRESS_HELP = (
     "The brokers are found through the first of these that is set: --kafka, --cluster, $LOGGOS_KAFKA, $LOGGOS_CLUSTER, "
-    f"and the cluster at {DEFAULT_CLUSTER}."
+    f"and the cluster at {DEFAULT_CHOICE.hosts}."
 )
 topic_app = command_group(f"Manage topics, and send and read records, on Loggos or any Kafka.\n\n{_ADDRESS_HELP}")
 group_app = command_group(f"Manage consumer groups and their offsets, on Loggos or any Kafka.\n\n{_ADDRESS_HELP}")
@@ -206,7 +206,7 @@ def mirror(
     to_config: Annotated[Path | None, Option(metavar="FILE", help="librdkafka's NAME=VALUE lines for --to")] = None,
     replication: Replication = 0,
     copies: FormerReplication = 0,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     accept_differences: Annotated[
         bool, Option("--accept-differences", help="Warn and continue if the copy differs from its source")
     ] = False,
@@ -222,7 +222,7 @@ def mirror(
     if not source and not target:
         raise ConfigError("give --from, --to or both: an end that is not given is this cluster")
     replication = _check_count("--replication", replication or copies, _REPLICATION_MAX)
-    profiles = (None if source else current_profile(), None if target else current_profile())
+    profiles = (None if source else cluster.profile, None if target else cluster.profile)
     source, source_settings = _other_kafka("--from", source, from_config)
     target, target_settings = _other_kafka("--to", target, to_config)
     job = Mirror(
@@ -241,7 +241,7 @@ def mirror(
 def _other_kafka(option: str, servers: str, config: Path | None) -> tuple[str, dict[str, str] | None]:
     """Return the checked addresses and the settings of one end of a mirror. The profile is never sent there."""
     if config is None:
-        return servers and require_brokers(servers, option, uses_profile=False), None
+        return servers and require_brokers(servers, None, option), None
     if not servers:
         raise ConfigError(f"{option}-config is for other brokers than the cluster's: name them with {option}")
     settings = kafka_settings(config, f"{option}-config")
@@ -251,7 +251,7 @@ def _other_kafka(option: str, servers: str, config: Path | None) -> tuple[str, d
 @topic_app.command("why")
 def why(
     what: Annotated[str, Argument(metavar="GROUP|TOPIC/PARTITION", help="A consumer group, or a partition such as orders/0")],
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     kafka: Annotated[str, Option(metavar=ADDRESSES, help="Ask Kafka brokers instead; they report state, but no reasons")] = "",
     kafka_config: KafkaConfigOption = None,
     as_json: JsonOption = False,
@@ -260,7 +260,9 @@ def why(
 
     Example: loggos topic why orders/0
     """
-    found = _state_from_brokers(what, BrokerOptions(None, kafka, kafka_config)) if kafka else _reasons_from_nodes(what, cluster)
+    found = (
+        _state_from_brokers(what, BrokerOptions(cluster, kafka, kafka_config)) if kafka else _reasons_from_nodes(what, cluster)
+    )
     print(json.dumps({"why": found}) if as_json else escape_controls("\n".join(found)))
 
 
@@ -270,20 +272,20 @@ def _state_from_brokers(what: str, brokers: BrokerOptions) -> list[str]:
         return kafka_admin.explain_partition(found, name, number) if slash else kafka_admin.explain_group(found, what)
 
 
-def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
+def _reasons_from_nodes(what: str, cluster: ClusterChoice) -> list[str]:
     from loggos.cli.status import admin_page
 
     name, slash, number = what.rpartition("/")
     page = f"/why/topic/{quote(name, '')}/{quote(number, '')}" if slash else f"/why/group/{quote(what, '')}"
-    addresses = parse_cluster(cluster)
-    require_cluster(",".join(addresses))
-    responses = [admin_page(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
-    if not any(responses) and current_profile() is not None:
+    addresses = parse_cluster(cluster.hosts)
+    require_cluster(",".join(addresses), cluster.profile)
+    responses = [admin_page(address, cluster.profile, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
+    if not any(responses) and cluster.profile is not None:
         return [*_state_from_brokers(what, BrokerOptions(cluster)), "no node gave reasons: they need describe on the cluster"]
     if not any(responses):
-        require_service(cluster, "kafka")
+        require_service(cluster.hosts, cluster.profile, "kafka")
         raise Situation.NO_CLUSTER.error(
-            address=cluster, reason="no admin port responds to this machine and user", option="--cluster"
+            address=cluster.hosts, reason="no admin port responds to this machine and user", option="--cluster"
         )
     found: list[str] = next((one["why"] for one in responses if one.get("why")), [])
     if not found:

@@ -51,7 +51,7 @@ def tail(
         decode = bool(schema or registry) or (sys.stdout.isatty() and not as_json)
     options = schema_options(schema, registry)
     timeout_s = parse_timeout(quiet)
-    located = BrokerOptions(None, brokers.servers, brokers.kafka_config)
+    located = BrokerOptions(brokers.cluster, brokers.servers, brokers.kafka_config)
     try:
         decoder = RecordDecoder(name, load_schema(name, brokers.servers, brokers.settings, options)) if decode else None
         with located.topic(name) as topic, closing(topic._reader(group, start)) as reader:

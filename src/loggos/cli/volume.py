@@ -14,7 +14,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.destroy import data_of, inventory_lines, should_ask
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.fleet.removal.views import Inventory
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
@@ -62,7 +62,7 @@ def _what_stays(api: FleetClient, volumes: Sequence[VolumeView]) -> Iterator[str
 
 @volume_app.command()
 def ls(
-    name: TargetArgument = "", node: NodeOption = None, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False
+    name: TargetArgument = "", node: NodeOption = None, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False
 ) -> None:
     """List volumes, including those of services that were removed.
 
@@ -86,7 +86,7 @@ def rm(
     node: NodeOption = None,
     start_empty: Annotated[bool, Option("--start-empty", help="Also if a replica needs it, which then starts empty")] = False,
     yes: YesOption = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Delete volumes and their data for good.
@@ -116,7 +116,7 @@ def restore(
     name: TargetArgument = "",
     node: NodeOption = None,
     yes: YesOption = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Replace volumes by the copies that the last backup made.

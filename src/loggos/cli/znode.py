@@ -22,9 +22,10 @@ from typer import Argument, Option
 
 from loggos.base.errors import ClientError, ConfigError
 from loggos.base.task_identity import own_task, task_auth, task_ended_reason
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group, current_profile
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, command_group
 from loggos.cli.json_values import bytes_fields
 from loggos.cli.options import SECONDS, Size
 from loggos.cli.probe import require_cluster
@@ -63,15 +64,15 @@ _REJECTIONS: Final = {
 
 
 @contextmanager
-def zookeeper_session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
+def zookeeper_session(cluster: ClusterChoice, auth: str, action: str, path: str) -> Iterator[KazooClient]:
     """Yield a connected ZooKeeper client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
     check_path(path)
     digests = digest_auth(auth)
-    hosts = connection_string(cluster)
-    require_cluster(hosts)
+    hosts = connection_string(cluster.hosts)
+    require_cluster(hosts, cluster.profile)
     warnings.filterwarnings("ignore", "No chroot path exists")  # the first request reports that as a missing znode
     silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
-    profile = current_profile()
+    profile = cluster.profile
     options = kazoo_options(profile) if profile is not None else {"auth_data": task_auth(hosts)}
     options["auth_data"] += digests
     client = discovering_client(hosts, profile, logger=silent, **options)
@@ -88,12 +89,14 @@ def zookeeper_session(cluster: str, auth: str, action: str, path: str) -> Iterat
                 raise CommandError(Situation.REJECTED, task_ended_reason(task))
         yield client
     except KazooTimeoutError:
-        raise Situation.NO_LEADER.error(address=cluster) from None
+        raise Situation.NO_LEADER.error(address=cluster.hosts) from None
     except exceptions.NoNodeError:
         raise Situation.NOT_FOUND.error(kind="znode", name=path, command="loggos znode tree") from None
     except _CONNECTION_ERRORS:
         if action == "read":
-            raise Situation.NO_CLUSTER.error(address=cluster, reason="the connection was lost", option="--cluster") from None
+            raise Situation.NO_CLUSTER.error(
+                address=cluster.hosts, reason="the connection was lost", option="--cluster"
+            ) from None
         message = f"the connection was lost while trying to {action} znode {path}. Check the outcome with `loggos znode get`"
         raise CommandError(Situation.OUTCOME_UNKNOWN, message) from None
     except exceptions.KazooException as error:
@@ -128,7 +131,7 @@ def _stat_fields(stat: Any) -> dict[str, int]:
 
 @znode_app.command("ls")
 def list_children(
-    path: ZnodePath = "/", cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False
+    path: ZnodePath = "/", cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False
 ) -> None:
     """List the children of a znode.
 
@@ -141,7 +144,7 @@ def list_children(
 
 
 @znode_app.command("get")
-def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False) -> None:
     """Print the value of a znode.
 
     A pipe or file receives the exact bytes. With --json, the output also has the znode's versions and times.
@@ -164,7 +167,7 @@ def set_value(
     path: ZnodePath,
     value: Annotated[str, Argument(metavar="VALUE", help="The value, or - to read it from standard input")],
     version: Version = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -190,7 +193,7 @@ def create(
     ttl: Annotated[
         float | None, SECONDS.within(None).option(help="Delete it once it is childless and unchanged for this long")
     ] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -226,7 +229,7 @@ def remove(
     path: ZnodePath,
     recursive: Annotated[bool, Option("--recursive", "-r", help="Also delete all znodes below it, one by one")] = False,
     version: Version = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -254,7 +257,7 @@ def remove(
 def tree(
     path: ZnodePath = "/",
     depth: Annotated[int | None, Option(min=0, help="Levels to descend [default: all]")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -331,7 +334,7 @@ def _changes(client: KazooClient, path: str) -> Iterator[dict[str, Any]]:
 def watch(
     path: ZnodePath,
     count: Annotated[int | None, Option(min=1, help="Exit after this many changes [default: run until Ctrl-C]")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -391,7 +394,7 @@ def quota_set(
     soft_bytes: Annotated[int | None, _QUOTA_BYTES.option(help="Log a warning above this many bytes of data")] = None,
     hard_count: Annotated[int | None, _limit_option("Reject writes above this many znodes, including PATH")] = None,
     hard_bytes: Annotated[int | None, _QUOTA_BYTES.option(help="Reject writes above this many bytes of data")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -417,7 +420,7 @@ def quota_set(
 
 @quota_app.command("ls")
 def quota_list(
-    path: ZnodePath = "/", cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False
+    path: ZnodePath = "/", cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False
 ) -> None:
     """List the quotas above, at and below a path, with their usage.
 
@@ -432,7 +435,7 @@ def quota_list(
 
 
 @quota_app.command("rm")
-def quota_remove(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+def quota_remove(path: ZnodePath, cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False) -> None:
     """Remove the quota of a path. Its znodes stay.
 
     Example: loggos znode quota rm /app

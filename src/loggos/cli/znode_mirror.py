@@ -14,7 +14,7 @@ from typer import Argument, Exit, Option
 from loggos.base.errors import ConfigError
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
-from loggos.cli.framework import ADDRESSES, DEFAULT_CLUSTER, ClusterOption, JsonOption, current_profile
+from loggos.cli.framework import ADDRESSES, DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import WHOLE_SECONDS, as_typed
 from loggos.cli.probe import require_cluster
 from loggos.cli.zookeeper_options import connection_string
@@ -39,10 +39,10 @@ def mirror(
     exclude: Annotated[list[str] | None, Option(metavar="PATH", help="A subtree to leave alone; once for each")] = None,
     open_acls: Annotated[bool, Option("--open-acls", help="Ignore ACLs, and create znodes that are open to everyone")] = False,
     counter_steps: Annotated[int, Option(min=0, help="Advance a sequence counter by at most this much")] = 100_000,
-    rescan: Annotated[
-        int, WHOLE_SECONDS.within("1s", "1d").option(help="Pause between whole passes of --follow")
-    ] = as_typed("60s"),
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    rescan: Annotated[int, WHOLE_SECONDS.within("1s", "1d").option(help="Pause between whole passes of --follow")] = as_typed(
+        "60s"
+    ),
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Annotated[str, Option(envvar="LOGGOS_AUTH", metavar="USER:PASSWORD", help="Digest credentials for this cluster")] = "",
     remote_auth: Annotated[
         str, Option(envvar="LOGGOS_REMOTE_AUTH", metavar="USER:PASSWORD", help="Digest credentials for the other servers")
@@ -72,9 +72,9 @@ def mirror(
     check_path(path)
     policy = Policy(not check, overwrite, delete, counter_steps, open_acls, _relative_paths(exclude or [], path))
     remote = replace(_endpoint(source or target, path, remote_auth, "--remote-auth"), tls=_tls(remote_ca, remote_cert))
-    own = _endpoint(cluster, path, auth, "--auth")
-    require_cluster(cluster)
-    if profile := current_profile():
+    own = _endpoint(cluster.hosts, path, auth, "--auth")
+    require_cluster(cluster.hosts, cluster.profile)
+    if profile := cluster.profile:
         digests = (f"{profile.user}:{profile.secret}", *own.digests)
         own = replace(own, digests=digests, tls=profile.ssl_context(), server_name=CLUSTER_SERVER_NAME)
     ends = (remote, own) if source else (own, remote)

@@ -10,6 +10,7 @@ import psutil
 import psycopg
 import pytest
 
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import admin_addresses
 from loggos.client.admin_api import AdminClient
 from loggos.fleet.managed.views import PAGE, PRIMARY, STANDBY, SYNC_STANDBY, DatabaseList
@@ -60,7 +61,7 @@ class Database:
     def __init__(self, fleet):
         self.fleet = fleet
         self.url = url_of(fleet)
-        self._admin = AdminClient(admin_addresses(fleet.hosts, None), None)
+        self._admin = AdminClient(admin_addresses(ClusterChoice(fleet.hosts), None), None)
 
     def view(self):
         return msgspec.convert(self._admin.read_page(PAGE), DatabaseList).databases[0]

@@ -15,7 +15,7 @@ from loggos.cli.fleet.operator_choices import chosen_lines, maintenance_lines, s
 from loggos.cli.fleet.releasing import application_details, describe_artifact, failure_output, print_failure, step_of
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import ApplicationListing, ApplicationView, ReleaseView
 from loggos.operations.workloads.logs import last_lines
@@ -53,7 +53,7 @@ def failed_applications(api: FleetClient) -> list[ApplicationView]:
     return [each for each in listing.applications if each.latest.failure and each.state != "stopped"]
 
 
-def apps(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
+def apps(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
     """List the applications.
 
     Example: loggos fleet apps
@@ -86,7 +86,7 @@ def _application_row(application: ApplicationView, wall_ms: int) -> tuple[str, .
 
 def releases(
     application: Annotated[str, Argument(metavar="APP", help="An application")],
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """List the releases that are kept of an application.

@@ -14,7 +14,7 @@ from loggos.base.retrying import poll
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.specs.workloads import WorkloadSpec
@@ -41,7 +41,7 @@ def certificates(
     reason: Annotated[str, Option("--reason", metavar="REASON", help=_REASON_HELP, show_default=False)] = "",
     at_once: Annotated[bool, Option("--now", help=_NOW_HELP)] = False,
     account_key: Annotated[bool, Option("--replace-account-key", help="Give the ACME account a fresh key")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """List the certificate of each routed host, or why it has none. Also replace and revoke certificates.

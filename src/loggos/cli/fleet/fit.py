@@ -10,6 +10,7 @@ from http import HTTPStatus
 import msgspec
 from msgspec.structs import replace
 
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.impact import admin_client
 from loggos.cli.fleet.operator_choices import with_kept_counts
@@ -29,7 +30,7 @@ from loggos.operations.capacity.state import read_state
 
 def finish_dry_run(
     api: FleetClient,
-    cluster: str,
+    cluster: ClusterChoice,
     specs: Sequence[WorkloadSpec],
     queues: Sequence[QueueSpec],
     submission: Submission,

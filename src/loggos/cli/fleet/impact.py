@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from loggos.cli.cluster_choice import managed_target
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import admin_addresses
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.text import print_json, styled, table, wrapped
@@ -34,10 +34,10 @@ _HEADINGS: Final = {
 }
 
 
-def admin_client(cluster: str) -> AdminClient:
+def admin_client(cluster: ClusterChoice) -> AdminClient:
     """Return a client of the admin API of the cluster that `fleet_client` connects to."""
-    target = managed_target(cluster)
-    return AdminClient(admin_addresses(target.hosts, target.profile), target.profile)
+    target = cluster.managed
+    return AdminClient(admin_addresses(target, target.profile), target.profile)
 
 
 def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterState:

@@ -14,7 +14,7 @@ from loggos.cli.fleet.applications import AnyName, explain_application, failed_a
 from loggos.cli.fleet.operator_choices import chosen_lines
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Status, TaskView
 from loggos.fleet.state.headroom import Headroom
@@ -50,7 +50,7 @@ def _is_past(status: Status) -> bool:
 
 def ls(
     show_all: Annotated[bool, Option("--all", "-a", help="Include the ended one-off tasks, such as jobs")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """List services, tasks and schedules.
@@ -76,7 +76,7 @@ def ls(
 
 def why(
     name: Annotated[str, Argument(metavar="NAME", help="An application, service or task [default: all with a problem]")] = "",
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Explain why something is pending, failing or restarting, and what to do.
@@ -121,7 +121,7 @@ def _next_run(details: Details) -> str:
 def show(
     name: AnyName,
     show_all: Annotated[bool, Option("--all", "-a", help="Show all tasks, runs and history that are kept")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Show the settings, tasks and history of a workload, or an application's workloads and releases.

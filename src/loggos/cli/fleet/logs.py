@@ -17,7 +17,7 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.releasing import application_details
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import ApplicationView, Listing, LogCursor, Logs, Output
 from loggos.operations.workloads.logs import read_logs
@@ -44,7 +44,7 @@ def logs(
     lines: Annotated[int | None, Option("--lines", "-n", min=0, help=_LINES)] = None,
     task: Annotated[int, Option(min=0, metavar="ID", help="Only this task, which may have ended", show_default=False)] = 0,
     run: Annotated[int, Option(min=0, metavar="ID", help="This run [default: the latest]", show_default=False)] = 0,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Print or search the output of an application, of a service's replicas, or of a task.

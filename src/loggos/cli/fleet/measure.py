@@ -17,7 +17,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.text import one_line, print_json, wrapped
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import WHOLE_SECONDS, as_typed
 from loggos.host.signals import stop_signals
 
@@ -35,7 +35,7 @@ def measure(
     service: Annotated[str, Argument(metavar="SERVICE", help="A service with a route")],
     path: Annotated[list[str] | None, Option(metavar="/PATH", help="A page that is safe to GET many times; repeatable")] = None,
     duration: Annotated[int, DURATION.option(help="The longest time to take")] = as_typed("150s"),
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Find the load that one replica of a service can take within its objective, by trying it.

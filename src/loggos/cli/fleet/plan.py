@@ -7,6 +7,7 @@ from functools import partial
 from math import ceil
 
 from loggos.base.errors import InputError
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.fleet.impact import admin_client
 from loggos.cli.fleet.text import styled, table, wrapped
@@ -22,7 +23,7 @@ from loggos.planner.fit.fit import RANGE_FACTOR
 from loggos.planner.report.blocks import BulletList, Paragraph, Report, Table
 
 
-def plan_cluster(cluster: str, months: float, load: float, force: bool, price: Sequence[str] = ()) -> ClusterPlan:
+def plan_cluster(cluster: ClusterChoice, months: float, load: float, force: bool, price: Sequence[str] = ()) -> ClusterPlan:
     """Return the plan for a running cluster. Raises InputError for an invalid option, and what `FleetClient.call` raises."""
     if not 0 < months <= 24:
         raise InputError(f"--months {months:g}: must be above 0 and at most 24")

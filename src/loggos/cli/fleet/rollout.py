@@ -16,7 +16,7 @@ from typer import Option
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, OptionGroup
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, OptionGroup
 from loggos.cli.options import SECONDS, as_typed
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.fleet.api.views import Finding, Listing, Status
@@ -36,7 +36,7 @@ class ChangeOptions(OptionGroup):
 
     detach: Annotated[bool, Option("--detach", "-d", help="Do not wait")] = False
     timeout_s: TimeoutOption = DEFAULT_TIMEOUT
-    cluster: ClusterOption = DEFAULT_CLUSTER
+    cluster: ClusterOption = DEFAULT_CHOICE
     as_json: JsonOption = False
 
 

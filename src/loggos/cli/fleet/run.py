@@ -20,7 +20,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.text import print_json
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MILLISECONDS, RESERVED_MIB, as_typed
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -67,7 +67,7 @@ def run(
     name: Annotated[str, Option(metavar="PREFIX", help="Start of the task's name")] = "run",
     retries: Annotated[int, Option(min=0, help="Run a task that fails again")] = 0,
     detach: Annotated[bool, Option("--detach", "-d", help="Print the task's name, and do not wait")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Run a command on the cluster, show its output, and exit with its code.

@@ -12,10 +12,11 @@ from typing import Annotated, NoReturn
 import typer
 from typer import Argument, Option
 
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.run import parsed
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption
 from loggos.cli.options import RESERVED_MIB
 from loggos.fleet.fleet_file import values
 from loggos.operations.workloads.session_client import SessionClient, is_in_foreground
@@ -28,7 +29,7 @@ def exec_command(
         int | None, RESERVED_MIB.or_word("").option(help="The command's memory, in place of the workload's")
     ] = None,
     no_tty: Annotated[bool, Option("--no-tty", "-T", help="Use pipes even on a terminal")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
 ) -> None:
     """Run a command or a shell in a workload's environment.
 
@@ -43,7 +44,7 @@ def exec_command(
 
 
 def run_database_session(
-    cluster: str, name: str, command: list[str], *, is_admin: bool, role: str = "", no_tty: bool = False, stdin: int = 0
+    cluster: ClusterChoice, name: str, command: list[str], *, is_admin: bool, role: str = "", no_tty: bool = False, stdin: int = 0
 ) -> NoReturn:
     """Run a command as another user of a database than its owner, and exit with its code."""
     with fleet_client(cluster) as api:

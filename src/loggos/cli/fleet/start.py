@@ -21,7 +21,7 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import application_details
 from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.fleet.run import follow_run
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import ApplicationView, Applied, Details, MaintenanceView, Submission
 
@@ -109,7 +109,7 @@ def _run_now(api: FleetClient, name: str, options: ChangeOptions) -> None:
 def maintenance(
     application: Annotated[str, Argument(metavar="APP", help="An application")],
     mode: Annotated[Mode, Argument(metavar="on|off", help="Whether visitors get the maintenance page")],
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Answer all of an application's HTTP routes with its maintenance page and status 503, or end that.

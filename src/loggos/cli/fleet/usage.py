@@ -18,7 +18,7 @@ from loggos.base.sizes import format_size
 from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MILLISECONDS, as_typed
 from loggos.cli.tables import show
 from loggos.fleet.history.series import ALL_FILES, UNITS, Scope
@@ -59,7 +59,7 @@ COLUMNS: Final[dict[Scope, dict[str, tuple[str, ...]]]] = {
 def top(
     once: Annotated[bool, typer.Option("--once", help="Print once and exit, as when the output is not a terminal")] = False,
     live: Annotated[bool, typer.Option("--live", help="Keep printing, also into a pipe, or as one JSON line each time")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Show what the nodes, services, topics and files use, until Ctrl-C. CPU is in cores.
@@ -128,7 +128,7 @@ def history(
         int | None, _SPAN_MS.or_word("").option("--step", help="The time per row; by default it suits the range")
     ] = None,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV, with times in UTC and values in base units")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Print the history of a service, node, topic or consumer group, or of the files.

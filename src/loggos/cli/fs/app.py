@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from loggos.cli.cluster_choice import current_target
+from loggos.cli.cluster_choice import NO_CHOICE, ClusterChoice
 from loggos.cli.framework import ClusterOption, CommandGroup, JsonOption, cluster_rules, command_group
 from loggos.cli.fs.shell import FsShell
 from loggos.cli.probe import require_cluster, require_service
@@ -87,26 +87,27 @@ def fs_command(
 
     def register(function: Callable[..., None]) -> None:
         @cluster_rules("takes_urls")
-        def command(context: typer.Context, cluster: str, as_json: bool = False, **arguments: Any) -> None:
-            if not takes_urls and current_target().source is not Source.ARGUMENT:
-                cluster = _cluster_in_urls(arguments.values()) or cluster
-            shell = FsShell(context.info_name or name, cluster or current_target().hosts, as_json, current_target().profile_path)
+        def command(context: typer.Context, cluster: ClusterChoice, as_json: bool = False, **arguments: Any) -> None:
+            hosts = cluster.target.hosts
+            if not takes_urls and cluster.source is not Source.ARGUMENT:
+                hosts = _cluster_in_urls(arguments.values()) or hosts
+            shell = FsShell(context.info_name or name, hosts, as_json, cluster.profile_path)
             is_probed = not takes_urls and shell.fs.profile is None  # A secured node answers no plain probe.
             if is_probed:
-                require_cluster(shell.fs.cluster)
+                require_cluster(shell.fs.cluster, None)
             try:
                 with shell.reporting_errors(""):
                     function(shell, **arguments)
             except ConnectError:
                 if is_probed:
-                    require_service(shell.fs.cluster, "webhdfs")
+                    require_service(shell.fs.cluster, None, "webhdfs")
                 raise
             raise typer.Exit(shell.exit_code)
 
         keyword = inspect.Parameter.KEYWORD_ONLY
         _, *own = inspect.signature(function, eval_str=True).parameters.values()
         shared = [inspect.Parameter("context", keyword, annotation=typer.Context)]
-        shared += [inspect.Parameter("cluster", keyword, default="", annotation=ClusterOption)]
+        shared += [inspect.Parameter("cluster", keyword, default=NO_CHOICE, annotation=ClusterOption)]
         shared += [inspect.Parameter("as_json", keyword, default=False, annotation=JsonOption)] if has_json else []
         command.__signature__ = inspect.Signature([*own, *shared])  # type: ignore[attr-defined]
         # Typer reads both the signature and the annotations, and its versions differ in which one wins.

@@ -215,7 +215,7 @@ def _resolve_url(shell: FsShell, url: str) -> str:
     """Return the URL, with the cluster's address added to loggos:///PATH. Raises UnreachableError if that does not respond."""
     url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
     if url.startswith("loggos://") and shell.fs.profile is None:
-        require_cluster(url.split("/")[2] or shell.fs.cluster)
+        require_cluster(url.split("/")[2] or shell.fs.cluster, None)
     return url
 
 

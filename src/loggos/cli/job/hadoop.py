@@ -10,6 +10,7 @@ import re
 import shlex
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -17,7 +18,7 @@ import typer
 
 from loggos import __version__
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import using
+from loggos.cli.cluster_choice import ClusterChoice, exported
 from loggos.cli.framework import PASS_THROUGH, command_group
 from loggos.client.resolver.target import resolve
 
@@ -53,7 +54,8 @@ def _log_progress(entry: LedgerEntry, state: JobState) -> None:
 
 def _run_streaming(words: list[str]) -> int:
     has_address = any(re.search(r"(loggos|kafka)://[^/]", word) for word in words)
-    with using(resolve(None, None, may_imply=not has_address), explains_errors=not has_address):
+    choice = ClusterChoice.of(resolve(None, None, may_imply=not has_address))
+    with exported(choice), nullcontext() if has_address else choice.explaining_errors():
         return _run_job(words)
 
 

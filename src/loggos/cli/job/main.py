@@ -11,7 +11,8 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
-from loggos.cli.framework import DEFAULT_CLUSTER, PASS_THROUGH, ClusterOption, JsonOption, cluster_rules, command_group
+from loggos.cli.cluster_choice import NO_CHOICE
+from loggos.cli.framework import DEFAULT_CHOICE, PASS_THROUGH, ClusterOption, JsonOption, cluster_rules, command_group
 from loggos.cli.options import MEBIBYTES, MILLISECONDS, PERIOD_MS, RESERVED_MIB, SECONDS, as_typed
 
 job_app = command_group("Run and manage resumable MapReduce jobs, on this machine's cores, on the cluster or on Dask.")
@@ -46,7 +47,7 @@ def _job_settings(**settings: Any) -> dict[str, Any]:
 
 
 @job_app.command()
-@cluster_rules("takes_urls", "runs_locally")
+@cluster_rules("runs_jobs", "takes_urls", "runs_locally")
 def run(
     job: Code,
     input: Inputs,
@@ -67,7 +68,7 @@ def run(
     timeout: Timeout = None,
     memory_mb: Memory = None,
     encoding: Encoding = None,
-    cluster: ClusterOption = "",
+    cluster: ClusterOption = NO_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Run a job, and wait until it ends.
@@ -82,7 +83,7 @@ def run(
         format=format, reducers=reducers, side_files=side, params=params, snapshot=snapshot, speculate=speculate
     )
     settings |= _job_settings(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
-    settings |= _job_settings(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster)
+    settings |= _job_settings(split_mb=split_mb, spill_mb=spill_mb, id=id, cluster=cluster.hosts)
     with closing(create_engine(engine, workers)) as started:
         from loggos.cli.job.progress import run_with_progress
         from loggos.jobs.loader import load_job
@@ -92,7 +93,7 @@ def run(
 
 
 @job_app.command()
-@cluster_rules("always_connects")
+@cluster_rules("runs_jobs", "always_connects")
 def submit(
     job: Code,
     input: Annotated[list[str], Option(help="URL such as loggos:///PATH, or topic://NAME; repeatable")],
@@ -112,18 +113,18 @@ def submit(
     encoding: Encoding = None,
     folder: Annotated[Path | None, Option(metavar="DIR", help="The folder to upload [default: that of the job's file]")] = None,
     cpu: Annotated[str, Option(metavar="CORES", help="Cores for the job, or for each worker", rich_help_panel=_WHERE)] = "1",
-    memory: Annotated[
-        int, RESERVED_MIB.option(help="Memory for the job, or each worker", rich_help_panel=_WHERE)
-    ] = as_typed("1GiB"),
+    memory: Annotated[int, RESERVED_MIB.option(help="Memory for the job, or each worker", rich_help_panel=_WHERE)] = as_typed(
+        "1GiB"
+    ),
     workers: Annotated[int, Option(min=0, help="Dask workers to run on any nodes", rich_help_panel=_WHERE)] = 0,
     queue: Annotated[str, Option(metavar="NAME", help="Queue whose share it uses", rich_help_panel=_WHERE)] = "",
     priority: Annotated[int, Option(help="It may evict tasks of a lower one", rich_help_panel=_WHERE)] = 0,
     constraint: Annotated[list[str] | None, Option(help='Such as "zone = a"; repeatable', rich_help_panel=_WHERE)] = None,
-    replace_after: Annotated[
-        int, MILLISECONDS.option(help="Leave a silent node after this", rich_help_panel=_WHERE)
-    ] = as_typed("18s"),
+    replace_after: Annotated[int, MILLISECONDS.option(help="Leave a silent node after this", rich_help_panel=_WHERE)] = as_typed(
+        "18s"
+    ),
     detach: Annotated[bool, Option("--detach", "-d", help="Print the job's id, and do not wait")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Run a job on the cluster. It continues if this command ends, or if its node is lost.
@@ -160,12 +161,12 @@ def worker(
 
 
 @job_app.command(context_settings=PASS_THROUGH)
-@cluster_rules("takes_urls", "runs_locally")
+@cluster_rules("runs_jobs", "takes_urls", "runs_locally")
 def stream(
     context: typer.Context,
     engine: Engine = "local",
     workers: Workers = 0,
-    cluster: ClusterOption = "",
+    cluster: ClusterOption = NO_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Run shell commands as a job, with the options of Hadoop Streaming.
@@ -179,12 +180,14 @@ def stream(
 
     job, inputs, output, settings = parse_streaming_args(context.args)
     raise typer.Exit(
-        run_with_progress(job, inputs, output, settings | _job_settings(cluster=cluster, engine=engine, workers=workers), as_json)
+        run_with_progress(
+            job, inputs, output, settings | _job_settings(cluster=cluster.hosts, engine=engine, workers=workers), as_json
+        )
     )
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
+@cluster_rules("runs_jobs", "finds_jobs")
 def retry(
     id: Id,
     engine: Engine = "local",
@@ -194,7 +197,7 @@ def retry(
     timeout: Timeout = None,
     memory_mb: Memory = None,
     encoding: Encoding = None,
-    cluster: ClusterOption = "",
+    cluster: ClusterOption = NO_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Resume a failed or interrupted job, with the current version of its code.
@@ -207,7 +210,7 @@ def retry(
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.loader import load_job
 
-    if (found := locate(id, cluster)).is_submitted or not found.has_started:
+    if (found := locate(id, cluster.hosts)).is_submitted or not found.has_started:
         from loggos.cli.job import submission
 
         if found.is_submitted or submission.find_unstarted(id, found.cluster):
@@ -217,21 +220,22 @@ def retry(
                 attempts=attempts, skip=skip, timeout=timeout, memory_mb=memory_mb, encoding=encoding
             )
             raise typer.Exit(submission.retry(id, found.cluster, options + submission.run_options(json=as_json or None)))
-    with open_ledger(id, cluster, is_trusted=True) as ledger:
-        spec, cluster = ledger.state.spec, ledger.backend.cluster
+    with open_ledger(id, cluster.hosts, is_trusted=True) as ledger:
+        spec = ledger.state.spec
+        hosts = ledger.backend.cluster
     enter_directory(spec)
     settings = _job_settings(attempts=attempts, skip=skip, timeout_s=timeout, memory_mb=memory_mb, encoding=encoding)
-    settings |= _job_settings(id=id, cluster=cluster, engine=engine, workers=workers)
+    settings |= _job_settings(id=id, cluster=hosts, engine=engine, workers=workers)
     raise typer.Exit(run_with_progress(load_job(spec.code), list(spec.inputs), spec.output, settings, as_json))
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
+@cluster_rules("runs_jobs", "finds_jobs")
 def replay(
     id: Id,
     task: Annotated[str, Argument(help="The task, as a failure names it")],
     pdb: Annotated[bool, Option("--pdb", help="Start the debugger where the task raises")] = False,
-    cluster: ClusterOption = "",
+    cluster: ClusterOption = NO_CHOICE,
 ) -> None:
     """Run one task in this process for debugging, and discard its output.
 
@@ -239,76 +243,76 @@ def replay(
     """
     from loggos.cli.job import management
 
-    raise typer.Exit(management.replay(id, cluster, task, pdb))
+    raise typer.Exit(management.replay(id, cluster.hosts, task, pdb))
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
-def ls(cluster: ClusterOption = "", as_json: JsonOption = False) -> None:
+@cluster_rules("runs_jobs", "finds_jobs")
+def ls(cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """List the jobs whose state is on this machine, or in the given or last used cluster.
 
     Example: loggos job ls --cluster 127.0.0.1:2181
     """
     from loggos.cli.job import management
 
-    management.list_jobs(cluster, as_json)
+    management.list_jobs(cluster.hosts, as_json)
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
-def show(id: Id, cluster: ClusterOption = "", as_json: JsonOption = False) -> None:
+@cluster_rules("runs_jobs", "finds_jobs")
+def show(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """Show a job's steps, failures, skipped records and task logs.
 
     Example: loggos job show nightly
     """
     from loggos.cli.job import management
 
-    management.show_job(id, cluster, as_json)
+    management.show_job(id, cluster.hosts, as_json)
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
-def counters(id: Id, cluster: ClusterOption = "", as_json: JsonOption = False) -> None:
+@cluster_rules("runs_jobs", "finds_jobs")
+def counters(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """Show the counters of a job's committed tasks.
 
     Example: loggos job counters nightly --json
     """
     from loggos.cli.job import management
 
-    management.show_counters(id, cluster, as_json)
+    management.show_counters(id, cluster.hosts, as_json)
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
-def kill(id: Id, cluster: ClusterOption = "") -> None:
+@cluster_rules("runs_jobs", "finds_jobs")
+def kill(id: Id, cluster: ClusterOption = NO_CHOICE) -> None:
     """Stop a job permanently, without output.
 
     Example: loggos job kill nightly
     """
     from loggos.cli.job import management
 
-    management.kill_job(id, cluster)
+    management.kill_job(id, cluster.hosts)
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
-def rm(id: Id, cluster: ClusterOption = "") -> None:
+@cluster_rules("runs_jobs", "finds_jobs")
+def rm(id: Id, cluster: ClusterOption = NO_CHOICE) -> None:
     """Delete the state and work directory of a job that is not running. Its output stays.
 
     Example: loggos job rm nightly
     """
     from loggos.cli.job import management
 
-    management.remove_job(id, cluster)
+    management.remove_job(id, cluster.hosts)
 
 
 @job_app.command()
-@cluster_rules("finds_jobs")
+@cluster_rules("runs_jobs", "finds_jobs")
 def prune(
     older_than: Annotated[int, PERIOD_MS.option(help="How long ago a job must have ended")] = as_typed("7d"),
     all_users: Annotated[bool, Option("--all-users", help="Also the jobs that other users, machines or tasks started")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would be deleted")] = False,
-    cluster: ClusterOption = "",
+    cluster: ClusterOption = NO_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Delete the state and work directories of old jobs that have ended. Their output stays.
@@ -317,7 +321,7 @@ def prune(
     """
     from loggos.cli.job.management import prune_jobs
 
-    prune_jobs(cluster, older_than, all_users=all_users, is_dry_run=dry_run, as_json=as_json)
+    prune_jobs(cluster.hosts, older_than, all_users=all_users, is_dry_run=dry_run, as_json=as_json)
 
 
 job_app.command("status", hidden=True)(show)  # the words of Slurm and Ray for the same commands

@@ -33,6 +33,7 @@ from loggos.jobs.replay import replay_task
 from loggos.jobs.runner import backend_for
 from loggos.jobs.shipping import enter_job_environment
 from loggos.jobs.submitted import WORKLOAD_NOTE
+from loggos.security.profile import find_profile
 
 _FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped records
 
@@ -106,7 +107,7 @@ def list_jobs(cluster: str, as_json: bool) -> None:
     used_clusters = list(local.cluster_jobs().values())
     jobs = _summaries(local)
     if cluster:
-        require_sign_in(cluster)
+        require_sign_in(cluster, find_profile())
         jobs += _summaries(ClusterBackend(cluster))
     elif used_clusters:
         try:
@@ -207,7 +208,7 @@ def prune_jobs(cluster: str, age_ms: int, *, all_users: bool, is_dry_run: bool, 
         remembered = local.cluster_jobs()
         found = []
         if cluster := cluster or next(reversed(remembered.values()), ""):
-            require_sign_in(cluster)
+            require_sign_in(cluster, find_profile())
             os.environ[CLUSTER_VARIABLE] = cluster  # a submitted job's URLs name no address
             with closing(ClusterBackend(cluster)) as backend:
                 for each in prune_in(backend):

@@ -17,7 +17,9 @@ def check_ledger_cluster(job: str, cluster: str) -> None:
         with closing(LocalBackend()) as local:
             cluster = "" if job in local.jobs() else cluster or local.cluster_jobs().get(job, "")
     if cluster:
-        require_sign_in(cluster)
+        from loggos.security.profile import find_profile
+
+        require_sign_in(cluster, find_profile())
 
 
 def check_run_cluster(inputs: Sequence[str], output: str, settings: Mapping[str, Any]) -> None:

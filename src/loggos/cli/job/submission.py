@@ -21,7 +21,6 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import ExitCode, warn
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.run import follow_run, parsed
-from loggos.cli.framework import current_profile
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Details
@@ -42,6 +41,7 @@ from loggos.operations.workloads.job_workloads import (
     start_workloads,
     workload_name,
 )
+from loggos.security.profile import find_profile
 
 OVERHEAD_MIB: Final = 192  # of a task's memory, for the coordinator or the Dask worker; the attempts share the rest
 ATTEMPT_MIB_MIN: Final = 128  # a worker process needs about half of this before it has read any input
@@ -193,7 +193,7 @@ def retry(job: str, cluster: str, options: Sequence[str]) -> int:
 
     `options` are for `loggos job run`, and override those that it had.
     """
-    with FleetClient(cluster, current_profile()) as api:
+    with FleetClient(cluster, find_profile()) as api:
         restart_job(api, job, options, OUTAGE_S)
         return follow(api, job)
 
@@ -213,7 +213,7 @@ def follow(api: FleetClient, job: str, *, is_detached: bool = False, as_json: bo
 
 def find_unstarted(job: str, cluster: str) -> Details | None:
     """Return the workload of a job that has no ledger, or None if it was not submitted, or the cluster serves no fleet."""
-    with suppress(LoggosError), FleetClient(cluster, current_profile()) as api:
+    with suppress(LoggosError), FleetClient(cluster, find_profile()) as api:
         return find_workload(api, workload_name(job))
     return None
 
@@ -237,7 +237,7 @@ def kill_unstarted(job: str, cluster: str) -> bool:
     """Stop a submitted job that has not started. Return False if there is no such job."""
     if (details := find_unstarted(job, cluster)) is None:
         return False
-    with FleetClient(cluster, current_profile()) as api:
+    with FleetClient(cluster, find_profile()) as api:
         api.call("fleet.stop", retry_s=OUTAGE_S, name=details.spec.name)
     print(f"killed job {job} before it started")
     return True

@@ -16,10 +16,10 @@ from typer import Argument, Exit, Option
 from typer.core import TyperCommand
 
 from loggos.base.errors import ClientError, ConfigError
-from loggos.cli.cluster_choice import without_implied_cluster
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.fleet.text import one_line, table
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, choice_option, command_group
+from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, choice_option, command_group
 from loggos.cli.lock import output
 from loggos.cli.lock.reader import LockReader, Report, read_lock
 from loggos.cli.options import SECONDS, WHOLE_SECONDS, as_typed, confirm
@@ -60,18 +60,18 @@ def _print_json(fields: dict[str, Any]) -> None:
 
 
 @contextmanager
-def _connected(cluster: str, auth: str, **options: Any) -> Iterator[Cluster]:
+def _connected(cluster: ClusterChoice, auth: str, **options: Any) -> Iterator[Cluster]:
     digests = digest_auth(auth)
-    hosts = connection_string(cluster)
-    require_cluster(hosts)
+    hosts = connection_string(cluster.hosts)
+    require_cluster(hosts, cluster.profile)
     try:
-        with connect(hosts, auth=digests, **options) as client:
+        with connect(hosts, profile=cluster.profile_path, auth=digests, **options) as client:
             yield client
     except (Refused, QueueMixed) as error:
         raise CommandError(Situation.REJECTED, str(error).replace("use names=", "use --names ")) from None
 
 
-def _read_report(path: str, cluster: str, auth: str) -> Report:
+def _read_report(path: str, cluster: ClusterChoice, auth: str) -> Report:
     with zookeeper_session(cluster, auth, "read", path) as client:
         return LockReader(client, cluster, auth).report(_normalized(path))
 
@@ -108,7 +108,7 @@ def run(
     no_discover: Annotated[bool, Option("--no-discover", help="Use only the nodes that --cluster names")] = False,
     identifier: Annotated[str | None, Option(help="The holder's name for other clients [default: HOST:PID]")] = None,
     names: Annotated[str, choice_option(list(EXCLUSIVE_NAMINGS), "The library whose locks share the path")] = "kazoo",
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -143,8 +143,9 @@ def run(
             raise
         except LockTimeout as busy:
             raise _end_run("busy", conflict_code, None, str(busy), (), as_json=as_json) from None
+        variables = {} if cluster.target.is_implied else cluster.variables  # the command may connect to other clusters
         code, error, is_interrupted, stopped = run_and_release(
-            supervisor, held, command, without_implied_cluster(), client.session_timeout_s, children_s
+            supervisor, held, command, variables, client.session_timeout_s, children_s
         )
     if code is None:
         raise _end_run("lost", ExitCode.FAILED, held.token, error, stopped, as_json=as_json)
@@ -168,7 +169,7 @@ def _end_run(outcome: str, code: int, token: int | None, error: str, stopped: Se
 
 @lock_app.command("ls")
 def list_locks(
-    prefix: Prefix = "/", cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False
+    prefix: Prefix = "/", cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False
 ) -> None:
     """List the locks, semaphores and elections in use, and the deadlocks among them.
 
@@ -187,7 +188,7 @@ def list_locks(
 
 
 @lock_app.command("show")
-def show(path: LockPath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+def show(path: LockPath, cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False) -> None:
     """Show a lock's holders and waiters, its lock-delay and its last losses.
 
     Example: loggos lock show /locks/report
@@ -200,7 +201,7 @@ def show(path: LockPath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = 
 
 
 @lock_app.command("why")
-def why(path: LockPath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+def why(path: LockPath, cluster: ClusterOption = DEFAULT_CHOICE, auth: Auth = "", as_json: JsonOption = False) -> None:
     """Explain why a lock is not granted, and why it was last lost.
 
     Example: loggos lock why /locks/report
@@ -218,7 +219,7 @@ def break_holders(
     path: LockPath,
     token: Annotated[int | None, Option(min=0, help="Remove only the holder with this token; 0 only ends a delay")] = None,
     yes: YesOption = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -263,7 +264,7 @@ def delay(
     prefix: Prefix = "/",
     seconds: Annotated[float | None, SECONDS.within(None).argument(help="The delay to set; 0 exempts the prefix")] = None,
     remove: Annotated[bool, Option("--remove", help="Remove the setting of this prefix")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -312,7 +313,7 @@ def check(
     sequencer: Annotated[str, Argument(metavar="SEQUENCER", help="The sequencer that a holder has passed on")],
     path: Annotated[str | None, Option("--path", metavar="PATH", help="Accept only the lock at this path")] = None,
     exclusive: Annotated[bool, Option("--exclusive", help="Do not accept a read lock")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
+    cluster: ClusterOption = DEFAULT_CHOICE,
     auth: Auth = "",
     as_json: JsonOption = False,
 ) -> None:

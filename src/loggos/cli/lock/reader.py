@@ -11,9 +11,9 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import ClientError, LoggosError
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import admin_addresses
 from loggos.cli.exit_codes import warn
-from loggos.cli.framework import current_profile
 from loggos.client.admin_api import AdminClient
 from loggos.client.lock_admin import LockDelay, LockLoss, delay_of, last_losses
 from loggos.client.lock_deadlocks import Deadlock, lasting_deadlocks
@@ -42,9 +42,9 @@ def _sync_readable(client: KazooClient, path: str) -> None:
         client.get(path)
 
 
-def _find_api(cluster: str) -> AdminClient | None:
+def _find_api(cluster: ClusterChoice) -> AdminClient | None:
     """Return a client of the admin API, or None if the API is off or unreachable, or the server is not Loggos."""
-    profile = current_profile()
+    profile = cluster.profile
     try:
         api = AdminClient(admin_addresses(cluster, profile), profile)
         return api if describe_locks(api, []).is_current else None
@@ -55,7 +55,7 @@ def _find_api(cluster: str) -> AdminClient | None:
 class LockReader:
     """Finds and describes locks. The admin API knows neither chroots nor the digests of --auth, so it is not used with them."""
 
-    def __init__(self, client: KazooClient, cluster: str, auth: str) -> None:
+    def __init__(self, client: KazooClient, cluster: ClusterChoice, auth: str) -> None:
         self._client = client
         self._api = None if client.chroot or auth else _find_api(cluster)
 

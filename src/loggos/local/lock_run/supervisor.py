@@ -48,7 +48,7 @@ _NOT_FOUND: Final = 127
 
 
 class Start(NamedTuple):
-    """Starts the command with additional environment `variables`, of which the empty ones are unset.
+    """Starts the command with additional environment `variables`.
 
     `kill_after_s` is the time from SIGTERM to SIGKILL once the lock is lost. `children_s` is how long descendants may outlive the
     command, or None if they are left running without the lock.
@@ -282,7 +282,6 @@ def _spawn(start: Start) -> subprocess.Popen[Any]:
     """Start the command. As with flock and execvp(3), the shell runs an executable file that has no #! line."""
     die_with_parent = partial(kernel.prctl, kernel.PR_SET_PDEATHSIG, signal.SIGKILL)
     environment = {**_callers_environment(), **start.variables}
-    environment = {name: value for name, value in environment.items() if value or name not in start.variables}
     spawn = partial(subprocess.Popen, env=environment, close_fds=False, preexec_fn=die_with_parent)
     try:
         return spawn(start.command)
