@@ -1,4 +1,4 @@
-"""What the benchmarks say that processes use."""
+"""What the benchmarks say that processes use, and how `ps` shows them."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import os
 import subprocess
 import sys
 
+import psutil
 import pytest
 
-from loggos.host.processes import process_tree, rss_bytes, tree_bytes
+from loggos.host.processes import child_environment, process_tree, rss_bytes, tree_bytes
 
 FORKED = """
 import os
@@ -31,3 +32,20 @@ def test_what_forked_processes_share_counts_once() -> None:
         reported = tree_bytes(parent.pid)
         parent.stdin.close()
     assert len(each) == 2 and max(each) <= reported <= sum(each) - (24 << 20)
+
+
+WITH_ROLE = "from loggos.host.process_role import show_role; show_role('data', in_command_line=True); input('named')"
+
+
+@pytest.mark.process
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_a_role_replaces_the_interpreter_and_keeps_arguments_and_environment() -> None:
+    environment = child_environment()
+    command = [sys.executable, "-c", WITH_ROLE]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as child:
+        assert child.stdout.read(5) == b"named"
+        process = psutil.Process(child.pid)
+        assert process.name() == "loggos-data"
+        assert list(filter(None, process.cmdline())) == ["loggos-data", "-c", WITH_ROLE]
+        assert process.environ() == environment
+        child.communicate(b"\n")

@@ -32,6 +32,7 @@ from loggos.host.children import RELEASE
 from loggos.host.environment import HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
 from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
+from loggos.host.process_role import show_role
 from loggos.lib.hangs import send_heartbeats
 
 CHILD_LOCK_WAIT_MS: Final = 10_000  # wait for a killed predecessor to release the data directory
@@ -183,4 +184,5 @@ def report_to_parent(text: str) -> None:
 
 
 if __name__ == "__main__":
+    show_role(os.path.basename(sys.argv[1]))
     sys.exit(main(sys.argv[1]))

@@ -13,6 +13,7 @@ import sys
 from typing import Final
 
 from loggos.host.child import EXIT_FAILED, main
+from loggos.host.process_role import show_role
 
 _DESCRIPTORS_MAX: Final = 1 << 16  # descriptors up to this number are closed in the child
 
@@ -83,6 +84,7 @@ def prefork(directory: str) -> PreforkedProcess | None:
         os.dup2(child_stdin, 0)
         os.dup2(child_stdout, 1)
         os.closerange(3, _DESCRIPTORS_MAX)
+        show_role(os.path.basename(directory), in_command_line=True)
         code = main(directory)
     finally:
         os._exit(code)

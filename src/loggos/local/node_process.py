@@ -31,6 +31,7 @@ from loggos.host.environment import FailureHandler, HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
 from loggos.host.loop import disable_full_gc, freeze_gc, run
 from loggos.host.prefork import PreforkedProcess, prefork
+from loggos.host.process_role import show_role
 from loggos.host.signals import stop_signals
 from loggos.lib.sd_notify import Notifier
 from loggos.local.ports import check_ports_free, listen_for_console
@@ -315,6 +316,7 @@ def run_node(
         located = locate(config)
         check_ports_free(located, needs_web_console=False)  # before the node creates a file or joins its cluster
         preforked = prefork_children(config) if make_env is HostEnvironment else []
+        show_role("control", in_command_line=True)
         code = run(main)
         if code == EXIT_MOVED and lifeline is None and not reporter.systemd.is_enabled:
             start_again()

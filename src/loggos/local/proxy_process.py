@@ -27,6 +27,7 @@ from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.fleet.api import FleetClient, ProxyClient
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.loop import tune_malloc
+from loggos.host.process_role import show_role
 from loggos.host.signals import stop_signals
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 from loggos.protocols.proxy_certificates import (
@@ -140,6 +141,7 @@ def _within_open_files(settings: Settings) -> Settings:
 def run_proxy(listener: Listener, settings: Settings, source: list[ServiceListing] | FleetClient) -> None:
     """Serve fixed services, or those of a fleet, until a signal. Then finish the requests in flight."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    show_role("proxy")
     tune_malloc()
     uvloop.run(_serve(listener, _within_open_files(settings), source))
 

@@ -25,6 +25,7 @@ from loggos.base.errors import ConfigError
 from loggos.base.retrying import poll
 from loggos.base.stopping import HTTP_REQUESTS_S
 from loggos.host.logs import EventLog, capture_logging
+from loggos.host.process_role import show_role
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 from loggos.node.config import is_host
 from loggos.protocols.port_query import format_answer, is_port_query
@@ -133,6 +134,7 @@ def _with_port_query(application: ASGIApp, settings: Settings) -> ASGIApp:
 
 def serve(settings: Settings, listener: socket.socket, stop: threading.Event, announce: Callable[[], None]) -> NoReturn:
     """Serve until `stop` is set, and then end the process without waiting for calls that hang. Raises ConfigError."""
+    show_role("console")
     heartbeats = heartbeat_descriptor(os.environ)
     for name in [name for name in os.environ if name.startswith("LOGGOS_") and not name.startswith(REGISTRY_VARIABLE)]:
         del os.environ[name]  # No client may fall back to this process's profile, cluster or task (S10).

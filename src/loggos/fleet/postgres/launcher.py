@@ -37,6 +37,7 @@ from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.upgrader import Upgrader
 from loggos.fleet.postgres.upkeep import Upkeep
 from loggos.fleet.postgres.uploader import Uploader
+from loggos.host.process_role import show_role
 from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import Profile, load_profile
 
@@ -156,6 +157,7 @@ def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: 
 
 
 if __name__ == "__main__":
+    show_role("database")
     logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
     try:
         sys.exit(main())

@@ -22,6 +22,7 @@ from loggos.fleet.redis.connection import FAILURES, REPORT, SWITCHOVER, RedisErr
 from loggos.fleet.redis.evidence import Publish, keep_publishing, keep_testing, znode_writer
 from loggos.fleet.redis.instance import Instance, own_port, secret_path
 from loggos.fleet.redis.replica import STEP_S, Replica
+from loggos.host.process_role import show_role
 
 logger = logging.getLogger("loggos.redis")
 
@@ -141,4 +142,5 @@ def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | 
 
 
 if __name__ == "__main__":
+    show_role("database")
     sys.exit(main())

@@ -15,6 +15,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
+from loggos.host.process_role import show_role
 from loggos.lib.sd_notify import Notifier
 from loggos.local.firewall import inputs
 from loggos.local.firewall.rules import FirewallError, Rules, nft, read_table, state_of
@@ -120,4 +121,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    show_role("firewall")
     main()

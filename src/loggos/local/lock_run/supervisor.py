@@ -32,6 +32,7 @@ from typing import Any, Final, NamedTuple
 from loggos.client.timeouts import now_s
 from loggos.fleet.runner import kernel
 from loggos.fleet.runner.processes import Process, descendants, read_proc, reap, send_signal
+from loggos.host.process_role import show_role
 
 POLL_S: Final = 0.1  # far below the shortest time between SIGTERM and SIGKILL, which is 0.67 s at the default tick
 SIGNALS_PER_READ: Final = 64
@@ -128,6 +129,7 @@ class Supervisor:
 
 
 def _serve(connection: Connection, parents_end: Connection, warn: Callable[[str], None]) -> None:
+    show_role("lock")
     parents_end.close()
     kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
     wakeups = kernel.signal_pipe(signal.SIGCHLD, *forwarded_signals())

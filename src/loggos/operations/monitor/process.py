@@ -23,6 +23,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from loggos.host.logs import EventHandler, EventLog
+from loggos.host.process_role import show_role
 from loggos.lib.hangs import HEARTBEAT_S
 from loggos.operations.monitor.context import DutyContext, NodeView
 from loggos.operations.monitor.duties import LOG_FILE, STOP_S, Assignment, Duty
@@ -177,4 +178,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    show_role("monitor")
     main()

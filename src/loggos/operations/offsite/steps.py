@@ -20,6 +20,7 @@ from loggos.client.admin_api import AdminClient
 from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import TIMEOUT_S
 from loggos.client.files.webhdfs import WebHdfs
+from loggos.host.process_role import show_role
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import LockedError
@@ -178,4 +179,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    show_role("offsite")
     main()
