@@ -1,4 +1,4 @@
-"""The scheduling agent's loop that scales services by the nodes' samples. autoscaling.py makes the decisions.
+"""The scheduling agent's loop that scales services by the nodes' samples. decisions.py makes the decisions.
 
 Why it holds a count is kept only in memory, since that may change with each sample. Other agents ask for it.
 """

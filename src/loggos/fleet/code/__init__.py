@@ -16,7 +16,7 @@ On a node:
     environments.py    the cache of virtual environments; installation.py creates one
     builds.py          the build command, and the node's own results; cache.py has what these share with environments
     stored.py          takes builds and environments from the cluster, or stores them; trees.py packs them
-    link.py            the calls to the agent, which has the log and Loggos files; artifacts.py has the rows
+    link.py            the calls to the agent, which has the log and Loggos files; state/artifacts.py has the rows
     inputs.py          what a build depends on
     downloads.py       an application's download caches
     assets.py          adds the hashed assets of earlier releases

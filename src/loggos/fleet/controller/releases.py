@@ -1,6 +1,6 @@
 """The controller's decisions about the releases of an application.
 
-    state      when                                               next       effect (handlers/releases.py)
+    state      when                                               next       effect (machine/handlers/releases.py)
     WAITING    its command uses members that do not run           WAITING    these get its revisions, once
     WAITING    a service that it waits for is stopped or failed   FAILED     none
     WAITING    it has no release command, or need not run it      ROLLING    all workloads get its revisions
@@ -13,7 +13,7 @@
     REVERTING  no service is rolling                              FAILED     none
     FAILED     no release is good, and all services are ready     DONE       as above
 
-A release stays WAITING for the services that dependencies.py names.
+A release stays WAITING for the services that rules/dependencies.py names.
 
 At most one release is *pending* (WAITING or PREPARING), and a later one makes it SUPERSEDED. At most one is *current*. That one
 continues while the pending one's command runs, and is SUPERSEDED only when the pending one rolls. So a command that fails changes

@@ -4,7 +4,7 @@
     WAITING    has no node                                        makes room for it           -
     STARTING   is on a node, and not known to be ready            gives it `start_ms`         waits
     AILING     is unready, but older than the rollout and proven  leaves it to recover        waits
-    ON_TRIAL   serves, but has yet to prove itself (trials.py)    awaits its agent's verdict  waits
+    ON_TRIAL   serves, but has yet to prove itself (rules/trials.py)    awaits its agent's verdict  waits
     SERVING    is ready                                           counts it                   -
     OLD        needs a successor, and may serve until then        ends it once others count   -
     USELESS    needs a successor, and serves nobody               ends it at once             waits

@@ -3,7 +3,6 @@
 bundle.py       the files that `loggos fleet export` writes
 manifests.py    a workload's Kubernetes objects
 pods.py         the pod template that these share
-databases.py    a database as a Cluster of CloudNativePG
 dialect.py      names, labels, variables and schedules as Kubernetes accepts them
 dockerfile.py   the Dockerfile and the .dockerignore of a folder
 differences.py  what behaves differently, or has no counterpart

@@ -1,8 +1,8 @@
 """The fleet's state machine: which services and tasks should run, and which do, on which nodes.
 
 Users propose what should run. The leader's controller (controller/) creates and ends tasks, the scheduling agent places them, and
-each node's agent reports on its own. tables.py has the state and its invariants, and handlers/ the commands' effects. This file
-adds what the cluster says about nodes.
+each node's agent reports on its own. state/tables.py has the state and its invariants, and handlers/ the commands' effects.
+This file adds what the cluster says about nodes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The relay: the process that serves a node's stable addresses (docs/decisions/databases.md).
 
-    agent (agent/addresses.py) --replicas--> runner (runner/relay.py) --replicas and listeners--> relay
+    agent (addresses.py) --replicas--> runner (runner/relay.py) --replicas and listeners--> relay
 
 service.py chooses a replica for each connection, and connection.py copies the bytes.
 """

@@ -158,7 +158,7 @@ class AppRelease(Record, frozen=True):
 
 
 class Project(Record, frozen=True):
-    """What identifies the folder of a fleet file: a label for people, and digests by kind (projects.py)."""
+    """What identifies the folder of a fleet file: a label for people, and digests by kind (rules/projects.py)."""
 
     label: str
     marks: tuple[tuple[str, tuple[str, ...]], ...] = ()

@@ -268,7 +268,7 @@ class Task(Record, frozen=True):
     renewal: str = ""  # why this replica must be replaced by one of the same revision, or ""
     ports: Ports = ()
     is_primary: bool = False  # its agent last saw it pass its service's check `primary`
-    is_on_trial: bool = False  # its rollout does not count it until it has proven itself (trials.py)
+    is_on_trial: bool = False  # its rollout does not count it until it has proven itself (rules/trials.py)
     trial_failure: str = ""  # how it has failed to, as the end of a sentence about it
     volumes: tuple[int, ...] = ()  # their ids, in the order of its specification, once it is placed
 
@@ -298,7 +298,7 @@ class Task(Record, frozen=True):
 
 
 class VolumeState(IntEnum):
-    """The state of a volume. handlers/volumes.py has the transitions."""
+    """The state of a volume. machine/handlers/volumes.py has the transitions."""
 
     NEW = 0  # no command has run on it, so it may still go to another node
     CREATED = 1
@@ -349,7 +349,7 @@ class Secret(Record, frozen=True):
 
 
 class RotationStage(IntEnum):
-    """How far a database has moved to its latest credentials. handlers/rotations.py has the transitions."""
+    """How far a database has moved to its latest credentials. machine/handlers/rotations.py has the transitions."""
 
     SETTLED = 0
     OFFERED = 1

@@ -1,4 +1,4 @@
-"""The program that carries out one step of a backup schedule. schedule_process.py starts it."""
+"""The program that carries out one step of a backup schedule. backup/schedule_process.py starts it."""
 
 from __future__ import annotations
 
