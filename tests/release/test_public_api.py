@@ -35,7 +35,8 @@ def test_an_old_path_imports_the_same_classes(old: str) -> None:
 def test_the_programs_that_a_running_release_starts_are_found() -> None:
     of_node = ("host.child", "fleet.runner.__main__", "fleet.code.prepare", "fleet.images.__main__")
     of_console = ("ui.child", "ui.files.parquet_decoder", "client.sql.sandbox_child")
-    assert [name for name in (*of_node, *of_console) if find_spec(f"loggos.{name}") is None] == []
+    of_monitor = ("operations.backup.schedule_steps", "operations.backup.schedule_duty", "operations.certificates.duty")
+    assert [name for name in (*of_node, *of_console, *of_monitor) if find_spec(f"loggos.{name}") is None] == []
 
 
 def test_verdict_takes_the_load_header_or_all_headers() -> None:

@@ -49,6 +49,9 @@ MOVED_MODULES = {
     "loggos.client.tables.catalog": "loggos.analytics.tables.catalog",
     "loggos.client.tables.file_io": "loggos.analytics.tables.file_io",
     "loggos.fleet.scheduler.values": "loggos.fleet.scheduler.specs",
+    # A running node of an earlier release sends these two names to the monitor that it starts.
+    "loggos.operations.backup.schedule_duty": "loggos.operations.scheduled_backups.duty",
+    "loggos.operations.certificates.duty": "loggos.operations.acme.duty",
     "loggos.streams.kafka.caller": "loggos.protocols.kafka.client",
     "loggos.streams.kafka.codec": "loggos.protocols.kafka.codec",
     "loggos.streams.kafka.schema": "loggos.protocols.kafka.schema",
