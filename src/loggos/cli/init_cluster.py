@@ -23,7 +23,7 @@ from loggos.host.child import lock_holders
 from loggos.local.backup_folder import open_to_node
 from loggos.local.engine_choice import choose_engine
 from loggos.local.exposure import describe_exposure, public_hosts
-from loggos.local.first_start import finish_founding, running_node, wait_for_exit
+from loggos.local.first_start import issue_credentials, running_node, wait_for_exit
 from loggos.local.founder import founder_settings, prepare_founder, write_founder
 from loggos.local.host_address import read_interfaces
 from loggos.local.installation import check_installable, configure_for_systemd
@@ -198,7 +198,7 @@ def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> 
     """Start a cluster's first node, write the administrator's profile, and print join commands. Return the exit code."""
     config = _leave_runner_to_systemd(files, config, start)
     with running_node(config, warn, quiet=start.has_unit) as child:
-        commands = finish_founding(files, config)
+        commands = issue_credentials(files, config)
         if not start.has_unit:
             _announce(files, config, commands, start, "The node runs until Ctrl-C. The same command starts it again.")
             hold_restart_lock(config.security.secrets)

@@ -66,7 +66,7 @@ def wait_for_exit(child: ChildNode) -> int:
     return code if code >= 0 else ExitCode.FAILED
 
 
-def finish_founding(files: NodeFiles, config: NodeConfig) -> list[str]:
+def issue_credentials(files: NodeFiles, config: NodeConfig) -> list[str]:
     """Write the administrator's profile, and return commands with which other machines join. The node must be running."""
     local = as_seen_locally(config)
     profile = ensure_admin_profile([local], files.admin_profile)
