@@ -190,7 +190,7 @@ def send(
             if error.index is None:
                 raise
             raise TopicError(f"line {error.index + 1}: {error} (lines acknowledged: {error.acknowledged:,})") from None
-    print(f"{count:,} records acknowledged", file=sys.stderr)
+    print(f"{counted(count, 'record')} acknowledged", file=sys.stderr)
 
 
 topic_app.command("tail")(tail)
