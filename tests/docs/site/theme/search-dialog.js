@@ -50,7 +50,7 @@
 
   function excerpt({ text, terms }) {
     const matches = (sentence) => new Set(tokenize(sentence).map(processTerm).filter((term) => terms.includes(term))).size;
-    const best = text.split(/(?<=[.:])\s/).reduce((one, other) => (matches(other) > matches(one) ? other : one));
+    const best = text.split(/(?<=\.)\s/).reduce((one, other) => (matches(other) > matches(one) ? other : one));
     return best.length > EXCERPT_CHARS ? `${best.slice(0, EXCERPT_CHARS)}…` : best;
   }
 
