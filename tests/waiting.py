@@ -12,7 +12,7 @@ import psutil
 
 T = TypeVar("T")
 
-DEADLINE_S = 300.0  # ends a hang, even on a slow machine; never a measurement
+DEADLINE_S = 300.0  # Stops a test that hangs. It is long enough for a slow machine, and does not test speed.
 FIRST_POLL_S = 0.01
 POLL_S = 0.05
 

@@ -22,14 +22,14 @@ OWN_CLUSTER = ("LOGGOS_CLUSTER", "LOGGOS_KAFKA", "LOGGOS_PROFILE")
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The environment for a command, without the variables that would point it at the developer's own cluster."""
+    """Return the environment for a command, without the variables that would point it at the developer's own cluster."""
     inherited = {name: value for name, value in child_environment().items() if name not in OWN_CLUSTER}
     return inherited | more
 
 
 @contextmanager
 def variables(**values: str | None) -> Iterator[None]:
-    """Within the block, this process has these environment variables, and lacks those that are None."""
+    """Set environment variables of this process for the duration of the block. A value of None unsets the variable."""
     former = dict(os.environ)
     for name, value in values.items():
         os.environ.pop(name, None)
@@ -59,13 +59,13 @@ def loggos_json(*words: str, code: int = 0, **variables: str) -> Any:
 
 
 def error_line(*words: str, code: int, **variables: str) -> str:
-    """The one line that a failing command prints."""
+    """Run a command that must exit with `code`, and return the single line that it writes to stderr."""
     (line,) = loggos(*words, code=code, **variables).stderr.decode().splitlines()
     return line
 
 
 def on_terminal(*words: str) -> str:
-    """All that a successful command writes to a terminal."""
+    """Run a command on a pseudo-terminal, check that it succeeds, and return its output."""
     reader, terminal = pty.openpty()
     with subprocess.Popen([*LOGGOS, *words], stdout=terminal, stderr=terminal, env=environment(COLUMNS="130")) as process:
         os.close(terminal)

@@ -1,4 +1,4 @@
-"""Tests that are coroutines."""
+"""Helpers for async tests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ PATIENCE_S = 300
 
 
 def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Run a test that is a coroutine."""
+    """Decorate an async test to run in its own event loop, with a timeout."""
 
     @functools.wraps(test)
     def run(**fixtures: Any) -> None:
@@ -26,7 +26,7 @@ def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., Non
 
 
 async def first(states: AsyncIterator[T], condition: Callable[[T], bool]) -> T:
-    """The first state that fulfils the condition."""
+    """Return the first item of `states` that satisfies the condition."""
     async for state in states:
         if condition(state):
             return state

@@ -1,6 +1,4 @@
-"""Servers that the client is tested against. Add a provider here (a class with `missing` and `start`) and every test runs on it,
-too.
-"""
+"""The servers against which the client is tested. To test against another, add a `Provider` to `PROVIDERS`."""
 
 from __future__ import annotations
 
@@ -26,12 +24,12 @@ JAVA = ("java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dzo
 
 
 class Servers(Protocol):
-    """Running servers: `hosts` as clients want them, `stop` ends what was started."""
+    """The running servers of a provider. `hosts` is their connection string, and `stop` shuts them down."""
 
     hosts: str
 
     def crash(self, port: int) -> None:
-        """Kill the server that clients reach at this port, and have it started again."""
+        """Kill and restart the server that listens on this client port."""
         ...
 
     def stop(self) -> None: ...
@@ -42,7 +40,7 @@ class Provider(Protocol):
     marks: tuple[pytest.MarkDecorator, ...]
 
     def missing(self) -> str | None:
-        """Why it cannot run here; None when it can."""
+        """Return the reason why this provider cannot run on this machine, or None if it can."""
         ...
 
     def start(self, folder: Path) -> Servers: ...
@@ -62,7 +60,7 @@ def four_letter_word(port: int, word: bytes) -> bytes:
 
 
 class ApacheZooKeeper:
-    """Debian's Apache ZooKeeper, one server, as the package installs it (its class path is that of zkEnv.sh)."""
+    """Provides a standalone Apache ZooKeeper server from Debian's package."""
 
     name = "apache-zookeeper"
     marks = (pytest.mark.full, pytest.mark.interop)
@@ -74,8 +72,11 @@ class ApacheZooKeeper:
         return None if self.jar.exists() else f"{self.jar} is not installed (Debian package: zookeeper)"
 
     def start(self, folder: Path, container_check_ms: int = DAY_MS) -> _JavaServer:
-        """It removes a container that is empty at the moment of a check, also between two requests of kazoo's own recipes, which
-        do not survive that. So it checks only for a test that asks."""
+        """Start the server. By default, it checks for empty container znodes only once a day.
+
+        ZooKeeper deletes any container that is empty during a check. kazoo's recipes fail if that happens between two of their
+        requests, so only tests that need the deletion pass a short `container_check_ms`.
+        """
         port = free_port()
         configuration = folder / "zoo.cfg"
         configuration.write_text(
@@ -125,7 +126,7 @@ class _JavaServer:
 
 
 class LoggosCluster:
-    """Three nodes of Loggos, each a process, as `loggos up` starts them."""
+    """Provides a Loggos cluster of three node processes, started by `loggos up`."""
 
     name = "loggos"
     marks = ()
@@ -167,7 +168,7 @@ class _LoggosUp:
         self.hosts = ",".join(node["zookeeper"] for node in json.loads(line)["nodes"])
 
     def crash(self, port: int) -> None:
-        """The parent starts it again."""
+        """Kill the node that listens on this port. `loggos up --restart` restarts it."""
         nodes = psutil.Process(self._process.pid).children()
         (node,) = [node for node in nodes if port in {socket.laddr.port for socket in node.net_connections("tcp")}]
         node.kill()

@@ -1,6 +1,4 @@
-"""A small TCP proxy that knows ZooKeeper's framing: it can swallow the reply to one request and break the connection, or go
-silent.
-"""
+"""A fault-injecting TCP proxy for the ZooKeeper protocol. It can drop or delay a request, drop a reply, or stop forwarding."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ _WORD = re.compile(rb"[a-z]{4}")  # a four-letter word, which has no length befo
 
 
 def read_frame(stream: socket.socket) -> bytes | None:
-    """One frame with its length; None at the end."""
+    """Read one frame, including its length prefix. Return None if the connection is closed or fails."""
     data = b""
     while len(data) < 4 or len(data) < 4 + struct.unpack_from(">i", data)[0]:
         wanted = 4 - len(data) if len(data) < 4 else 4 + struct.unpack_from(">i", data)[0] - len(data)
@@ -33,17 +31,20 @@ def read_frame(stream: socket.socket) -> bytes | None:
 
 
 class Proxy:
-    """`lose_reply_to(opcodes)`: the next such request reaches the server, its reply is lost with the connection;
-    `then_refuse`: no other connection is let through until `heal`."""
+    """A proxy in front of one server. Clients connect to the address in `hosts`.
+
+    After `lose_reply_to(*opcodes)`, the next request with one of those opcodes reaches the server, but the proxy closes the
+    connection instead of forwarding the reply. With `then_refuse`, it also rejects connections until `heal` is called.
+    """
 
     def __init__(self, host: str, port: int) -> None:
         self._server = (host, port)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.hosts = f"127.0.0.1:{self._listener.getsockname()[1]}"
-        self.lost = 0  # replies swallowed
+        self.lost = 0  # the number of requests and replies dropped
         self.asked: Counter[int] = Counter()  # requests seen, by opcode
         self._lock = threading.Lock()
-        self.connections = 0  # let through
+        self.connections = 0  # the number of connections forwarded to the server
         self._to_lose: tuple[int, ...] = ()
         self._to_delay: tuple[int, float] = (0, 0.0)
         self._doomed: dict[int, int] = {}  # connection number -> xid of the request whose reply is to be lost
@@ -51,12 +52,12 @@ class Proxy:
         self._refusing = False
         self._to_drop: int | None = None
         self._to_hang_after: int | None = None
-        self._last_words: dict[int, int] = {}  # connection number -> xid of the request whose reply is the last
+        self._last_words: dict[int, int] = {}  # connection number -> xid of the last reply before the proxy hangs
         self._refuse_after_loss = False
         self._closed = False
         self._awake = threading.Event()
         self._awake.set()
-        self.srvr: bytes | None = None  # what to answer to `srvr` in the server's stead
+        self.srvr: bytes | None = None  # if set, replaces the server's response to `srvr`
         threading.Thread(target=self._accept, daemon=True).start()
 
     def lose_reply_to(self, *opcodes: int, then_refuse: bool = False) -> None:
@@ -64,17 +65,17 @@ class Proxy:
             self._to_lose, self._refuse_after_loss = opcodes, then_refuse
 
     def delay_reply_to(self, opcode: int, seconds: float) -> None:
-        """The next such request, and what comes behind it, gets through after this long."""
+        """Delay the next request with this opcode by `seconds`. Later requests on its connection wait behind it."""
         with self._lock:
             self._to_delay = opcode, seconds
 
     def lose_request(self, opcode: int) -> None:
-        """The next such request is lost with its connection."""
+        """Drop the next request with this opcode before it reaches the server, and close its connection."""
         with self._lock:
             self._to_drop = opcode
 
     def cut(self, refuse: bool) -> None:
-        """Break every connection; while `refuse`, new ones are broken at once."""
+        """Close every connection. With `refuse`, also reject further connections until `heal` is called."""
         with self._lock:
             self._refusing = refuse
             connections, self._open = self._open, []
@@ -82,11 +83,11 @@ class Proxy:
             _break(connection)
 
     def hang(self) -> None:
-        """Like a server that is stopped: connections stay, and are accepted, but nothing comes through."""
+        """Stop forwarding until `heal` is called. As with a paused server, clients can connect and connections stay open."""
         self._awake.clear()
 
     def hang_after_reply_to(self, opcode: int) -> None:
-        """Hang as soon as the next such request is answered."""
+        """Forward the reply to the next request with this opcode, and then stop forwarding."""
         with self._lock:
             self._to_hang_after = opcode
 
@@ -121,7 +122,7 @@ class Proxy:
                 continue
             try:
                 server = socket.create_connection(self._server)
-            except OSError:  # it was killed
+            except OSError:  # The server is down.
                 client.close()
                 continue
             if _WORD.fullmatch(client.recv(4, socket.MSG_PEEK)):
@@ -160,7 +161,8 @@ class Proxy:
         _break(server)
 
     def _on_request(self, number: int, frame: bytes) -> bool:
-        if b"/zookeeper/config/nodes" in frame:  # sent in the background, so it would take a fault meant for the test's request
+        # The client sends this request in the background. It must not trigger a fault that is meant for the test's request.
+        if b"/zookeeper/config/nodes" in frame:
             return True
         xid, opcode = struct.unpack_from(">ii", frame, 4)
         with self._lock:
@@ -185,7 +187,7 @@ class Proxy:
         (xid,) = struct.unpack_from(">i", frame, 4)
         with self._lock:
             if self._last_words.get(number) == xid:
-                self.hang()  # what follows waits
+                self.hang()  # This reply is still forwarded, and later frames wait.
             if self._doomed.get(number) != xid:
                 return True
             del self._doomed[number]

@@ -1,11 +1,16 @@
-"""A small deterministic world for engines: a lossy network, disks that forget what was not yet persisted, and rules that are
-checked at every step.
+"""A deterministic harness for both consensus engines, with a lossy network and disks that lose pending writes in a crash.
 
-It drives engines exactly as the package docstring of loggos.consensus demands, with bytes on the wire. One seed is one
-run. Rules: agreement (a slot has one value for ever), validity (only what was proposed), prefix (every node delivers 1,
-2, 3, … once per life), primary order (of each leader's batches a prefix is applied, in its order), reads (a granted slot
-covers everything delivered anywhere before the ask), counting (the node that takes a slot for chosen because of votes finds it on
-the disks of those voters). It runs either engine; raft/rules.py has the counting rule and further rules for Raft.
+The harness drives an engine as the docstring of `loggos.consensus` specifies, and encodes and decodes every message. The same
+seed always gives the same run. It checks these invariants at every step:
+
+- Agreement: a slot has the same value on every node, and that value never changes.
+- Validity: only proposed values are delivered.
+- Prefix: between restarts, a node delivers slots in order, without gaps or duplicates.
+- Primary order: the applied batches of a leader are a prefix of the batches that it proposed.
+- Reads: a read barrier covers every slot that any node had delivered before the barrier was requested.
+- Counting: when a node concludes from votes that a slot is chosen, a quorum of those voters has it on disk.
+
+raft/rules.py has Raft's version of the counting rule, and further invariants of Raft.
 """
 
 from __future__ import annotations
@@ -39,7 +44,7 @@ from tests.consensus.broken_rule import BrokenRule
 from tests.consensus.raft.rules import RaftRules
 
 FIRST_INCARNATION = Incarnation(1)
-SHOWN_BYTES_MAX = 200  # of a payload in a transcript; formatting large ones would take most of a test's time
+SHOWN_BYTES_MAX = 200  # Transcripts truncate payloads, because formatting large ones would take most of a test's time.
 
 
 @dataclass
@@ -52,7 +57,7 @@ class Snapshot:
 
 @dataclass
 class Disk:
-    """What survives a crash."""
+    """The durable state of a node, which survives a crash."""
 
     incarnation: Incarnation
     snapshot: Snapshot
@@ -66,7 +71,7 @@ class Disk:
             self.entries[entry.slot] = entry
 
     def persist_torn(self, readys: list[Ready], kept: int) -> None:
-        """A power cut in the middle of one write of several Readys: the hard state came first, then `kept` of the entries."""
+        """Simulate a power cut while several Readys are written: persist the hard state and only the first `kept` entries."""
         states = [ready.hard_state for ready in readys if ready.hard_state is not None]
         if states:
             self.hard_state = states[-1]
@@ -74,7 +79,7 @@ class Disk:
             self.entries[entry.slot] = entry
 
     def holds(self, slot: Slot, ballot: Ballot) -> bool:
-        """Was this slot accepted here at the ballot or later?"""
+        """Return whether the disk has an entry for `slot` that was accepted at `ballot` or a higher one."""
         entry = self.entries.get(slot)
         return entry is not None and entry.ballot >= ballot
 
@@ -109,7 +114,7 @@ class Node:
         self.sent: list[Outgoing] = []
 
     def pump(self) -> None:
-        """Carry out every Ready; persistence stays pending until `persist`."""
+        """Process all of the engine's Readys. If the disk is held or `eager_disk` is off, their writes wait for `persist`."""
         while (ready := self.engine.ready()) is not None:
             self.sent += ready.messages
             for to, message in ready.messages:
@@ -142,7 +147,7 @@ class Node:
             self.state.append(entry.payload)
 
     def persist(self, count: int = 1 << 30) -> None:
-        """The oldest pending Readys reach the disk."""
+        """Write the oldest `count` pending Readys to the disk, and send the messages that were waiting for those writes."""
         while self.unpersisted and count > 0:
             count -= 1
             ready = self.unpersisted.popleft()
@@ -160,7 +165,7 @@ class Node:
         return Snapshot(mark.slot, mark.membership, mark.origin_applied, list(self.state))
 
     def compact(self, keep: int = 0) -> None:
-        """Snapshot to the disk, and forget the log up to it but for `keep` slots."""
+        """Save a snapshot, and discard the log entries that it covers, except for the last `keep`."""
         self.disk.snapshot = self.make_snapshot()
         self.engine.compact(Slot(max(0, self.slot - keep)))
 
@@ -174,7 +179,7 @@ class Node:
 
 
 class World:
-    """Nodes and the network between them."""
+    """A cluster of consensus engines, with their network, their clock and the checks of the invariants."""
 
     def __init__(
         self,
@@ -195,10 +200,10 @@ class World:
         self._engines = {node: self.with_rules(other) for node, other in (engines or {}).items()}
         self.now = 1_000
         self.note: Callable[[str], None] = lambda line: None
-        self.held: dict[NodeId, bool] = {}  # nodes whose disk does not answer
+        self.held: dict[NodeId, bool] = {}  # nodes whose disk writes are stalled
         self.network: list[Packet] = []
         self.snapshots: list[tuple[NodeId, NodeId, Snapshot]] = []
-        self.cut: dict[tuple[int, int], bool] = {}  # one-way links that lose everything
+        self.cut: dict[tuple[int, int], bool] = {}  # (sender, receiver) links that drop every message
         self.values: dict[Slot, tuple[EntryKind, Ballot, bytes]] = {}
         self.proposed: dict[Ballot, list[bytes]] = {}
         self.applied_of: dict[Ballot, int] = {}
@@ -211,7 +216,8 @@ class World:
         )
         empty = Snapshot(Slot(0), self.membership, Ballot(0), [])
         self.disks = {node: Disk(FIRST_INCARNATION, empty) for node in [*self.membership.voters, *self.membership.learners]}
-        self.lives: dict[VoterIncarnation, Disk] = {}  # of the dead, too: what a voter's former life reported stays reported
+        # The disks of past incarnations are kept too, because the votes that they sent still count.
+        self.lives: dict[VoterIncarnation, Disk] = {}
         self.nodes: dict[NodeId, Node] = {}
         for node in self.disks:
             self.start(node)
@@ -229,14 +235,14 @@ class World:
         return found
 
     def crash(self, node: int) -> None:
-        """Everything that did not reach the disk is gone; every connection breaks."""
+        """Crash a node. Its pending writes are lost, and its peers are notified that the connection broke."""
         del self.nodes[NodeId(node)]
         for peer in self.nodes.values():
             peer.engine.peer_lost(NodeId(node))
             peer.pump()
 
     def wipe(self, node: int, incarnation: int) -> None:
-        """The node (crashed) comes back with an empty disk, as a lost voter."""
+        """Restart a crashed node with an empty disk and another incarnation, like a voter that has lost its data."""
         self.disks[NodeId(node)] = Disk(Incarnation(incarnation), Snapshot(Slot(0), self.membership, Ballot(0), []))
         self.start(node)
         for peer in self.nodes.values():
@@ -244,7 +250,7 @@ class World:
                 peer.engine.admit(NodeId(node), Incarnation(incarnation))
 
     def leader(self) -> Node | None:
-        """The settled leader with the highest ballot."""
+        """Return the settled leader with the highest ballot, or None if no leader is settled."""
         leaders = [node for node in self.nodes.values() if node.engine.status().settled]
         return max(leaders, key=lambda node: node.engine.status().ballot) if leaders else None
 
@@ -268,7 +274,7 @@ class World:
             self.cut[(node, other)] = self.cut[(other, node)] = cut
 
     def flush(self, rounds: int = 200) -> None:
-        """Deliver everything in order until the network is silent."""
+        """Deliver messages and snapshots in order until none is in flight."""
         for _ in range(rounds):
             if not self.network and not self.snapshots:
                 return
@@ -296,13 +302,13 @@ class World:
             node.pump()
 
     def run(self, ms: int) -> None:
-        """Time passes on a good network."""
+        """Advance the clock by `ms` in ticks of 10 ms, and deliver the messages in flight after each tick."""
         for _ in range(ms // 10):
             self.tick()
             self.flush()
 
     def elect(self, limit_ms: int = 5_000) -> Node:
-        """Run until someone is settled."""
+        """Run the cluster until it has a settled leader, and return that node."""
         for _ in range(limit_ms // 10):
             self.tick()
             self.flush()
@@ -364,7 +370,8 @@ class World:
             self.applied_of[entry.origin] = position + 1
 
     def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
-        if slot in self.values:  # chosen it is, and agreement is checked; who knows that may vote without storing anything
+        # A node that knows a slot to be chosen may vote for it without storing it. The agreement check covers such slots.
+        if slot in self.values:
             return
         holders = [voter for voter in voters if voter in self.lives and self.lives[voter].holds(slot, ballot)]
         if len(holders) < engine.quorum:
@@ -386,7 +393,7 @@ def roles(world: World) -> dict[int, Role]:
     return {int(node.node): node.engine.status().role for node in world.nodes.values()}
 
 
-# --- for people ----------------------------------------------------------------------------------------------------------
+# --- formatting of transcripts -------------------------------------------------------------------------------------------
 
 
 def show_entry(entry: Entry) -> str:
@@ -396,7 +403,7 @@ def show_entry(entry: Entry) -> str:
 
 
 def show_ballot(ballot: int) -> str:
-    """round.node"""
+    """Format a ballot as `round.node`."""
     return f"{ballot >> 8}.{ballot & 255}"
 
 

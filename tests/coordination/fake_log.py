@@ -1,7 +1,8 @@
-"""A log without consensus, for tests of the coordination service: several nodes, one order, each applied when the test says so.
+"""A replicated log without consensus, for tests of the coordination service.
 
-`FakeCluster` holds the order; each node has a real machine and a `FakeLog`. By default entries are applied on every node soon
-after they are proposed; a held node applies only by `step`. Time is the test's own.
+`FakeCluster` holds a single list of entries, and each node has a `FakeLog` with a real state machine. By default, every node
+applies an entry in the loop iteration after it is proposed. A node whose `held` flag is set lags behind until `step` is called.
+The default clock moves only when the test advances it.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class FakeEntropy:
 
 
 class FakeSpawner:
-    """Starts nothing: tests call `tick` themselves. With `live`, starts tasks."""
+    """A spawner that discards background tasks, so that tests call `tick` themselves. With `live`, it runs the tasks."""
 
     def __init__(self, live: bool = False) -> None:
         self.live = live
@@ -91,22 +92,22 @@ class LoopServer:
 
 
 class FakeLog:
-    """One node's view of the cluster's order."""
+    """One node's log, which applies the entries of a `FakeCluster` to that node's state machine."""
 
     def __init__(self, cluster: FakeCluster, node: NodeId) -> None:
         self.cluster, self.node = cluster, node
         self.machine = CoordinationStateMachine()
         self.follower: LogListener | None = None
         self.index = Index(0)
-        self.applied = 0  # entries
+        self.applied = 0  # the number of entries applied
         self.held = False
         self.full = False
-        self.plain = True  # as the registry does it: the machine's short way while nobody must be notified of everything
-        self.plainly = 0  # how many were applied so
+        self.plain = True  # Use `apply_fast` unless the listener needs every command, as the registry does.
+        self.plainly = 0  # the number of entries applied by `apply_fast`
         self.barriers: list[Callable[[Index | None], None]] = []
         self.hold_barriers = False
         self.barriers_asked = 0
-        self.forgotten: set[int] = set()  # entries of this node whose fate it was notified it does not know
+        self.forgotten: set[int] = set()  # the positions of the entries that were pending when `interrupt` was called
 
     @property
     def leader(self) -> NodeId:
@@ -146,7 +147,7 @@ class FakeLog:
             done(self.index if ok else None)
 
     def step(self, count: int | None = None, batch: bool = True) -> None:
-        """Apply up to `count` entries (None: all there are) as one batch, or each as its own."""
+        """Apply up to `count` pending entries, by default all. They form one batch, or one batch each if `batch` is false."""
         assert self.follower is not None
         end = len(self.cluster.entries) if count is None else min(self.applied + count, len(self.cluster.entries))
         if self.applied == end:
@@ -185,7 +186,7 @@ class FakeLog:
 
 
 class FakeCluster:
-    """Nodes 1..count with one order of entries; node 1 leads."""
+    """Coordination services on nodes 1 to `count`, which share one list of log entries. Node 1 is the initial leader."""
 
     def __init__(
         self,
@@ -252,7 +253,7 @@ class FakeCluster:
             service.leader_changed(node, node != NO_NODE and node == own)
 
     def advance(self, seconds: float, step_s: float = 0.05) -> None:
-        """Let time pass, tick by tick."""
+        """Advance the clock in steps of `step_s`, and call every service's `tick` after each step."""
         for _ in range(round(seconds / step_s)):
             self.clock.now_s += step_s
             for service in self.services.values():

@@ -1,6 +1,6 @@
-"""What the tests of the machine share: requests as clients encode them, and a driver that decodes what comes back.
+"""Builds ZooKeeper requests, applies them directly to the coordination state machine, and decodes the replies.
 
-Independent of the codec where it decodes: replies are read by the layout written down here.
+The `parse_` functions spell out the wire format instead of using Loggos's codec, so they do not share the codec's bugs.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def parse_stat(body: bytes) -> Stat:
 
 
 def parse_string(body: bytes) -> tuple[bytes, bytes]:
-    """A ustring, and what follows it."""
+    """Parse a length-prefixed string, and return it with the remaining bytes."""
     (size,) = struct.unpack_from(">i", body)
     return body[4 : 4 + size], body[4 + size :]
 
@@ -132,7 +132,10 @@ def frame(xid: int, request: Request) -> bytes:
 
 
 def parse_multi(body: bytes) -> list[tuple[int, Any]]:
-    """(opcode, result) of each part: an error code, a path, (path, Stat), a Stat, or None."""
+    """Return (opcode, result) for each operation in the reply to a multi.
+
+    A result is an error code, a path, a (path, Stat) pair, a Stat, or None.
+    """
     results: list[tuple[int, Any]] = []
     while True:
         opcode, done, error = struct.unpack_from(">i?i", body)
@@ -156,7 +159,7 @@ def parse_multi(body: bytes) -> list[tuple[int, Any]]:
 
 @dataclass
 class Client:
-    """One session of a Driver."""
+    """A ZooKeeper session whose requests a `Driver` applies to the state machine."""
 
     driver: Driver
     session: SessionId
@@ -177,7 +180,7 @@ class Client:
         return self.driver.apply(self.command(*requests))
 
     def request(self, request: Request) -> Reply:
-        """One request, its reply. The code of the outcome and that of the reply agree, except in a failed multi."""
+        """Apply one request and return its reply. Except for a multi, check that the outcome has the reply's error code."""
         outcome = self.run(request)
         assert outcome.replies is not None and len(outcome.replies) == 1, outcome
         reply = parse_reply(outcome.replies[0])
@@ -208,7 +211,10 @@ class Client:
 
 @dataclass
 class Driver:
-    """Applies commands in order, as the registry does: counts the index and keeps every event."""
+    """Applies commands to the state machine in order, as the registry does.
+
+    The driver advances the log index and the clock, and keeps the events of the last command in `events`.
+    """
 
     machine: CoordinationStateMachine = field(default_factory=CoordinationStateMachine)
     index: int = 0
@@ -240,11 +246,11 @@ class Driver:
         return self.apply(encode_expire([ExpireItem(SessionId(session), Index(seen)) for session, seen in items]))
 
     def reap(self, *items: tuple[bytes, int]) -> Outcome:
-        """Paths and the pzxids that the leader saw."""
+        """Apply a command that reaps container or TTL znodes. Each item is a path and the pzxid that the leader observed."""
         return self.apply(encode_reap([ReapItem(path, pzxid) for path, pzxid in items]))
 
     def kinds(self) -> list[tuple[int, bytes]]:
-        """Kind and path of the last command's events."""
+        """Return the kind and path of each event that the last command caused."""
         assert all(event.index <= self.index for event in self.events)
         return [(event.kind, event.path) for event in self.events]
 

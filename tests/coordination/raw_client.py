@@ -1,4 +1,4 @@
-"""A client of raw bytes on an in-memory transport: what it sends is what the server receives, split as the test wants."""
+"""A ZooKeeper client on an in-memory transport. The test controls which bytes the server receives, and how they are split."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OPEN = encode_acl([Acl(31, b"world", b"anyone")])
 
 
 class MemoryTransport(asyncio.Transport):
-    """Keeps what is written; `stuffed` makes it behave as if the client did not read."""
+    """A transport that records what the server writes. Set `stuffed` to simulate a client that has stopped reading."""
 
     def __init__(self, address: str = "10.0.0.1", port: int = 40_000) -> None:
         super().__init__()
@@ -31,7 +31,7 @@ class MemoryTransport(asyncio.Transport):
         self.closing = False
         self.aborted = False
         self.writes = 0
-        self.holds_close = False  # the peer takes nothing: closing waits for it
+        self.holds_close = False  # If set, `close` does not complete, as when the peer never reads the buffered data.
         self._reported = False
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -54,7 +54,7 @@ class MemoryTransport(asyncio.Transport):
                 self.protocol.pause_writing()
 
     def drain(self) -> None:
-        """The client reads again."""
+        """Simulate a client that reads again: empty the write buffer, and let the server resume writing."""
         self.stuffed, self.unread = False, 0
         if self._reported:
             self._reported = False
@@ -105,7 +105,7 @@ class Connected(NamedTuple):
 
 
 class RawClient:
-    """Sends frames, parses what comes back."""
+    """A connection to one node of a `FakeCluster`, which builds request frames and parses the responses."""
 
     def __init__(self, cluster: FakeCluster, node: int = 1, address: str = "10.0.0.1", port: int = 40_000) -> None:
         self.connection = cluster.listeners[NodeId(node)].factory()
@@ -124,12 +124,12 @@ class RawClient:
         self.connection.data_received(data)
 
     def lose(self) -> None:
-        """The client vanishes."""
+        """Drop the connection without closing the session."""
         self.transport.closing = True
         self.connection.connection_lost(None)
 
     def take(self) -> bytes:
-        """Return what was written since the last call."""
+        """Return the bytes that the server has written since the last call."""
         data = bytes(self.transport.written[self.read_to :])
         self.read_to = len(self.transport.written)
         return data
@@ -144,7 +144,7 @@ class RawClient:
         return frames
 
     def received(self) -> list[Reply | Event]:
-        """Replies and events in the order in which they came."""
+        """Return the unread replies and watch events, in the order of their arrival."""
         found: list[Reply | Event] = []
         for frame in self.frames():
             xid, zxid, error = struct.unpack_from(">iqi", frame)

@@ -1,10 +1,10 @@
-"""A real cluster of Loggos: each node a process of its own (`loggos node --config FILE`) on free loopback ports.
+"""Runs a real Loggos cluster, in which each node is a `loggos node --config FILE` process on free loopback ports.
 
-    with Cluster.running(tmp_path) as cluster:
-        cluster.kill(cluster.leader())
+Start one with `with ProcessCluster.running(tmp_path) as cluster`, and inject faults with calls such as
+`cluster.kill(cluster.leader())`.
 
-Rules: only processes started here are signalled, by their pid; every wait has a deadline and says what it waited for; a node
-serves when it opens a session. Shared by tests/interop, tests/chaos and tests/client.
+The harness signals only the processes that it started, and every wait has a deadline. A node counts as serving once a client can
+open a ZooKeeper session on it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from loggos.node.config import Ports
 from tests.reserved_ports import reserved_base
 from tests.waiting import wait_for
 
-DEADLINE_S = 300  # two shared cores: a bound against a hang, never a measurement
+DEADLINE_S = 300  # Stops a test that hangs. It is long enough for two shared cores, and does not test speed.
 STOP_DEADLINE_S = 300
 HOST = "127.0.0.1"
 
@@ -40,7 +40,7 @@ AServer = TypeVar("AServer", bound="Server")
 class Server(ABC):
     """The process and client address of one ZooKeeper server, ours or Apache's."""
 
-    patience_s = 2.0  # for its answer to a four-letter word
+    patience_s = 2.0  # the timeout for the response to a four-letter word
 
     def __init__(self, number: int, port: int) -> None:
         self.number, self.port = number, port
@@ -84,7 +84,7 @@ class Server(ABC):
         return self.wait_end()
 
     def end(self) -> None:
-        """End the process, whatever its state."""
+        """Kill the process if it is still running."""
         if self.runs:
             self.kill()
 
@@ -111,21 +111,22 @@ class Server(ABC):
 
 
 class Node(Server):
-    """A node of ours: its files and ports."""
+    """A Loggos node that runs as a process, with its configuration file, data directory and ports."""
 
     def __init__(self, number: int, folder: Path, ports: Ports, descriptors: int = 0) -> None:
         super().__init__(number, ports.zookeeper)
         self.folder, self.ports = folder, ports
-        self.ulimit = f"-n {descriptors}" if descriptors else ""  # the arguments of a shell's `ulimit` before it starts
+        self.ulimit = f"-n {descriptors}" if descriptors else ""  # arguments of `ulimit`, which runs before the node starts
         self.config = folder / "loggos.toml"
         self.data = folder / "data"
         self.output = folder / "output.log"
-        self.source: Path | None = None  # the folder of another release's `loggos`
+        self.source: Path | None = None  # To run another release, set this to the folder that contains its `loggos` package.
 
     def start(self) -> None:
         assert not self.runs, f"node {self.number} runs already"
         other = {"PYTHONPATH": str(self.source)} if self.source is not None else {}
-        module = "loggos" if self.source is None else "loggos.cli.main"  # which every release has, but which starts more slowly
+        # Every release has `loggos.cli.main`, but that module starts more slowly.
+        module = "loggos" if self.source is None else "loggos.cli.main"
         limit = ["sh", "-c", f'ulimit {self.ulimit} && exec "$@"', "sh"] if self.ulimit else []
         with self.output.open("ab") as output:
             self.process = subprocess.Popen(
@@ -152,7 +153,7 @@ class Node(Server):
 
 
 class Ensemble(Generic[AServer]):
-    """Servers that share one tree, numbered from 1."""
+    """A group of servers, numbered from 1, that replicate one tree of znodes."""
 
     nodes: dict[int, AServer]
 
@@ -175,7 +176,7 @@ class Ensemble(Generic[AServer]):
             assert node.runs, f"node {number} has ended: {node.tail()}"
 
     def leader(self) -> int:
-        """Wait for a leader, and return it."""
+        """Wait until a node is the leader, and return its number."""
 
         def found() -> int | None:
             leaders = [n for n, node in self.nodes.items() if node.runs and node.mode() == "leader"]
@@ -191,14 +192,17 @@ class Ensemble(Generic[AServer]):
         self.nodes[number].kill()
 
     def restart(self, number: int) -> None:
-        """Bring an ended node back on its data, and wait until it serves."""
+        """Start a stopped node with its existing data, and wait until it accepts sessions."""
         self.nodes[number].start()
         self.wait_serving(number)
 
 
 class ProcessCluster(Ensemble[Node]):
-    """Voters numbered from 1. `coordination`: that table of every node's configuration, more than the defaults. `descriptors`:
-    how many each node may have open, unless 0."""
+    """A cluster of Loggos processes, which are all voters and are numbered from 1.
+
+    `coordination` holds settings for the `[coordination]` table of every node's configuration. `descriptors` limits the open file
+    descriptors of each node; 0 keeps the inherited limit.
+    """
 
     def __init__(
         self,
@@ -216,7 +220,7 @@ class ProcessCluster(Ensemble[Node]):
             node.config.write_text(self.configuration(node, coordination or {}))
 
     def configuration(self, node: Node, coordination: Mapping[str, object]) -> str:
-        """The TOML file of a node."""
+        """Return the text of a node's TOML configuration file."""
         quoted = {key: json.dumps(value) for key, value in coordination.items()}
         lines = [
             f'cell = "{self.cluster_name}"',
@@ -244,7 +248,7 @@ class ProcessCluster(Ensemble[Node]):
         cluster_name: str = "test",
         descriptors: int = 0,
     ) -> Iterator[Self]:
-        """A cluster whose nodes all serve; everything is stopped afterwards, whatever happened."""
+        """Start a cluster, and yield it once every node accepts sessions. All nodes are killed when the block ends."""
         cluster = cls(folder, nodes, coordination, cluster_name, descriptors)
         try:
             for node in cluster.nodes.values():
@@ -272,5 +276,5 @@ def refused(address: tuple[str, int]) -> bool:
 
 
 def pythonpath(*first: Path) -> str:
-    """PYTHONPATH of a child that imports what we import, and `first` before it."""
+    """Return a PYTHONPATH for a child process: the directories in `first`, followed by this process's `sys.path`."""
     return os.pathsep.join([*(str(path) for path in first), *sys.path])

@@ -1,4 +1,4 @@
-"""Apache Kafka of this machine, one broker on free ports: what its clients must find, and find here."""
+"""Runs one Apache Kafka broker on free loopback ports, as the reference with which tests compare Loggos."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ JAVA = ("java", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dja
 
 
 def missing() -> str | None:
-    """Why there is none here; None: there is."""
+    """Return the reason why Apache Kafka cannot run on this machine, or None if it can."""
     if shutil.which("java") is None:
         return "no java, so no Apache Kafka to compare with"
     return "Apache Kafka is not in Maven's cache, and cannot be fetched" if maven.class_path(maven.KAFKA) is None else None
 
 
 def java(main: str, *words: str) -> list[str]:
-    """The command for one of Kafka's classes."""
+    """Return the command line that runs Kafka's class `main` with these arguments."""
     return [*JAVA, "-cp", str(maven.class_path(maven.KAFKA)), main, *words]
 
 
 @contextmanager
 def running(folder: Path, settings: Mapping[str, str]) -> Iterator[str]:
-    """A broker that is its own controller. Gives its address; ends it at the end."""
+    """Start a broker that is its own KRaft controller, and yield its address. The broker stops when the block ends."""
     address = prepare(folder, settings)
     with started(folder, address):
         yield address

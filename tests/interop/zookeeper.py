@@ -1,7 +1,7 @@
-"""Apache ZooKeeper as processes with the face of cluster.py: the server that ours is compared with.
+"""Runs Apache ZooKeeper for comparison with Loggos, behind the `Ensemble` interface of cluster.py.
 
-It is release 3.9, from Maven; of 3.8, which Debian packages, only the client is used. One JVM per node with a small heap, on free
-loopback ports in a folder of the test's own.
+The servers are release 3.9, from Maven. Debian's release 3.8 is used here only as a client. Each server is a JVM with a small
+heap, which listens on free loopback ports and stores its data in the test's folder.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from tests.reserved_ports import reserved_base
 
 DEBIANS_LOGGER = "/usr/share/java/slf4j-simple.jar"
 JAVA = ("java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dfile.encoding=UTF-8")
-# "super:test"; the digest that kazoo's suite and our differential test sign in with.
-NEVER_MS = 86_400_000  # containers stay as long as any test lasts, unless it wants to see them go
+# SUPER_DIGEST is the digest of "super:test", with which kazoo's suite and the differential test authenticate.
+NEVER_MS = 86_400_000  # the default interval between checks for empty container znodes; longer than any test
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 
 
@@ -28,7 +28,7 @@ RELEASES = ("3.9", "3.8")
 
 
 def missing(release: str = "3.9") -> str | None:
-    """Why it cannot run here; None when it can."""
+    """Return the reason why this release of ZooKeeper cannot run on this machine, or None if it can."""
     if shutil.which("java") is None:
         return "no java on the PATH, so no zookeeper"
     if release == "3.8":
@@ -37,14 +37,14 @@ def missing(release: str = "3.9") -> str | None:
 
 
 def class_path(release: str = "3.9") -> str:
-    """Of the server and the client, with a logger that writes on the error output."""
+    """Return the class path of ZooKeeper's server and client, with a logger that writes to stderr."""
     found = f"{ZOOKEEPER_JAR}:{DEBIANS_LOGGER}" if release == "3.8" else maven.class_path(maven.ZOOKEEPER)
     assert found is not None, "missing() comes first"
     return found
 
 
 class ZooKeeperNode(Server):
-    """One server: its folder and its process."""
+    """One Apache ZooKeeper server, with its data directory and JVM process."""
 
     patience_s = STOP_DEADLINE_S
 
@@ -80,7 +80,7 @@ class ZooKeeperNode(Server):
 
 
 class ZooKeeper(Ensemble[ZooKeeperNode]):
-    """An ensemble of `nodes` servers; one alone runs without peers."""
+    """An Apache ZooKeeper ensemble of `nodes` servers. A single server runs in standalone mode."""
 
     def __init__(self, folder: Path, nodes: int = 3, container_check_ms: int = NEVER_MS) -> None:
         base = reserved_base(nodes)
@@ -108,7 +108,7 @@ class ZooKeeper(Ensemble[ZooKeeperNode]):
     @classmethod
     @contextmanager
     def running(cls, folder: Path, nodes: int = 3, container_check_ms: int = NEVER_MS) -> Iterator[ZooKeeper]:
-        """An ensemble whose servers all serve; everything is stopped afterwards."""
+        """Start an ensemble, and yield it once every server accepts sessions. All servers are killed when the block ends."""
         ensemble = cls(folder, nodes, container_check_ms)
         try:
             for node in ensemble.nodes.values():

@@ -1,4 +1,8 @@
-"""Small state machines, a recording follower, and clusters of bare members in a real or simulated environment."""
+"""A harness for tests of the replicated log, in a real or simulated environment.
+
+It provides two small state machines (`Ledger` and `Echo`), a log listener that records its callbacks (`Watcher`), and a cluster
+whose nodes run no client-facing services (`MemberCluster`).
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ class ThisRegistry(StateMachineRegistry):
 
 @dataclass(slots=True)
 class Outcome:
-    """One code and one total per operation; `replies` only if someone waits for them."""
+    """The result of a ledger command, with a code and a total per operation. `replies` is None unless they were requested."""
 
     codes: list[int]
     totals: list[int]
@@ -65,7 +69,7 @@ class Outcome:
 
 
 class OutcomeJson:
-    """The codec of both machines."""
+    """Encodes and decodes the outcomes of `Ledger` and `Echo` as JSON."""
 
     def encode(self, outcome: Any, replies: bool) -> bytes:
         return json.dumps([outcome.codes, outcome.totals, outcome.replies if replies else None]).encode()
@@ -75,13 +79,16 @@ class OutcomeJson:
 
 
 class Booked(Event, frozen=True):
-    """What a command left in a ledger."""
+    """The event that a ledger emits for a command. It holds the total after each of the command's operations."""
 
     totals: list[int]
 
 
 class Ledger:
-    """Adds up: `name=amount`, several joined by ';', each one operation. Negative amounts are refused with code -1."""
+    """A state machine that keeps a running total for each name.
+
+    A command consists of `name=amount` operations, separated by ';'. A negative amount is rejected with code -1.
+    """
 
     ID = LEDGER
     EMITS: tuple[EventType, ...] = (Booked,)
@@ -89,7 +96,7 @@ class Ledger:
 
     def __init__(self) -> None:
         self.totals: dict[str, int] = {}
-        self.applied: list[bytes] = []  # since the start or the last restore
+        self.applied: list[bytes] = []  # the commands applied since the start or the last restore
         self.last_cluster_ms = 0
 
     def apply(self, first_index: Index, stamps: Any, command: bytes, answer: bool) -> Outcome:
@@ -161,7 +168,7 @@ class Echo(Ledger):
 
 
 class Watcher:
-    """A follower: `events` holds all calls, in order."""
+    """A log listener that records its notifications in `events`, in order, and expired commands in `lapses`."""
 
     def __init__(self, log: Log | None = None) -> None:
         self.log = log
@@ -215,7 +222,7 @@ class Watcher:
 
 
 def commands_of(data: bytes, offset: int = 0) -> list[tuple[int, NodeId, int, bytes]]:
-    """The runs of a batch with their commands: machine, origin, epoch, command."""
+    """Parse a batch, and return (state machine id, origin node, epoch, command) for each command in it."""
     return [(machine, origin, epoch, data[at:end]) for machine, origin, epoch, at, end in parse_runs(data, offset)]
 
 
@@ -227,7 +234,7 @@ class NodeHosts(Protocol):
     def begin(self, node: ClusterNode, main: Callable[[Environment], Coroutine[Any, Any, None]]) -> None: ...
 
     async def on(self, number: int, work: Callable[[], Any]) -> Any:
-        """Run `work` as code of that node."""
+        """Call `work` on the host of node `number`, and return its result. A coroutine is awaited."""
         ...
 
     async def end(self, node: ClusterNode) -> None: ...
@@ -266,7 +273,10 @@ class ClusterNode:
 
 
 class MemberCluster:
-    """Members without listeners. Change `parts`, `machines`, `serves` before starting."""
+    """A cluster whose nodes replicate the log but do not listen for clients.
+
+    To customise the nodes, set `parts`, `machines` or `serves` before calling `start`.
+    """
 
     def __init__(self, site: NodeHosts, voters: int = 3, learners: int = 0) -> None:
         self.site, self.voters, self.learners = site, voters, learners
@@ -277,8 +287,8 @@ class MemberCluster:
         self.parts = MemberComponents(sizes=SMALL, registry=ThisRegistry)
         self.parts_of: dict[int, MemberComponents] = {}
         self.machines: Callable[[int], list[Any]] = lambda number: [Ledger()]
-        self.serves: list[int] = []  # machines followed from other processes
-        self.codecs: dict[int, Any] = {}  # where a machine has not that of the ledgers
+        self.serves: list[int] = []  # the ids of the state machines that other processes can follow through a `LogServer`
+        self.codecs: dict[int, Any] = {}  # outcome codecs by state machine id; the default is `OutcomeJson`
         self.server_kind: type[LogServer] = SteppingServer
         self.server_options: dict[str, Any] = {}
         self.attach: Callable[[ClusterNode], None] = lambda node: None
@@ -371,7 +381,7 @@ class MemberCluster:
 
 
 class SimHosts:
-    """Hosts n1, n2, … of a simulated environment."""
+    """Runs each node on its own simulated host. The hosts are named n1, n2 and so on."""
 
     def __init__(self, env: SimEnvironment, nodes: int) -> None:
         self.env = env
@@ -412,7 +422,7 @@ class SimHosts:
 
 
 class RealHosts:
-    """All nodes in this process, on real sockets and files."""
+    """Runs all nodes in the test's process, with real sockets and files."""
 
     def __init__(self, directory: Path, nodes: int) -> None:
         self.directory = directory
@@ -480,7 +490,10 @@ class SteppingServer(LogServer):
 
 
 async def connect(node: ClusterNode, machine: Any = None, **options: Any) -> tuple[RemoteLog, Any, Watcher]:
-    """A process that follows `machine` (default: a ledger) through the node's socket: its log, its copy, and its follower."""
+    """Follow one state machine, by default a `Ledger`, through the node's log socket, as another process would.
+
+    Return the remote log, the local copy of the state machine, and its `Watcher`.
+    """
     copy = machine if machine is not None else Ledger()
     log, watchers = await connect_all(node, copy, **options)
     return log, copy, watchers[copy.ID]
@@ -495,7 +508,7 @@ async def connect_all(
     kind: type[SteppingLog] = SteppingLog,
     **options: Any,
 ) -> tuple[RemoteLog, dict[int, Watcher]]:
-    """A process that follows several machines."""
+    """Follow several state machines through the node's log socket. Return the remote log, and a `Watcher` by machine id."""
     watchers: dict[int, Watcher] = {}
 
     async def start() -> RemoteLog:

@@ -1,8 +1,8 @@
-"""A small Disk in memory for the storage tests: synced and unsynced state, power cuts, failing and full disks, all on demand.
+"""An in-memory `Disk` for storage tests, which can simulate power cuts, I/O errors and a full disk.
 
-Every change is an operation: done in the live view at once, durable only when synced. `power_cut` keeps, drops or tears what
-was not synced, per 512-byte sector, as the given `Random` says. `fail_at` makes the n-th write or sync from now fail, `cut_at`
-stops the disk before the n-th operation from now (PowerCut is raised, a write in flight may be torn).
+A change is visible at once, but is durable only after a sync. `power_cut` keeps, drops or tears each unsynced 512-byte sector at
+random. With `fail_at = n`, n more writes or syncs succeed and the next one fails. With `cut_at = n`, n more operations succeed
+and the next one raises `PowerCut`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SECTOR_BYTES = 512
 
 
 class PowerCut(BaseException):
-    """The machine is off. No code under test may catch it."""
+    """The simulated host has lost power. The code under test must not catch this exception."""
 
 
 @dataclass
@@ -95,26 +95,27 @@ class MemoryFile:
 
 class MemoryDisk:
     def __init__(self) -> None:
-        self.names: dict[str, Inode] = {}  # the live directory
+        self.names: dict[str, Inode] = {}  # the visible files by path, whether or not they are durable
         self.directories: list[str] = [""]
         self.durable_names: dict[str, Inode] = {}
         self.durable_directories: list[str] = [""]
         self.renames: list[tuple[str, str]] = []  # atomic, also from one directory to another
         self.operations: list[tuple[str, str]] = []
         self.fail_at: int | None = None  # operations until a write or sync fails
-        self.cut_at: int | None = None  # operations until the power goes
-        self.cut_in_batch: int | None = None  # `write_sync` calls until the power goes between the write and the sync of one
+        self.cut_at: int | None = None  # operations until the power cut
+        self.cut_in_batch: int | None = None  # `write_sync` calls until a power cut between a write and its sync
         self.free: int = 1 << 40
-        self.copies = False  # bytes that take the place of others need room, too, and a part of them may find it (btrfs, ZFS)
+        # If set, the disk is copy-on-write like btrfs or ZFS: an overwrite needs free space too, and can fail halfway.
+        self.copies = False
         self.gate: Callable[[], Awaitable[None]] | None = None  # awaited within every operation
 
     async def pause(self) -> None:
-        """Let others run, where a test asks for it."""
+        """Await `gate` if the test has set one, so that other tasks can run during a disk operation."""
         if self.gate is not None:
             await self.gate()
 
     def step(self, what: str, path: str) -> None:
-        """Count one operation; fail or stop if its time has come."""
+        """Record one operation, and raise the injected fault if `cut_at` or `fail_at` has counted down to zero."""
         if self.cut_at is not None:
             if self.cut_at == 0:
                 raise PowerCut(f"before {what} {path}")
@@ -183,7 +184,7 @@ class MemoryDisk:
         return self.free
 
     def _settle_names(self, directory: str, is_kept: Callable[[str], bool]) -> None:
-        """Carry the changes of one directory's entries into the durable view: each for which `is_kept` says so."""
+        """Make the changed entries of one directory durable, but only the paths for which `is_kept` returns true."""
         for path in sorted({*self.names, *self.durable_names}):
             is_changed = self.names.get(path) is not self.durable_names.get(path)
             if path.rpartition("/")[0] == directory and is_changed and is_kept(path):
@@ -202,7 +203,7 @@ class MemoryDisk:
             self.durable_names.pop(path, None)
 
     def power_cut(self, random: Random | None) -> None:
-        """Lose what is not durable: all of it (None), or each sector and name as `random` draws."""
+        """Lose a random part of the unsynced sectors and directory entries, or all of them if `random` is None."""
         if random is not None:
             for directory in list(self.directories):
                 self._settle_names(directory, lambda _: random.random() < 0.5)
@@ -217,7 +218,7 @@ class MemoryDisk:
         self.fail_at = self.cut_at = self.cut_in_batch = self.gate = None
 
     def _torn(self, inode: Inode, random: Random) -> bytes:
-        """What is on the platter: of each unsynced sector the old bytes, the new ones, or a mixture."""
+        """Return a file's contents after a power cut. Each unsynced sector has its old bytes, its new bytes, or part of each."""
         old, new = inode.durable, bytes(inode.live)
         size_bytes = random.choice((len(old), len(new))) if len(old) != len(new) else len(new)
         old, new = old.ljust(size_bytes, b"\0")[:size_bytes], new.ljust(size_bytes, b"\0")[:size_bytes]
@@ -231,7 +232,7 @@ class MemoryDisk:
         return b"".join(pieces)
 
     def copy(self) -> MemoryDisk:
-        """Another disk with the same live files, all of it durable."""
+        """Return another disk that has this disk's current files, all of them durable."""
         twin = MemoryDisk()
         twin.directories = list(self.directories)
         twin.durable_directories = list(self.directories)

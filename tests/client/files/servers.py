@@ -1,4 +1,4 @@
-"""Fixtures for all tests of clients of files: one Loggos for each module, and in the full run an Apache HDFS beside it."""
+"""Fixtures for tests of file clients. Each module gets a Loggos cluster, and in the full tier also an Apache HDFS cluster."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ def fs(either: Cluster | Hdfs) -> LoggosFileSystem:
 
 @pytest.fixture
 def top() -> str:
-    """A folder of the test's own; it does not exist yet."""
+    """Return a unique directory path for the test, without creating the directory."""
     return f"/t{uuid.uuid4().hex}"
 
 
 @pytest.fixture(scope="module")
 def with_trash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The HOST:PORT of the WebHDFS of a node that keeps a trash."""
+    """Start a node with the trash enabled, and yield its WebHDFS address as HOST:PORT."""
     home, port = tmp_path_factory.mktemp("node"), reserved_base(1)
     (home / "node.toml").write_text(f"[files]\nport = {port + 2}\ntrash_minutes = 1440\n")
     words = f"node --config node.toml --id 1 --data data --base-port {port} --voter 1=127.0.0.1:{port + 4}".split()

@@ -1,4 +1,4 @@
-"""What the checker explores: an instance with its bounds, and the states of that instance."""
+"""The data types of the model checker: the configuration of a bounded search, and the cluster states that it visits."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ from loggos.consensus.paxos.engine import Paxos
 from loggos.consensus.types import Entry, Message, Ready, RestoredState
 
 INCARNATION = Incarnation(1)
-SECOND_INCARNATION = Incarnation(7)  # of a node that was wiped
+SECOND_INCARNATION = Incarnation(7)  # the incarnation of a node after its disk was wiped
 
 Value = tuple[int, int, int, bytes]  # slot, origin, kind, payload
 
 
 class Step(NamedTuple):
-    """A scripted action, named as in a trace. Then the `messages` between the nodes `among` arrive, and all others are lost."""
+    """A scripted action, named as in a trace.
+
+    After the action, messages of the types in `messages` are delivered between the nodes in `among`. All others are dropped.
+    """
 
     action: str
     among: tuple[int, ...] = ()
@@ -26,15 +29,15 @@ class Step(NamedTuple):
 
 @dataclass
 class Instance:
-    """What is explored, and its bounds. The script does not count towards them."""
+    """The cluster to explore, and the bounds of the search. Actions in `script` do not count towards the bounds."""
 
     engine: type[Engine] = Paxos
     voters: tuple[int, ...] = (1, 2, 3)
     script: tuple[Step, ...] = ()  # leads to the state at which the search begins
     stands: dict[int, int] = field(default_factory=lambda: {1: 1, 2: 1})  # how often each node may stand for election
-    slots: int = 1  # nothing is proposed beyond, except the no-op that opens a term of Raft
-    proposals: int = 0  # batches, by any leader
-    heartbeats: int = 0  # rounds, by any leader
+    slots: int = 1  # the highest slot for a proposal; only the no-op that opens a Raft term may exceed it
+    proposals: int = 0  # how many batches all leaders together may propose
+    heartbeats: int = 0  # how many rounds of heartbeats all leaders together may send
     crashes: int = 1
     crash_nodes: tuple[int, ...] = (1, 2, 3)
     tears: bool = False  # a crash may keep a part of a write
@@ -46,7 +49,7 @@ class Instance:
     followers_count: bool = False  # Raft: a follower counts its own disk and its leader's
     single_entries: bool = False  # a message holds one entry, as if entries were large
     prunes: bool = False  # use the optional reduction of explorer.py
-    depth: int | None = None  # None: exhaustively
+    depth: int | None = None  # the maximum depth of the search; None makes it exhaustive
     states_max: int = 3_000_000
 
 
@@ -67,7 +70,7 @@ class Member:
     def __init__(self, engine: Any, disk: RestoredState, writes: tuple[Ready, ...] = ()) -> None:
         self.engine = engine
         self.disk = disk
-        self.writes = writes  # under way, oldest first
+        self.writes = writes  # the pending disk writes, oldest first
         self.sent: list[int] = []  # the interned packets of the action that led here
         self.chosen: frozenset[Value] = frozenset()
         self.key = -1
@@ -91,7 +94,7 @@ class State(NamedTuple):
     proposals: int = 0
     heartbeats: int = 0
     learns: int = 0
-    changes: int = 0  # how many have been proposed
+    changes: int = 0  # how many membership changes have been proposed
     lost: LostDisk | None = None
-    taken: frozenset[Value] = frozenset()  # all that any node has ever taken for chosen
+    taken: frozenset[Value] = frozenset()  # every value that any node has ever considered chosen
     history: Any = None  # belongs to the model

@@ -24,7 +24,7 @@ def has_entries(message: Message) -> bool:
 
 
 class Script(World):
-    """At the start node 1 leads in term 1, and every node has applied its no-op at index 1."""
+    """A scripted Raft cluster. At the start, node 1 leads in term 1, and every node has applied its no-op at index 1."""
 
     def __init__(
         self, engine: type[Raft] = Raft, voters: int = 3, learners: Iterable[int] = (), bounds: EngineLimits = SINGLE_ENTRIES
@@ -82,7 +82,7 @@ class Script(World):
             return not isinstance(message, RequestVote)
 
         engine = self[leader].engine
-        for _ in range(2):  # the second heartbeat reports what the first has led to
+        for _ in range(2):  # The second heartbeat carries the commit index that results from the first.
             if engine.lead is not None:
                 engine.heartbeat(engine.lead)
                 self[leader].pump()
@@ -128,7 +128,7 @@ class Script(World):
 
 
 def diverged(engine: type[Raft] = Raft) -> Script:
-    """Return a cluster in which node 1 has three entries of its own, and does not know that node 2 leads and has committed."""
+    """Return a cluster in which the stale leader, node 1, has three uncommitted entries that conflict with node 2's log."""
     script = Script(engine)
     script.write(1, b"lost 2", b"lost 3", b"lost 4")
     assert script.campaign(2, term=2, asking=[3])

@@ -1,4 +1,4 @@
-"""A machine with tiny leaves that one node has joined, and what must hold of its tables at all times."""
+"""A files state machine for namespace tests, with tiny directory leaves, one block store, and a check of its invariants."""
 
 from collections import Counter
 
@@ -32,7 +32,7 @@ class Joined(FilesStateMachine):
         self.do(JoinStore("", "root"))
 
     def do(self, change):
-        """What its rule gave, or the kind of its refusal, which must have changed nothing."""
+        """Apply a change and return its result. If it is rejected, check that it changed nothing, and return the error's kind."""
         before, receipt = [list(table) for table in self.tables[1:]], self.receipts[1]
         batch = ChangeBatch(1, receipt.epoch, receipt.done[1] + 1, (msgspec.Raw(change.encoded()),))
         assert self.apply(1, self.stamps, batch.encoded(), True).is_done

@@ -15,7 +15,7 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 
 def boto_client(endpoint, key, secret="secret", verify=None, token=None, **config):
-    """A client that does not retry. On an unsecured cluster, `key` is a user's name."""
+    """Return a boto3 client that does not retry. On an unsecured cluster, `key` is a user's name."""
     import boto3
     from botocore.config import Config
 
@@ -25,7 +25,7 @@ def boto_client(endpoint, key, secret="secret", verify=None, token=None, **confi
 
 
 def signed_headers(method, url, headers, key, secret):
-    """The headers of a request whose body is not signed."""
+    """Return the headers of a request that is signed with Signature Version 4 and has an unsigned payload."""
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
@@ -36,7 +36,7 @@ def signed_headers(method, url, headers, key, secret):
 
 
 def example_request(route, bucket):
-    """The method, target and headers of a request for a row of the routing table."""
+    """Return the method, target and headers of a request that matches one row of the routing table."""
     method, target, *is_copy = route.split()
     return method, target.replace("bucket", bucket), {"x-amz-copy-source": f"{bucket}/large"} if is_copy else {}
 
@@ -47,7 +47,7 @@ class Reply(NamedTuple):
     body: bytes
 
     def all(self, name):
-        """The texts of the elements with this name."""
+        """Return the text of every XML element with this name in the body."""
         return re.findall(f"<{name}>(.*?)</{name}>", self.body.decode(errors="replace"))
 
     @property
@@ -56,7 +56,7 @@ class Reply(NamedTuple):
 
 
 class S3Play(Play):
-    """Its requests name a user and have no valid signature, which suffices on an unsecured cluster."""
+    """An S3 client in the simulator. Its requests name a user and have a dummy signature, which an unsecured cluster accepts."""
 
     def head_of(self, method, target, size=0, headers=(), user="root"):
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self.ports.clock.wall_ms() // 1000))
@@ -75,7 +75,7 @@ class S3Play(Play):
         return f"{method} {target} HTTP/1.1\r\n{text}\r\n".encode()
 
     async def exchange(self, *parts, at=1):
-        """Send the parts on one connection, and return all that comes back."""
+        """Send `parts` to node `at` on one connection, and return all bytes received until the server closes it."""
         reader = asyncio.StreamReader()
         address = self.host(at).address
         transport, _ = await self.ports.network.connect(address, PORT, lambda: asyncio.StreamReaderProtocol(reader))
@@ -88,7 +88,7 @@ class S3Play(Play):
         return received
 
     async def s3(self, method, target, body=b"", headers=(), user="root", at=1):
-        """One request. A header whose value is None is left out. h11 checks the response's framing."""
+        """Send one S3 request and return the response, whose framing h11 checks. A header whose value is None is omitted."""
         client = h11.Connection(h11.CLIENT)
         client.send(h11.Request(method=method, target="/", headers=[("Host", "n1")]))
         client.receive_data(await self.exchange(self.head_of(method, target, len(body), headers, user) + body, at=at))
@@ -107,11 +107,11 @@ class S3Play(Play):
 
 
 def s3_story(nodes=1, **options):
-    """Like `story`, with the bucket `box`."""
+    """Return a decorator like `story`, which passes the test an `S3Play` and first creates the bucket `box`."""
 
     def decorate(test):
         async def with_bucket(play):
-            await asyncio.sleep(3)  # for the feature level to take effect
+            await asyncio.sleep(3)  # Wait for the feature level to take effect.
             await play.ok("PUT", "/box")
             await test(play)
 

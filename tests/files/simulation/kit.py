@@ -1,4 +1,7 @@
-"""Files in the simulator: the service with sizes so small that kilobytes turn everything over, and a client of WebHDFS."""
+"""The file service and a WebHDFS client for the simulator.
+
+The service's size limits are tiny, so that a few kilobytes of data cross the boundaries of packets, blocks and packs.
+"""
 
 import asyncio
 import json
@@ -53,7 +56,7 @@ class FilesCluster(ServiceCluster):
     section = {FilesNodeService.NAME: SECTION}
 
     def machine(self):
-        """Of a node that has all of the log, if one has."""
+        """Return the files state machine of a node that has caught up with the log, or None if no node has."""
         return next((files_machine(self.nodes[host.name]) for host in self.hosts if self.is_caught_up(host)), None)
 
 
@@ -62,7 +65,7 @@ def block_directory(host):
 
 
 class Answer(NamedTuple):
-    """`status`: 0 where none came, -1 where nothing was asked."""
+    """An HTTP response. `status` is 0 if no complete response arrived, and -1 if the client could not connect."""
 
     status: int
     body: bytes = b""
@@ -77,7 +80,7 @@ class Answer(NamedTuple):
 
     @property
     def json(self):
-        """What the one key holds."""
+        """The value under the only top-level key of the JSON body."""
         return next(iter(json.loads(self.body).values()))
 
     @property
@@ -86,7 +89,7 @@ class Answer(NamedTuple):
 
 
 class Exchange(asyncio.Protocol):
-    """One request on a connection of its own. h11 judges the reply's framing."""
+    """One HTTP request and its response, on a dedicated connection. h11 checks the framing of the response."""
 
     def __init__(self):
         self.transport, self._http = None, h11.Connection(h11.CLIENT)
@@ -135,13 +138,13 @@ class Exchange(asyncio.Protocol):
 
 
 class Client:
-    """`pick` gives the node for a request that names none."""
+    """A WebHDFS client on a simulated host. A request goes to node `at`, or by default to the node that `pick()` returns."""
 
     def __init__(self, ports, cluster, pick=lambda: 1, patience_s=100):
         self.ports, self.cluster, self.pick, self.patience_s = ports, cluster, pick, patience_s
 
     async def begin(self, method, path, op, size=None, at=0, headers=(), **parameters):
-        """Without a `size` the body comes in chunks."""
+        """Connect, send the request's headers, and return the `Exchange`. If `size` is None, the body uses chunked encoding."""
         exchange, address = Exchange(), self.cluster.hosts[(at or self.pick()) - 1].address
         try:
             await asyncio.wait_for(self.ports.network.connect(address, PORT, lambda: exchange), 1)
@@ -159,7 +162,7 @@ class Client:
         return await exchange.end(self.patience_s)
 
     async def insist(self, method, path, op, **parameters):
-        """For what may be done twice."""
+        """Retry a request until it succeeds, and return the response. The request must be idempotent."""
         while not (answer := await self.request(method, path, op, **parameters)).is_done:  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         return answer

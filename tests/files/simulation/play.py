@@ -1,4 +1,7 @@
-"""Stories on virtual time: `@story(nodes=4) async def test_…(play)` runs as a client of a simulated cluster without faults."""
+"""Runs scripted tests of the file service in the simulator, on virtual time and without random faults.
+
+Decorate `async def test_…(play)` with `@story(nodes=4)`. The test runs on a client host, and `play` is its WebHDFS client.
+"""
 
 import asyncio
 import random
@@ -23,7 +26,10 @@ def data(size, seed=0):
 
 
 class Play(Client):
-    """Requests go to node 1, whose cluster must stay up."""
+    """A WebHDFS client that can also inspect the simulated cluster.
+
+    Requests go to node 1 by default. `machine` reads that node's state, so its control process must stay up.
+    """
 
     def __init__(self, ports, cluster):
         super().__init__(ports, cluster)
@@ -64,7 +70,11 @@ class Play(Client):
 
 
 def story(nodes=3, racks="", security="", kind=Play, limit_s=600, member=None, **section):
-    """`racks`: a letter for each node. `security`: the mode of a secured cluster. `kind`: the class of the client."""
+    """Return a decorator that runs an async test as the client of a simulated cluster.
+
+    `racks` has one letter per node, which names its rack. `security` is the cluster's security mode, and `kind` is the class of
+    the client that the test receives. Other keyword arguments override keys of the `[files]` configuration.
+    """
 
     class Cluster(FilesCluster):
         def config(self, host):

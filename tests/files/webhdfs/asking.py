@@ -1,4 +1,4 @@
-"""Single requests to any WebHDFS."""
+"""Sends single HTTP requests to a WebHDFS server, which can be Loggos or Apache HDFS."""
 
 import json
 from contextlib import closing
@@ -13,7 +13,10 @@ METHODS = {op: method for method, op in OPERATIONS}
 
 
 def request(method, url, body=None, follows=True):
-    """Status, body (as a value if it is JSON) and Location."""
+    """Send a request, and return the response's status, body and Location header.
+
+    A JSON body is decoded. A 307 redirect is followed unless `follows` is false.
+    """
     parts = urlsplit(url)
     with closing(HTTPConnection(parts.netloc, timeout=120)) as connection:
         connection.request(method, f"{parts.path}?{parts.query}", body)
@@ -25,7 +28,10 @@ def request(method, url, body=None, follows=True):
 
 
 def send_request(server, op, path, user=SUPERUSER, **parameters):
-    """Status, and the body or the exception's name. An upload has three bytes."""
+    """Run a WebHDFS operation, and return the status with the body, or with the exception's name if the operation fails.
+
+    CREATE and APPEND upload the three bytes `abc`.
+    """
     url = f"{server}/webhdfs/v1{path}?{urlencode({'op': op, 'user.name': user, **parameters})}"
     status, body, _ = request(METHODS[op], url, b"abc" if op in ("CREATE", "APPEND") else None)
     return status, body if status < 400 else body["RemoteException"]["exception"]

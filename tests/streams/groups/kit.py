@@ -1,4 +1,4 @@
-"""A group with its coordinator and its log, without a network: time is a number, and the log takes commands when asked to."""
+"""Runs a consumer group's coordinator without a network. The test controls the clock, and when commands are applied."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RANGE = (("range", b"r"),)
 
 
 def driver() -> Driver:
-    """A log with one live broker and the topic `t` of four partitions."""
+    """Return a driver of a streams state machine that has one live broker, and a topic `t` with four partitions."""
     made = Driver(StreamsMachine)
     machine_of(made).handle_event(Index(0), Stamps(0, 0, 0), RegistrationLive(1, DATA, 1, 1))
     assert made.run(CreateTopic(TOPIC, "t", ((1,),) * 4).encoded()).is_done
@@ -31,13 +31,13 @@ def machine_of(made: Driver) -> StreamsMachine:
 
 
 class GroupHarness:
-    """Sends members' requests to `group`, and keeps the responses in `heard`, by member."""
+    """Sends members' requests to `group`, and keeps the latest responses in `received`, by member name."""
 
     def __init__(self, first_delay_ms: int = 0) -> None:
         self.driver, self.now_ms, self._delay_ms = driver(), 1_000, first_delay_ms
         self.out: list[Command] = []
         self.received: dict[str, Any] = {}
-        self.is_slow = False  # the log takes commands only when `take` is called
+        self.is_slow = False  # If set, proposed commands stay pending until the test calls `take`.
         self._ids = 0
         self.group = self.coordinator()
 

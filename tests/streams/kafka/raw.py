@@ -1,4 +1,4 @@
-"""Kafka's protocol by hand, for what no client says."""
+"""A low-level Kafka client, for requests that client libraries do not send."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PATIENCE_S = 60
 
 
 class Raw:
-    """One connection."""
+    """A blocking connection to the broker whose HOST:PORT is `at`."""
 
     def __init__(self, at: str) -> None:
         host, _, port = at.rpartition(":")
@@ -29,11 +29,11 @@ class Raw:
         self._socket.close()
 
     def send(self, key: int, version: int, body: bytes) -> None:
-        """`body`: with the tags of the header, if that has any."""
+        """Send an encoded request. In a flexible version, `body` must begin with the tagged fields of the request header."""
         self._socket.sendall(_frame(key, version, body))
 
     def receive(self) -> bytes | None:
-        """What follows the correlation id; None: the connection was closed."""
+        """Read one response, and return the bytes after its correlation id. Return None if the broker closed the connection."""
         head = self._input.read(4)
         return self._input.read(struct.unpack(">i", head)[0])[4:] if head else None
 

@@ -1,4 +1,4 @@
-"""A cluster with Kafka's listener, as processes of their own."""
+"""Runs a cluster of real Loggos processes for tests of the Kafka listener."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STOPPED_WITHIN_S = 60
 
 @contextmanager
 def cluster(folder: Path, nodes: int = 3, *words: str) -> Iterator[list[dict[str, Any]]]:
-    """`loggos up`, and what it says of its nodes."""
+    """Run `loggos up` with the extra arguments in `words`, and yield the list of nodes from its JSON output."""
     port = reserved_base(nodes)
     options = ["--json", "--no-fleet", "--ephemeral", "--data", str(folder), "--nodes", str(nodes), "--base-port", str(port)]
     process = subprocess.Popen(
@@ -42,8 +42,11 @@ def cluster(folder: Path, nodes: int = 3, *words: str) -> Iterator[list[dict[str
 
 
 def catch_up(servers: str) -> None:
-    """Each broker knows what any of them has done so far, for OffsetFetch is answered behind a read barrier. Metadata and
-    settings are not, and clients ask whom they like."""
+    """Wait until every broker has applied all metadata changes that were committed before this call.
+
+    A client may request metadata or configuration from any broker, and the response can be stale. OffsetFetch waits for a read
+    barrier, so sending one to each broker brings them all up to date.
+    """
     for server in servers.split(","):
         with Raw(server) as raw:
             raw.request("OffsetFetch", 3, {"group_id": "nobody", "topics": []})

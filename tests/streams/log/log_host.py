@@ -30,7 +30,7 @@ NOON_MS = 1_700_000_000_000
 def batch(
     base: int, payload: bytes = b"", *, epoch: int = 1, records: int = 1, time_ms: int = 0, producer: int = -1, sequence: int = -1
 ) -> bytes:
-    """A batch as it is in a log. The log does not look at its records."""
+    """Return a record batch in its stored format. `payload` can be any bytes, because the log does not parse records."""
     size = HEADER_BYTES + len(payload)
     fields = (0, records - 1, time_ms, time_ms, producer, 0 if producer >= 0 else -1, sequence, records)
     whole = bytearray(HEADER.pack(base, size - 12, epoch, MAGIC, 0, *fields) + payload)
@@ -39,7 +39,7 @@ def batch(
 
 
 def append(log: PartitionLog, payload: bytes = b"", **fields: int) -> bytes:
-    """Put a batch at the log's end."""
+    """Append a batch to the log, and return the batch's bytes."""
     whole = batch(log.end, payload, **fields)
     log.append(memoryview(whole), header(whole))
     return whole
@@ -55,7 +55,10 @@ async def flushed(log: PartitionLog, end: int | None = None) -> None:
 
 
 async def on_disk(log: PartitionLog, offset: int | None = None, size_max: int = 1_000) -> list[bytes]:
-    """All batches from there on, read in pieces: from the files, if they are there."""
+    """Return all flushed batches from `offset`, by default from the start of the log.
+
+    Each read requests `size_max` bytes from the files, and falls back to the cache if the files return nothing.
+    """
     found, offset = list[bytes](), log.start if offset is None else offset
     while offset < log.flushed:
         read = await log.read(offset, size_max, log.flushed)
@@ -75,8 +78,9 @@ def bases(chunks: list[Any]) -> list[int]:
 
 
 class LogHost:
-    """Each `run` is one process, which ends by a kill, or by a power cut if `survival` is given (sim/environment/disk.py).
+    """A simulated host whose partition store keeps its files from one `run` to the next.
 
+    Each `run` is one process, which ends with a kill, or with a power cut if `survival` is given (see sim/environment/disk.py).
     `STORE` is the real store, or one with a planted bug.
     """
 
@@ -91,7 +95,7 @@ class LogHost:
         self.host = env.host("one")
 
     def run(self, program: Program, *, survival: str | None = None, after_s: float | None = None) -> Any:
-        """Open the store and run the program in it; `after_s`: or as much of it as happens in this time."""
+        """Open the store, run `program` on it, and return the result. With `after_s`, interrupt the program after that time."""
         results: list[Any] = []
 
         async def main(ports: Environment) -> None:
@@ -113,7 +117,7 @@ class LogHost:
         return results[0] if results else None
 
     def repair(self) -> str:
-        """Run a process that finds damage and discards what follows it. Return what it found."""
+        """Open the store, and truncate it at any damage. Return a short description of the damage, or "" if there is none."""
         found = list[str]()
 
         async def main(ports: Environment) -> None:

@@ -1,4 +1,4 @@
-"""A small client of Kafka's protocol, as a program on a simulated host: one request at a time on each connection."""
+"""A minimal Kafka client that runs on a simulated host. Each connection has at most one request in flight."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, batches
 from loggos.streams.log.record_codec import records_of as records_in
 
 PORT: Final = 9092
-ANSWER_S: Final = 1.0  # that a client waits
+ANSWER_S: Final = 1.0  # the timeout for connecting, and for each response
 VERSIONS: Final = {
     "Metadata": 8, "CreateTopics": 4, "InitProducerId": 1, "Produce": 8, "Fetch": 11, "ListOffsets": 5, "Heartbeat": 3,
     "OffsetCommit": 7,
@@ -52,7 +52,10 @@ class Connection(asyncio.Protocol):
             self._answer.set_exception(ConnectionResetError())
 
     async def request(self, name: str, message: Mapping[str, Any]) -> Any:
-        """OSError: there is no answer, and the connection is of no more use."""
+        """Send a request, and return the decoded response.
+
+        If the request times out or the connection breaks, close the connection and raise OSError.
+        """
         self._count += 1
         self._answer = asyncio.get_running_loop().create_future()
         self.transport.write(request_frame(name, message, self._count))
@@ -66,14 +69,18 @@ class Connection(asyncio.Protocol):
 
 
 class Client:
-    """`nodes`: the brokers' addresses by their ids."""
+    """A Kafka client that keeps a connection to each broker. `nodes` maps broker ids to addresses."""
 
     def __init__(self, ports: Environment, nodes: Mapping[int, str]) -> None:
         self._ports, self.nodes = ports, nodes
         self._connections: dict[int, Connection] = {}
 
     async def request(self, node: int, name: str, message: Mapping[str, Any]) -> Any:
-        """OSError: it may have been done, and may not."""
+        """Send a request to broker `node`, connecting first if necessary, and return the decoded response.
+
+        Raises OSError on a timeout or a connection failure. The outcome is then unknown: the broker may have executed the
+        request.
+        """
         connection = self._connections.pop(node, None)
         if connection is None or connection.transport.is_closing():
             async with asyncio.timeout(ANSWER_S):
@@ -84,13 +91,13 @@ class Client:
         return answer
 
     async def leaders(self, node: int, topic: str) -> dict[int, tuple[int, int]]:
-        """Who leads each partition, and the leader epoch, as this node has it."""
+        """Return (leader id, leader epoch) for each partition of the topic, according to the metadata of broker `node`."""
         answer = await self.request(node, "Metadata", {"topics": [{"name": topic}], "allow_auto_topic_creation": False})
         return {each.partition_index: (each.leader_id, each.leader_epoch) for each in answer.topics[0].partitions}
 
 
 class Read(NamedTuple):
-    """One record. `producer`: its id."""
+    """A fetched record, with the leader epoch and producer id of its batch."""
 
     offset: int
     epoch: int
@@ -99,7 +106,7 @@ class Read(NamedTuple):
 
 
 def batch(values: list[bytes], now_ms: int, producer: tuple[int, int] = (-1, -1), sequence: int = -1) -> bytearray:
-    """As a producer sends it. Each value has at most 50 bytes."""
+    """Encode a record batch as a producer would. `producer` is (id, epoch), and each value may have at most 50 bytes."""
     records = b"".join(
         bytes((2 * (len(value) + 6), 0, 0, 2 * at, 1, 2 * len(value))) + value + b"\0" for at, value in enumerate(values)
     )
@@ -110,8 +117,8 @@ def batch(values: list[bytes], now_ms: int, producer: tuple[int, int] = (-1, -1)
 
 
 def records_of(data: memoryview) -> Iterator[Read]:
-    """Records without keys and headers, of values with at most 50 bytes."""
+    """Decode the records of fetched batches. They must have no keys or headers, and values of at most 50 bytes."""
     for at, each in batches(data):
         for record in records_in(data, each, each.size, at):
-            value = bytes(record.whole).rpartition(b"\x01")[2]  # it follows the key's length, -1
+            value = bytes(record.whole).rpartition(b"\x01")[2]  # The value follows the key's length of -1, encoded as 0x01.
             yield Read(each.base + record.offset, each.epoch, each.producer, value[1:-1])
