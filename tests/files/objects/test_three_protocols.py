@@ -8,7 +8,7 @@ import pytest
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.testing import start_cluster
 from tests.files.s3.kit import boto_client
-from tests.files.webhdfs.asking import SUPERUSER, request
+from tests.files.webhdfs.http_client import SUPERUSER, request
 from tests.scale import SCALE
 
 KEYS = ["a/b", "a/c/d", "a/c.txt", "a.txt", "é/12:30", "z z+"]

@@ -10,7 +10,7 @@ from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, file_system, webhdfs_url
 from tests.chaos.test_released import start_released
 from tests.files.s3.kit import boto_client
-from tests.files.webhdfs.asking import SUPERUSER
+from tests.files.webhdfs.http_client import SUPERUSER
 from tests.interop.cluster import ProcessCluster
 from tests.operations.members.test_mixed_releases import responding_stores
 from tests.skip_ledger import has_released_commit

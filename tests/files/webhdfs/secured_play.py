@@ -7,7 +7,7 @@ from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant, Operation, ResourceType
 from loggos.security.state_machine import AddUser, ChangeGrants
 from tests.files.simulation.play import Play, story
-from tests.files.webhdfs.asking import METHODS
+from tests.files.webhdfs.http_client import METHODS
 
 DENIED = "AccessControlException"
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.client.files.servers import file_server, hdfs
-from tests.files.webhdfs.asking import SUPERUSER, send_request
+from tests.files.webhdfs.http_client import SUPERUSER, send_request
 
 __all__ = ["file_server", "hdfs"]
 

@@ -3,7 +3,7 @@
 import pytest
 
 from loggos.testing import start_cluster
-from tests.files.webhdfs.asking import METHODS, SUPERUSER, send_request
+from tests.files.webhdfs.http_client import METHODS, SUPERUSER, send_request
 
 pytestmark = pytest.mark.process
 GOOD = {

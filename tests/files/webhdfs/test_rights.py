@@ -8,7 +8,7 @@ from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.path_grants import PathGrants
 from loggos.files.webhdfs.rights import RIGHTS
 from loggos.security.grants import Operation, Principal, ResourceType
-from tests.files.webhdfs.asking import METHODS
+from tests.files.webhdfs.http_client import METHODS
 from tests.files.webhdfs.secured_play import DENIED, allow, deny, secured_story
 
 # What each operation needs, stated independently of the server's table.

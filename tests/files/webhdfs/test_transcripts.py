@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from loggos.testing import start_cluster
-from tests.files.webhdfs.asking import SUPERUSER, request
+from tests.files.webhdfs.http_client import SUPERUSER, request
 
 DATED = "sYYYYMMDD-HHMMSS.mmm"  # a snapshot that was given no name
 DIFFERENCES = {  # by reason: our status for each number
