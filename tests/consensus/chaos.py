@@ -1,5 +1,7 @@
-"""Random schedules over the harness: one seed is one schedule of drops, repeats, reordering, cuts, crashes, wipes,
-snapshots, slow disks; then everything heals and progress is demanded. `ChangingChaos` also changes the members.
+"""Runs random fault schedules on the consensus harness.
+
+A seed determines a schedule of dropped, duplicated and reordered messages, partitions, crashes, wiped or slow disks, and
+snapshots. When the faults end, the cluster must make progress. `ChangingChaos` also changes the membership.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ SMALL = EngineLimits(in_flight_slots=4, window_slots=8, entries_bytes=64, read_r
 
 
 class Chaos:
-    """One schedule."""
+    """One random schedule of faults and client requests. Each action returns whether it could be performed."""
 
     def __init__(
         self,
@@ -37,7 +39,7 @@ class Chaos:
         self.wipes = wipes
         self.voters = voters
         self.life = 1
-        self.lost: NodeId | None = None  # the voter that is coming back empty: one at a time is what the cluster survives
+        self.lost: NodeId | None = None  # the voter that was wiped last; the cluster tolerates one wiped voter at a time
         self.counter = 0
         self.events: Counter[str] = Counter()
         actions = [
@@ -63,7 +65,8 @@ class Chaos:
         if not network:
             return False
         position = 0 if self.random.random() < 0.7 else self.random.randrange(len(network))
-        packet = network.pop(position) if self.random.random() > 0.03 else network[position]  # else: it is delivered again
+        # Sometimes the packet stays in the network, so that it is delivered again.
+        packet = network.pop(position) if self.random.random() > 0.03 else network[position]
         if self.random.random() >= self.loss:
             self.world.deliver(packet)
         if len(network) > 500:
@@ -100,7 +103,7 @@ class Chaos:
         if node is None or len(self.world.disks) - len(self.world.nodes) > self.voters // 2:
             return False
         self.world.crash(node.node)
-        if self.random.random() < 0.5:  # of the writes under way, some reach the disk
+        if self.random.random() < 0.5:  # Some of the pending writes reach the disk.
             for _ in range(self.random.randrange(len(node.unpersisted) + 1)):
                 node.disk.persist(node.unpersisted.popleft())
             node.disk.persist_torn(list(node.unpersisted), self.random.randrange(4))
@@ -115,7 +118,7 @@ class Chaos:
         return True
 
     def readmit(self) -> None:
-        """Drivers tell every leader-to-be of the lives they meet."""
+        """Report the current incarnation of each wiped node to every engine, as real drivers do."""
         for node, disk in self.world.disks.items():
             if disk.incarnation != 1:
                 for peer in self.world.nodes.values():
@@ -162,7 +165,7 @@ class Chaos:
         return node is not None
 
     def wipe(self) -> bool:
-        """A voter loses its directory, if the one before it is a voter again and all others are up."""
+        """Wipe a random voter's disk, but only if all nodes are up and the previously wiped voter has rejoined."""
         if not self.wipes or not self.rejoined() or len(self.world.nodes) < len(self.world.disks):
             return False
         victim = self.random.randrange(1, self.voters + 1)
@@ -180,8 +183,11 @@ class Chaos:
         return all(current) and len(current) == len(self.world.disks)
 
     def until_it_takes_batches(self) -> Node:
-        """A leader with room for another slot. What was lost on the way is sent again after a while, which a leader that saw slow
-        answers makes longer; real connections do not lose without breaking, which makes it forget how slow they were."""
+        """Run until the leader can accept another proposal, and return the leader.
+
+        This can take a long retransmission backoff, which grows when responses are slow. A real connection loses messages only by
+        breaking, which resets the backoff, but the harness drops them silently.
+        """
         for _ in range(2 * SMALL.retransmit_backoff_ms // 10):
             leader = self.world.elect()
             if leader.engine.can_propose():
@@ -205,7 +211,7 @@ class Chaos:
         world.run(3_000)
 
     def demand_progress(self) -> None:
-        """Everything heals: a leader, a write on every node, and equal states must follow."""
+        """End all faults, and check that a leader is elected, that a write reaches every node, and that all states converge."""
         world = self.world
         self.recover()
         leader = self.until_it_takes_batches()

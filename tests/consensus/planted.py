@@ -1,4 +1,4 @@
-"""Engines with one decision broken each: the harness, the schedules, the transcripts and the explorer are tested by these."""
+"""Paxos engines with one planted bug each. They show that the harness, schedules, transcripts and model checker detect bugs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from loggos.consensus.types import Entry, Message
 
 
 class PromiseBeforeDisk(Paxos):
-    """Promise and Accepted leave before they are durable."""
+    """A node sends Promise and Accepted before the state that they report is durable."""
 
     def send_after(self, to: NodeId, message: Message) -> None:
         self.send(to, message)
@@ -38,7 +38,7 @@ class PromiseNotSaved(Paxos):
 
 
 class ForgetsAccepted(Paxos):
-    """A promise reports nothing of what was accepted."""
+    """A promise omits the entries that the acceptor has accepted."""
 
     def accepted_since(self, first: Slot) -> tuple[Entry, ...]:
         return ()
@@ -52,7 +52,7 @@ class AnyAccept(Paxos):
 
 
 class PersistedByWatermark(Paxos):
-    """The durability of any write is taken for that of every vote outstanding (rule 2)."""
+    """When any write becomes durable, the leader counts its own vote for every open slot (breaks rule 2)."""
 
     def own_votes_durable(self, ballot: Ballot, first: Slot, last: Slot) -> None:
         if self.lead is not None:
@@ -65,7 +65,7 @@ class PrimaryOrderDropped(Paxos):
 
 
 class PrimaryOrderByHighestOrigin(Paxos):
-    """The obvious rule, which is not enough."""
+    """An entry counts as superseded if one of a higher origin ballot was delivered, which does not ensure primary order."""
 
     highest = 0
 
@@ -79,7 +79,7 @@ class PrimaryOrderByHighestOrigin(Paxos):
 
 
 class AdoptsAsItsOwn(Paxos):
-    """The origin is not kept on adoption."""
+    """A leader replaces the origin ballot of an adopted entry with its own ballot."""
 
     def adopted_entry(self, lead: Leadership, accepted: Entry) -> Entry:
         return accepted._replace(ballot=lead.ballot, origin=lead.ballot)
@@ -99,7 +99,7 @@ class LowestBallotWins(Paxos):
 
 
 class LearnsAnyBallot(Paxos):
-    """Rule 3 dropped: whatever is held below the commit index is taken for chosen."""
+    """A follower treats any entry below the commit index as chosen, whatever its ballot (breaks rule 3)."""
 
     def may_learn(self, entry: Entry, ballot: Ballot) -> bool:
         return True
@@ -113,7 +113,7 @@ class AnyLifeVotes(Paxos):
 
 
 class ReadsOwnPrefix(Paxos):
-    """A barrier covers what the leader knows as chosen, not what a follower may know before it."""
+    """A read barrier covers only the leader's chosen prefix, although a follower may already have applied later slots."""
 
     def last_acknowledgeable_slot(self, lead: Leadership) -> Slot:
         return self.log.chosen
@@ -135,7 +135,7 @@ class LearnsBeforeOwnDisk(Paxos):
 
 
 class KeepsVotesOfAnotherLeader(Paxos):
-    """What an earlier leader's disk had passes for what the new one's has."""
+    """After a leader change, a follower counts the previous leader's votes as the current leader's."""
 
     def reset_for_new_leader(self) -> None:
         held = self.held_by_leader
@@ -144,7 +144,7 @@ class KeepsVotesOfAnotherLeader(Paxos):
 
 
 class KeepsOwnVotesForAnotherLeader(Paxos):
-    """What this disk held at an earlier ballot passes for what it holds at the new leader's."""
+    """After a leader change, a follower counts its own votes at the earlier ballot as votes at the current one."""
 
     def reset_for_new_leader(self) -> None:
         held = self.held_here
@@ -153,21 +153,21 @@ class KeepsOwnVotesForAnotherLeader(Paxos):
 
 
 class OwnVoteOfAnyBallot(Paxos):
-    """A write that was on its way when the leader changed counts for the new one."""
+    """A disk write that was pending when the leader changed counts as a vote at the next leader's ballot."""
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:
         super().own_held_durable(self.leader_ballot, upto)
 
 
 class LeadersVoteOfAnyBallot(Paxos):
-    """The vote of the same leader in an earlier term of its counts for the present one."""
+    """A leader's vote at one of its earlier ballots counts as a vote at its current ballot."""
 
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
         super().on_accepted(sender, incarnation, message._replace(ballot=self.leader_ballot))
 
 
 class ReadsUnconfirmed(Paxos):
-    """A leader answers barriers without asking anyone."""
+    """A leader grants read barriers without confirming its leadership with a quorum."""
 
     def is_confirmed(self, lead: Leadership, number: int) -> bool:
         return True
@@ -187,7 +187,7 @@ class AloneWithOwnPromise(Paxos):
 
 
 class IgnoresCompaction(Paxos):
-    """A proposer behind another's compaction continues."""
+    """A proposer continues without catching up, although an acceptor has compacted slots that the proposer lacks."""
 
     def must_catch_up(self, message: Any) -> bool:
         return False
@@ -198,7 +198,7 @@ class NoCheckQuorum(Paxos):
         return True
 
 
-# Those that a few random schedules find; the others are for the explorer and the scenarios.
+# A few random schedules find these bugs. The others need the model checker or a scripted scenario.
 FOUND_BY_CHAOS: tuple[type[Paxos], ...] = (
     PromiseBeforeDisk, AcceptedBeforeDisk, ForgetsAccepted, PrimaryOrderDropped, AdoptsAsItsOwn, FillsOverAccepted,
     LearnsAnyBallot, LearnsBeforeOwnDisk, KeepsVotesOfAnotherLeader, KeepsOwnVotesForAnotherLeader, OwnVoteOfAnyBallot,

@@ -31,7 +31,7 @@ def grant(user: str, path: str, operation: Operation = Operation.ALL, **options:
 
 
 class SecuredCluster(FakeCluster):
-    """It starts with the administrator `root`, and with `alice` and `bob`, who may do everything under their own names."""
+    """A secured `FakeCluster` with the administrator `root`. `alice` has all rights under /alice, and `bob` under /bob."""
 
     def __init__(self, count: int = 1, *, is_enforced: bool = True) -> None:
         options = ServiceOptions(listeners=LISTENERS_TEXT, is_enforced=lambda: self.access.is_enforced)
@@ -95,5 +95,5 @@ def multi_body(*operations: tuple[int, bytes]) -> bytes:
 
 
 def set_watches_body(data=(), exist=(), child=(), persistent=(), recursive=()) -> bytes:
-    """The body of a setWatches2 of a client that has seen nothing."""
+    """Return the body of a setWatches2 request whose last seen zxid is 0."""
     return codec.INT64.pack(0) + b"".join(map(codec.encode_strings, (data, exist, child, persistent, recursive)))

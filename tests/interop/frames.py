@@ -1,9 +1,7 @@
-"""ZooKeeper's protocol as a test client speaks it: operations to bytes, replies to plain values, one blocking raw session.
+"""An independent ZooKeeper client for differential tests: request encoders, reply decoders, and a blocking session.
 
-Written apart from the server's codec on purpose: a mistake there must not be made twice. Values that differ between servers by
-nature are wrapped (Zxid, Owner), so that a comparison can pair them.
-
-Source: zookeeper.jute.
+It follows zookeeper.jute and shares no code with the server's codec, so that a bug there cannot hide itself. Values that
+naturally differ between servers have their own types (`Zxid`, `Owner`), so that a comparison can pair them.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from typing import Any, NamedTuple
 
 NO_PASSWORD = bytes(16)
 EVENT_XID, PING_XID, AUTH_XID, SET_WATCHES_XID = -1, -2, -4, -8
-DEADLINE_S = 20.0  # both servers answer in milliseconds on a quiet machine; silence is an answer, too, and takes this long
+DEADLINE_S = 20.0  # Both servers normally reply in milliseconds. After this time, a request counts as having no reply.
 CONNECT_OK_BYTES = 37
 FRAME_BYTES_MAX = 8 << 20
 
@@ -24,11 +22,11 @@ Value = Any
 
 
 class Zxid(int):
-    """A zxid: the same in two servers only up to renaming."""
+    """A zxid. Two servers assign different zxids, so a comparison pairs them instead of testing equality."""
 
 
 class Owner(int):
-    """A session's id: the same in two servers only up to renaming."""
+    """A session id. Two servers assign different ids, so a comparison pairs them instead of testing equality."""
 
 
 class Time(int):
@@ -84,7 +82,7 @@ def multi(parts: tuple[tuple[str, tuple[Value, ...]], ...]) -> bytes:
 
 
 class Reader:
-    """Reads jute values; asserts that there is neither too little nor too much."""
+    """Reads jute values from a reply. Reading fails if the reply is truncated, and `end` fails if bytes remain."""
 
     def __init__(self, data: bytes) -> None:
         self.data, self.at = data, 0
@@ -144,7 +142,7 @@ def path_and_stat(reader: Reader) -> Value:
 
 
 def names(reader: Reader) -> Value:
-    """In no order: Apache ZooKeeper lists children and ephemerals in the order of a hash table."""
+    """Decode a list of names and sort it, because Apache ZooKeeper lists children and ephemerals in hash order."""
     return sorted(reader.buffer() or b"" for _ in range(reader.i32()))
 
 
@@ -153,7 +151,7 @@ def names_and_stat(reader: Reader) -> Value:
 
 
 def acls_and_stat(reader: Reader) -> Value:
-    """In no order: what `auth` stands for comes out of a hash table in Apache ZooKeeper."""
+    """Decode an ACL and a Stat. The ACL is sorted, because Apache ZooKeeper expands the `auth` scheme in hash order."""
     entries = [(reader.i32(), reader.buffer() or b"", reader.buffer() or b"") for _ in range(reader.i32())]
     return sorted(entries), stat(reader)
 
@@ -167,7 +165,7 @@ def identities(reader: Reader) -> Value:
 
 
 def results(reader: Reader) -> Value:
-    """Of a multi or a multiRead: each part's type, error and body."""
+    """Decode the reply to a multi or multiRead into the opcode, error code and body of each operation."""
     found: list[Value] = []
     while True:
         opcode, done, error = reader.i32(), reader.flag(), reader.i32()
@@ -209,7 +207,7 @@ def raw(body: bytes) -> bytes:
     return body
 
 
-# kind → opcode, arguments to body, body of the reply to a value
+# The opcode, request encoder and reply decoder of each kind of operation.
 KINDS: dict[str, tuple[int, Encoder, Decoder]] = {
     "create": (1, create, path_reply),
     "delete": (2, path_number, nothing),
@@ -252,16 +250,16 @@ XIDS = {"ping": PING_XID, "auth": AUTH_XID, "setWatches": SET_WATCHES_XID, "setW
 
 
 class Event(NamedTuple):
-    """What a watch reported."""
+    """A watch notification."""
 
     kind: int
     state: int
     path: bytes | None
-    zxid: Zxid  # of the change; -1 where it is reported to a client that comes back
+    zxid: Zxid  # the zxid of the change, or -1 if the event is delivered after the client reconnects
 
 
 class Reply(NamedTuple):
-    """An answer. `value`: the decoded body, None on error."""
+    """The reply to a request. `value` is the decoded body, or None if the request failed."""
 
     kind: str
     xid_matches: bool
@@ -277,7 +275,7 @@ def event_of(reader: Reader, zxid: Zxid) -> Event:
 
 
 def body_of(kind: str, reader: Reader) -> Value:
-    """The decoded body, or what could not be decoded."""
+    """Return the decoded body of a reply, or the error and the raw bytes if it cannot be decoded."""
     try:
         value = KINDS[kind][2](reader)
         reader.end()
@@ -307,7 +305,7 @@ class RawSession:
         self.password = reply.buffer() or b""
 
     def frame(self) -> bytes:
-        """The next whole frame. Closed when the server has closed."""
+        """Read the next complete frame. Raises Closed if the server has closed the connection."""
         while True:
             if len(self.held) >= 4:
                 (size,) = struct.unpack_from(">i", self.held)
@@ -325,7 +323,7 @@ class RawSession:
             self.held += chunk
 
     def encode(self, kind: str, arguments: tuple[Value, ...]) -> tuple[int, bytes]:
-        """The xid that the request got, and its frame. A kind `opN` sends opcode N with the bytes given."""
+        """Assign an xid to a request, and return the xid and the frame. The kind `opN` encodes opcode N with a raw body."""
         if kind.startswith("op"):
             opcode, encode = int(kind[2:]), raw
         else:
@@ -341,10 +339,10 @@ class RawSession:
         try:
             self.sock.sendall(data)
         except (BrokenPipeError, ConnectionResetError):
-            pass  # reading tells
+            pass  # The next read reports the closed connection.
 
     def receive(self, kind: str, xid: int) -> Reply | Event:
-        """The next event, or the answer to the oldest request."""
+        """Read the next message, which is a watch event or the reply to the oldest pending request."""
         reader = Reader(self.frame())
         got, zxid, error = reader.i32(), Zxid(reader.i64()), reader.i32()
         if got == EVENT_XID:

@@ -1,11 +1,11 @@
-"""Random programs of client operations, for servers that must answer alike. A program is data: it can be printed and shortened.
+"""Generates random programs of ZooKeeper operations for differential tests. A program is data that can be printed and shrunk.
 
-Paths hold `%` for the program's own subtree, so that every run starts on nothing. A step is one session and the operations
-that it sends in one go. Few paths, names and versions are drawn, so that operations meet.
+In a path, `%` stands for the program's own subtree, so every run starts empty. A step consists of the operations that one session
+sends together. Paths, names and versions come from small sets, so that operations conflict.
 
-One thing of Apache ZooKeeper is avoided. What is sent right behind a setACL may be judged by the list before
-(PrepRequestProcessor keeps the old one in the pending change record): so a setACL is the last of its step. For the same reason no
-container is asked for with the flag of an ephemeral: it is one in the pending record, and a container in the tree.
+The programs avoid two quirks of the pending change records in Apache ZooKeeper's PrepRequestProcessor. A request pipelined after
+a setACL may be checked against the old ACL, so a setACL always ends its step. A createContainer with the ephemeral flag is
+ephemeral in the pending record but a container in the tree, so it is never generated.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ SECRETS = (b"one:1", b"two:2", b"one:wrong", b"super:test")
 
 
 class Op(NamedTuple):
-    """One request: a kind of frames.KINDS (or `opN`) and its arguments. `zxid_back`: of setWatches, how old a view it claims."""
+    """One request, whose kind is a key of `frames.KINDS` or `opN`.
+
+    For setWatches, `zxid_back` sets how far in the past the client's last seen zxid is claimed to be.
+    """
 
     kind: str
     arguments: tuple[Any, ...] = ()
@@ -39,7 +42,7 @@ class Op(NamedTuple):
 
 
 class Step(NamedTuple):
-    """What one session sends in one go. An op of kind `drop` ends the connection and resumes the session on a new one."""
+    """The operations that one session sends together. The kind `drop` closes the connection and resumes the session."""
 
     session: int
     ops: tuple[Op, ...]
@@ -48,7 +51,7 @@ class Step(NamedTuple):
 Program = tuple[Step, ...]
 
 
-# Opcodes that no client may send. Apache ZooKeeper answers these, and auth, before what was sent earlier and is still under way.
+# Opcodes that no client may send. Apache ZooKeeper replies to these, and to auth, ahead of earlier pending requests.
 UNKNOWN = tuple(Op(f"op{opcode}", (b"",)) for opcode in (10, 23, 99, 108, 1000, -1, 0))
 
 
@@ -84,7 +87,7 @@ class Draw:
         return self.random.choice(ODD_PATHS) if self.random.random() < 0.06 else self.random.choice(PATHS)
 
     def own_path(self) -> bytes:
-        """One that is no node of all programs."""
+        """Draw a path other than the root and the /zookeeper subtree, which all programs share."""
         path = self.path()
         return b"%" if path == b"/" or path.startswith(b"/zookeeper") else path
 
@@ -204,7 +207,7 @@ class Draw:
 
     def count(self) -> Op:
         path = self.path()
-        below = path if path != b"/" else b"%"  # below "/" there is what other programs left
+        below = path if path != b"/" else b"%"  # The root also contains the znodes of other programs.
         return Op(self.random.choice(("getEphemerals", "getAllChildrenNumber")), (below,))
 
     def who_am_i(self) -> Op:
@@ -223,7 +226,7 @@ class Draw:
         return Op("ping", (b"",))
 
     def malformed(self) -> Op:
-        """A body that is cut: the first bytes of a good one."""
+        """Draw a request with a truncated body."""
         opcode = self.random.choice((1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 17, 18, 22, 103, 104, 106))
         good = b"\0\0\0\2/a" + b"\0\0\0\1v" + bytes(8)
         return Op(f"op{opcode}", (good[: self.random.choice((0, 2, 4, 5, 8, 12))],))

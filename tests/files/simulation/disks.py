@@ -1,5 +1,8 @@
-"""A witness who sees the disks, and holds the log to them: every replica that it counts is whole and would outlive a loss of
-power, unless it was damaged on purpose. It does that damage, too, where another replica is good."""
+"""Checks the simulated disks against the block metadata, and injects damage into replicas.
+
+Every replica that the metadata lists must be intact and durable, unless it was damaged on purpose. Random damage affects only
+blocks whose replicas are all intact.
+"""
 
 from loggos.files.store import block_format
 from loggos.node.registrations.data_directory import DATA_PROCESS
@@ -9,8 +12,8 @@ from tests.files.simulation.kit import block_directory
 class Disks:
     def __init__(self, run):
         self._run, self._cluster = run, run.cluster
-        self._harmed = {}  # by node and block: the file
-        self._wiped = {}  # by node: the log's index then, and the blocks that were in use
+        self._harmed = {}  # the deliberately damaged files, by (node, block id)
+        self._wiped = {}  # by node: the log index at its last wipe, and the blocks in use at that time
 
     def file(self, node, block):
         return block_directory(self._cluster.hosts[node - 1]).entries.get(str(block.id))
@@ -51,7 +54,7 @@ class Disks:
                 self.rot(node, block, draws.randrange(block.length))
 
     def wipe(self, node):
-        """Its data process dies, and finds no block when it is back."""
+        """Kill a node's data process and delete its block files, but only if every block in use is intact."""
         host, blocks = self._cluster.hosts[node - 1], self.in_use()
         if blocks and DATA_PROCESS in host.children and all(map(self.is_sound, blocks)):
             host.children[DATA_PROCESS].kill()
@@ -62,7 +65,7 @@ class Disks:
             blocks_dir.sync()
 
     def are_in_order(self):
-        """Has each block as many replicas as it should, all good, and is there no other file?"""
+        """Return whether every block in use has its target number of intact replicas, and no disk has an orphaned file."""
         machine, hosts = self._cluster.machine(), self._cluster.hosts
         if machine is None:
             return False

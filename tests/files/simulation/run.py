@@ -1,4 +1,4 @@
-"""One simulated seed of files: users work while all faults strike. Then everything must heal, and be read back whole."""
+"""Simulates one seed of the file service. Clients work under faults, after which every file must be repaired and readable."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -27,7 +27,7 @@ async def slow_disk(run, host, for_s):
 
 
 async def depose(run, host, for_s):
-    """The leader dies while changes are on their way, and the next one takes its time to finish them."""
+    """Slow down every disk, and crash the leader while changes are in flight, so that its successor completes them late."""
     for each in run.cluster.hosts:
         await slow_disk(run, each, 2)
     await asyncio.sleep(run.draws.uniform(0.3, 0.8))
@@ -113,7 +113,7 @@ class Run(ServiceRun):
 
 @dataclass
 class FiveNodes(Run):
-    """Enough for every replica to have somewhere else to go."""
+    """A run on five nodes, so that a spare node is available to replace a lost replica."""
 
     NODES = 5
     GAP_S = 1.0

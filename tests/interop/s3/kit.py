@@ -31,7 +31,7 @@ def digests(contents):
 
 
 class Shell:
-    """Runs clients with no settings but the endpoint, the key and the CA. None looks for AWS, or reports its use."""
+    """Runs S3 clients with only the endpoint, the key and the CA configured. EC2 metadata lookups and telemetry are off."""
 
     def __init__(self, endpoint, key, folder):
         self.endpoint, self.folder = endpoint, folder
@@ -54,7 +54,7 @@ class Shell:
         return done.stdout
 
     def write_tree(self, name, tree=TREE):
-        """Replace the folder `name`."""
+        """Replace the folder `name` with the files in `tree`."""
         shutil.rmtree(self.folder / name, ignore_errors=True)
         for path, content in tree.items():
             file = self.folder / name / path
@@ -97,7 +97,10 @@ class Shell:
 
 @contextmanager
 def plain_relay(cluster):
-    """A relay that adds TLS. Clients sign their bodies differently without it, and the secured node verifies those signatures."""
+    """Yield a plain HTTP endpoint that relays to a secured node over TLS.
+
+    Clients sign their bodies differently over plain HTTP, and the relay lets the node verify those signatures.
+    """
     context = load_profile(cluster.profile).ssl_context()
     node = urlsplit(cluster.s3[0])
 

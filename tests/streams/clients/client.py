@@ -1,6 +1,6 @@
-"""What the suite asks of a client of Kafka, so that each test is written once. Each client has its module, which only translates.
+"""A common interface to Kafka client libraries, so that each test is written once. Each library has an adapter module.
 
-Settings are Kafka's own, by their names: `{"compression.type": "lz4"}`.
+Settings use Kafka's names, such as `{"compression.type": "lz4"}`.
 """
 
 from __future__ import annotations
@@ -11,14 +11,18 @@ from typing import Any, NamedTuple
 
 from tests.waiting import wait_for
 
-DEADLINE_S = 120.0  # of anything that a broker does soon
+DEADLINE_S = 120.0  # the timeout for operations that a broker normally completes quickly
 Settings = Mapping[str, Any]
 READING: Settings = {"auto.offset.reset": "earliest", "enable.auto.commit": False, "isolation.level": "read_uncommitted"}
 Header = tuple[str, bytes | None]
 
 
 class Record(NamedTuple):
-    """`time_ms`: None: when it is sent. `partition`: None: where its key belongs. `offset`: where it is, once it was written."""
+    """A record to produce, or one that was consumed.
+
+    `time_ms` defaults to the time of sending, and `partition` to the partitioner's choice. `offset` is -1 until the record has
+    been written.
+    """
 
     value: bytes | None
     key: bytes | None = None
@@ -29,7 +33,7 @@ class Record(NamedTuple):
 
 
 class Refused(Exception):
-    """`code`: of Kafka's errors."""
+    """A request failed with the Kafka error code in `code`."""
 
     def __init__(self, code: int) -> None:
         super().__init__(code)
@@ -39,7 +43,7 @@ class Refused(Exception):
 class Producer(ABC):
     @abstractmethod
     def write(self, topic: str, records: Sequence[Record]) -> list[Record]:
-        """Gives them with partition, offset and time. Refused: the first one that was."""
+        """Produce records, and return them with partition, offset and timestamp. Raises Refused for the first that fails."""
 
     @abstractmethod
     def begin(self) -> None: ...
@@ -52,7 +56,7 @@ class Producer(ABC):
 
     @abstractmethod
     def pass_on(self, consumer: Consumer, topic: str, offsets: Mapping[int, int]) -> None:
-        """The group's offsets become part of the transaction."""
+        """Add these offsets of the consumer's group to the current transaction."""
 
     @abstractmethod
     def close(self) -> None: ...
@@ -64,11 +68,11 @@ class Consumer(ABC):
 
     @abstractmethod
     def start_at(self, topic: str, offsets: Mapping[int, int]) -> None:
-        """Read these partitions, without a group."""
+        """Assign the partitions in `offsets` without joining a group, and seek to their offsets."""
 
     @abstractmethod
     def poll(self) -> list[Record]:
-        """What is there; after a moment, nothing."""
+        """Return the available records, or an empty list after a short timeout."""
 
     @abstractmethod
     def assigned(self) -> set[int]: ...
@@ -81,17 +85,17 @@ class Consumer(ABC):
 
     @abstractmethod
     def ends(self, topic: str, partition: int) -> tuple[int, int]:
-        """The first offset and the next one."""
+        """Return the partition's start offset and end offset."""
 
     @abstractmethod
     def offset_at(self, topic: str, partition: int, time_ms: int) -> int | None:
-        """Of the first record that is not older."""
+        """Return the offset of the first record whose timestamp is at least `time_ms`, or None if there is none."""
 
     @abstractmethod
     def close(self) -> None: ...
 
     def read(self, count: int) -> list[Record]:
-        """So many records, not one more."""
+        """Poll until `count` records have arrived, and return them. Fail if those polls return more."""
         found: list[Record] = []
         wait_for(lambda: len(found) >= count, step=lambda: found.extend(self.poll()))
         assert len(found) == count, found[count:]
@@ -107,7 +111,7 @@ class Admin(ABC):
 
     @abstractmethod
     def topics(self) -> dict[str, int]:
-        """With the number of their partitions."""
+        """Return the number of partitions of each topic."""
 
     @abstractmethod
     def grow(self, topic: str, partitions: int) -> None: ...
@@ -132,7 +136,7 @@ class Admin(ABC):
 
 
 class Client(ABC):
-    """`servers`: as clients take it."""
+    """Creates the producers, consumers and admin clients of one library. `servers` is the value of `bootstrap.servers`."""
 
     def __init__(self, servers: str) -> None:
         self.servers = servers

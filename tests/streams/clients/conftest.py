@@ -1,4 +1,4 @@
-"""One suite, two servers: three nodes of Loggos, and (marked `full`) Apache Kafka, whose answers are the expected ones."""
+"""Fixtures that run each client test against three Loggos nodes, and in the full tier against Apache Kafka as the reference."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def client(request: pytest.FixtureRequest, servers: str) -> Client:
 
 
 class Bench:
-    """A client with what a test needs of it; all is closed at the end. `topic`: of this test alone."""
+    """Creates a test's Kafka clients, and closes them when the test ends. `topic` is a name that is unique to the test."""
 
     def __init__(self, client: Client, topic: str, closing: ExitStack) -> None:
         self.client, self.topic, self._closing = client, topic, closing
@@ -47,7 +47,7 @@ class Bench:
         closing.callback(self.admin.close)
 
     def make(self, partitions: int = 1, **settings: str) -> str:
-        """The topic, once its partitions have leaders."""
+        """Create the test's topic, wait until the metadata lists all its partitions, and return its name."""
         self.admin.create(self.topic, partitions, {name.replace("_", "."): value for name, value in settings.items()})
         catch_up(self.client.servers)
         wait_for(lambda: self.admin.topics().get(self.topic) == partitions)
@@ -64,7 +64,7 @@ class Bench:
         return made
 
     def reader(self, offsets: Mapping[int, int] | None = None, settings: Settings = {}) -> Consumer:  # noqa: B006
-        """Of the topic, from these offsets on; without any, of partition 0 from its first one."""
+        """Return a consumer of the test's topic. `offsets` maps partitions to start offsets, and defaults to `{0: 0}`."""
         made = self.consumer(settings)
         made.start_at(self.topic, {0: 0} if offsets is None else offsets)
         return made

@@ -1,5 +1,8 @@
-"""Two codecs of Kafka's protocol that are not ours: kafka-python's, made of Apache Kafka's own message definitions, which it has
-with it; and kio's, for the few messages that kafka-python lacks."""
+"""Two independent codecs of the Kafka protocol, with which tests compare Loggos's codec.
+
+kafka-python's codec is built from Apache Kafka's message definitions, which it bundles. kio's codec covers the few messages that
+kafka-python lacks.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ OLDEST_IN_KAFKA_4 = {
 
 
 def definition(message: Message) -> dict[str, Any] | None:
-    """Apache Kafka's own; None: kafka-python does not have it."""
+    """Return Apache Kafka's definition of the message, or None if kafka-python does not bundle it."""
     try:
         found: dict[str, Any] = load_json(message.name + _SUFFIXES[message.kind])
     except FileNotFoundError:
@@ -45,7 +48,7 @@ def _kafka_python(message: Message) -> Any:
 
 
 def by_kafka_python(message: Message, version: int, data: bytes) -> tuple[Any, bytes]:
-    """What it reads, as `leaves` has it; and that written again."""
+    """Decode `data` with kafka-python. Return its values as flattened by `leaves`, and the re-encoded bytes."""
     struct, is_flexible = _kafka_python(message), version >= message.flexible_from
     read = struct.compiled_decode_from(version, compact=is_flexible, tagged=is_flexible, data_class=struct.data_class)
     found, end = read(memoryview(data), 0)
@@ -56,7 +59,7 @@ def by_kafka_python(message: Message, version: int, data: bytes) -> tuple[Any, b
 
 
 def by_kio(message: Message, version: int, data: bytes) -> tuple[Any, bytes]:
-    """The same."""
+    """Decode `data` with kio. Return its values as flattened by `leaves`, and the re-encoded bytes."""
     name = "".join([f"_{letter.lower()}" if letter.isupper() else letter for letter in message.name]).strip("_")
     kind: Any = EntityType[message.kind]
     schema: Any = load_entity_schema(name, version, kind)
@@ -68,7 +71,10 @@ def by_kio(message: Message, version: int, data: bytes) -> tuple[Any, bytes]:
 
 
 def leaves(value: Any) -> Iterator[Any]:
-    """What a message holds, in the order in which it does, with the length of each array: names and types differ too much."""
+    """Yield a message's values in field order, each array preceded by its length.
+
+    Tests compare these values because the codecs use different field names and types.
+    """
     if is_dataclass(value):
         value = {each.name: getattr(value, each.name) for each in fields(value)}
     if isinstance(value, dict):

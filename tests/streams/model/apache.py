@@ -49,7 +49,7 @@ class SocketConnection:
 
 
 class ApacheCluster:
-    """Implements Cluster. Without a `folder`, the broker was started elsewhere and is never restarted."""
+    """Implements `ClusterUnderTest`. Without a `folder`, the broker was started elsewhere and is never restarted."""
 
     system = "kafka"
     size = 1
@@ -71,7 +71,7 @@ class ApacheCluster:
         time.sleep(seconds)
 
     def stop(self, node: int, how: str) -> bool:
-        """Always a clean shutdown: a single Kafka broker does not promise to keep its records through anything else."""
+        """Shut the broker down cleanly whatever `how` is, because a single Kafka broker may lose records in a crash."""
         if self._folder is None or time.monotonic() < self._restart_at_s:
             return False
         self.process.close()

@@ -40,7 +40,7 @@ class Identity(NamedTuple):
 
 @dataclass(frozen=True)
 class Fetched:
-    """A batch from a Fetch response. `records`: by offset."""
+    """A batch from a Fetch response. `records` maps offsets to records."""
 
     base: int
     last: int
@@ -51,7 +51,7 @@ class Fetched:
 
 
 def encode(records: Sequence[Record], producer: Identity, codec: int = 0, level: int = 1, flaw: str = "") -> bytes:
-    """One batch. `flaw` names a way in which it departs from the specification."""
+    """Encode one record batch. `flaw` names a deliberate violation of the specification."""
     first_ms = records[0].timestamp
     bodies = [_record(record, delta, first_ms) for delta, record in enumerate(records)]
     payload = _compress(_spoiled(bodies, flaw), codec, level)
@@ -97,7 +97,7 @@ def _varint(number: int) -> bytes:
 
 
 def _compress(data: bytes, codec: int, level: int) -> bytes:
-    """Snappy has no levels: there, a level above 1 selects the framing of Java's clients."""
+    """Compress the records of a batch. Snappy has no levels, so a level above 1 selects the framing of Java clients."""
     match CODECS[codec]:
         case "gzip":
             return gzip.compress(data, level, mtime=0)
@@ -131,7 +131,7 @@ def _decompress(data: bytes, codec: int) -> bytes:
 
 
 def decode(data: bytes) -> Iterator[Fetched]:
-    """The whole batches in a response, which may end with a partial one. Raises ValueError if a batch cannot be read."""
+    """Yield the complete batches of a response, ignoring a partial one at its end. Raises ValueError for a corrupt batch."""
     at = 0
     while at + HEADER_BYTES <= len(data):
         base, length, _, magic, checksum = _PREFIX.unpack_from(data, at)

@@ -50,7 +50,7 @@ class Exchange(NamedTuple):
 
 
 class Client:
-    """`offered`: the versions of each API. `choice` selects among them, and changes with each step."""
+    """The model's Kafka client. `offered` has the versions of each API, and each step sets `choice` to select one."""
 
     def __init__(self, cluster: ClusterUnderTest, offered: dict[str, range]) -> None:
         self.cluster = cluster
@@ -64,7 +64,7 @@ class Client:
         return versions[-1 - self.choice % len(versions)]
 
     def request(self, node: int, api: str, message: dict[str, Any], version: int | None = None) -> Any:
-        """Repeats the request while a coordinator is loading or busy."""
+        """Send a request and return its response. Retry while the coordinator is loading or busy."""
         version = self.version(api) if version is None else version
         for _ in self.attempts(f"{api} {version} still finds its coordinator busy"):
             self.send(node, api, message, version)

@@ -17,8 +17,11 @@ class Connection(Protocol):
 
 
 class ClusterUnderTest(Protocol):
-    """`system`: "loggos" or "kafka". `size`: the number of brokers, whose ids start at 1. `patience_s`: how long a response or
-    a background task may take."""
+    """A cluster of Loggos or Apache Kafka brokers, as the model uses it.
+
+    `system` is "loggos" or "kafka". `size` is the number of brokers, whose ids start at 1. `patience_s` is the timeout for a
+    response or a background task.
+    """
 
     system: str
     size: int
@@ -27,7 +30,7 @@ class ClusterUnderTest(Protocol):
     def connect(self, node: int) -> Connection: ...
 
     def now_ms(self) -> int:
-        """The brokers' wall clock."""
+        """Return the time on the brokers' wall clock."""
 
     def sleep(self, seconds: float) -> None: ...
 
@@ -37,4 +40,4 @@ class ClusterUnderTest(Protocol):
     def start(self, node: int) -> None: ...
 
     def crashes(self) -> list[str]:
-        """Errors that escaped in a broker."""
+        """Return the unhandled errors of the brokers."""

@@ -29,8 +29,11 @@ DEFAULTS = {
 
 @dataclass
 class Batch:
-    """`outcome`: "open", "committed" or "aborted". `size`: as stored, or 0 where the broker chooses the encoding.
-    `starts_segment`: the broker had to roll a segment for it."""
+    """The model of a record batch in a partition's log.
+
+    `outcome` is "open", "committed" or "aborted". `size` is the stored size, or 0 if the broker chooses the encoding.
+    `starts_segment` means that the broker had to roll a segment for this batch.
+    """
 
     base: int
     records: dict[int, Record]
@@ -52,7 +55,7 @@ class Batch:
 
 @dataclass
 class ProducerState:
-    """`recent`: the batches of this epoch, of which the broker recognises the last five as duplicates."""
+    """A producer's state in a partition. `recent` holds this epoch's batches, of which the broker deduplicates the last five."""
 
     epoch: int
     recent: list[Batch] = field(default_factory=list)
@@ -64,8 +67,12 @@ class ProducerState:
 
 @dataclass(eq=False)
 class Partition:
-    """`deleted_before`: by DeleteRecords. `start`: the highest log start offset seen. `expirable_before`: the highest that
-    retention may have reached. `removable`: offsets that compaction may have removed. `gone`: those that it has."""
+    """Every batch appended to a partition, and the bounds on what the broker may have removed.
+
+    `deleted_before` is the offset set by DeleteRecords. `start` is the highest log start offset observed, and `expirable_before`
+    is the highest that retention may have reached. `removable` holds the offsets that compaction may have removed, and `gone`
+    those that it is known to have removed.
+    """
 
     topic: str
     topic_id: bytes
@@ -91,9 +98,10 @@ class Partition:
         return self.batches[-1].last + 1 if self.batches else 0
 
     def limit(self, isolation: int, start: int = 0) -> int:
-        """The high watermark, or for read_committed (1) the last stable offset.
+        """Return the high watermark, or the last stable offset if `isolation` is read_committed (1).
 
-        With `start`, the highest it can be once the log starts there: a restart forgets a transaction whose records are deleted.
+        With `start`, return the highest possible value once the log starts at that offset. The value can rise because a restarted
+        broker forgets a transaction whose records were deleted.
         """
         unstable = [batch.base for batch in self.batches if isolation and batch.outcome == "open" and batch.last >= start]
         return max(min(unstable, default=self.end), start)
@@ -105,7 +113,10 @@ class Partition:
         return offset in self.removable or offset < self.expirable_before
 
     def append(self, batch: Batch) -> None:
-        """Kafka measures the age of a segment from the timestamp of its first batch to that of the incoming batch."""
+        """Append a batch, and note whether it must start a segment.
+
+        Kafka measures the age of a segment from the timestamp of its first batch to that of the incoming batch.
+        """
         earlier_ms = [each.newest_ms for each in self.batches]
         if earlier_ms and min(earlier_ms) >= 0 and not batch.is_marker:
             newest_ms = max(*earlier_ms, self.batches[-1].appended_ms)
@@ -142,7 +153,7 @@ class Partition:
         return 0 <= retention_ms <= now_ms - (newest_ms if newest_ms >= 0 else oldest_ms)
 
     def superseded(self, before: int) -> set[int]:
-        """Offsets whose key has a later committed record below `before`."""
+        """Return the offsets of the records whose key has a later committed record below offset `before`."""
         newest: dict[bytes, int] = {}
         found = set()
         for offset, record, batch in self.records():
@@ -153,7 +164,7 @@ class Partition:
         return found
 
     def note_gone(self, offsets: set[int]) -> None:
-        """Once a tombstone is gone, the values that it deleted must be gone too."""
+        """Record that these offsets were removed. If one was a tombstone, the earlier values of its key must be gone too."""
         self.gone |= offsets
         deleted = set()
         for offset, record, batch in reversed(self.records()):
@@ -163,14 +174,14 @@ class Partition:
                 deleted.add(record.key)
 
     def must_expire(self, now_ms: int) -> bool:
-        """Must retention remove every record within a few seconds?"""
+        """Return whether retention must remove every record within a few seconds."""
         if not self.batches or not self.has_policy("delete") or self.limit(1) < self.end:
             return False
         is_short = 0 <= int(self.setting("retention.ms")) <= 2000 and all(each.newest_ms <= now_ms for each in self.batches)
         return is_short or self.setting("retention.bytes") == "0"
 
     def must_compact(self, now_ms: int) -> set[int]:
-        """The offsets that compaction must remove within a few seconds."""
+        """Return the offsets that compaction must remove within a few seconds."""
         is_eager = self.has_policy("compact") and self.setting("min.cleanable.dirty.ratio") == "0"
         if not is_eager or self.limit(1) < self.end or any(each.newest_ms > now_ms for each in self.batches):
             return set()

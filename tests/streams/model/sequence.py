@@ -58,7 +58,7 @@ HANDLERS: dict[type, Callable[[Model, Any], Exchange | None]] = {
 
 @cache
 def advertised() -> dict[str, range]:
-    """The versions that Loggos advertises and Kafka 4 has. Both systems get these, so that they get the same requests."""
+    """Return the API versions that both Loggos and Kafka 4 support, so that both systems receive the same requests."""
     with simulated_loggos(0, 1, 0.2) as cluster:
         client = Client(cluster, {})
         cluster.sleep(3)
@@ -71,9 +71,9 @@ def advertised() -> dict[str, range]:
 
 
 class Sequence:
-    """Runs on `kafka`, or without one on a simulated Loggos of its own. Call `close` at the end.
+    """Runs steps on `kafka`, or on its own simulated Loggos cluster if that is None. Call `close` at the end.
 
-    `is_lost`: after a mismatch, the model may not know the broker's state any more.
+    `is_lost` is set after a mismatch that may have left the model out of step with the broker's state.
     """
 
     def __init__(self, setup: steps.Setup, kafka: ClusterUnderTest | None) -> None:
@@ -86,7 +86,7 @@ class Sequence:
         self.model = Model(Client(cluster, offered), prefix, list(range(1, cluster.size + 1)))
 
     def run(self, step: steps.Step) -> None:
-        """Raises Mismatch, with the command that replays the sequence."""
+        """Run one step. If the broker disagrees with the model, raise Mismatch with the command that replays the sequence."""
         client = self.model.client
         self.steps.append(step)
         client.choice = step.version

@@ -23,8 +23,11 @@ class Topic:
 
 @dataclass
 class Producer:
-    """`sequences`: the next one for each topic name and partition. Like a real client, it keeps them when a topic is re-created.
-    `state`: the coordinator's."""
+    """The model of an idempotent or transactional producer.
+
+    `sequences` holds the next sequence number by topic name and partition. As in a real client, they survive when a topic is
+    re-created. `state` is the transaction's state at the coordinator.
+    """
 
     id: int
     epoch: int
@@ -38,7 +41,11 @@ class Producer:
 
 @dataclass
 class Model:
-    """`prefix`: of all names, so that sequences can share a broker. `member`: the id and generation of the group's member."""
+    """The expected state of the cluster under test.
+
+    All names start with `prefix`, so that sequences can share a broker. `member` is the id and generation of the consumer group's
+    member.
+    """
 
     client: Client
     prefix: str
@@ -61,7 +68,7 @@ class Model:
         return difference.applies_to(self.client.cluster.system)
 
     def topic(self, step: OnTopic) -> Topic:
-        """A topic without partitions stands for one that does not exist."""
+        """Return the topic that a step selects. A topic that does not exist is represented by one without partitions."""
         topics = list(self.topics.values())
         return topics[step.topic % len(topics)] if topics and step.topic >= 0 else Topic(f"{self.prefix}missing")
 
@@ -78,7 +85,7 @@ class Model:
         return partition in self.partitions()
 
     def neighbours(self, partition: Partition) -> list[Partition]:
-        """The partition, and the others of its topic that have the same leader."""
+        """Return the partition, followed by the other partitions of its topic that have the same leader."""
         others = [each for each in self.partitions() if (each.topic, each.leader) == (partition.topic, partition.leader)]
         return [partition, *[each for each in others if each is not partition and self.exists(partition)]]
 

@@ -46,13 +46,13 @@ Position = Annotated[str, OneOf("start", "start", "second", "middle", "middle", 
 
 
 class Step(msgspec.Struct, frozen=True, tag=True, omit_defaults=True, repr_omit_defaults=True):
-    """`version` selects the version of each request in the step, counting down from the highest."""
+    """One step of a sequence. `version` selects the API version of each of its requests, counting down from the highest."""
 
     version: Annotated[int, OneOf(*VERSIONS)] = 0
 
 
 class Setup(Step, frozen=True):
-    """The first step. Apache Kafka ignores it."""
+    """The first step, which configures the simulated Loggos cluster. A run on Apache Kafka ignores these settings."""
 
     brokers: Annotated[int, OneOf(1, 1, 3)] = 1
     disk_latency_ms: Annotated[float, OneOf(0.2, 2.0, 10.0)] = 0.2
@@ -92,7 +92,7 @@ class OnPartition(OnTopic, frozen=True):
 
 
 class Produce(OnPartition, frozen=True):
-    """`spread`: to all partitions of the topic that have the same leader."""
+    """Produces a batch to one partition, or with `spread` to all partitions of the topic that have the same leader."""
 
     producer: Annotated[str, OneOf("plain", "plain", "plain", "idempotent", "idempotent", "txn0", "txn1")] = "plain"
     sequence: Annotated[str, OneOf(*["next"] * 9, "duplicate", "gap", "old epoch", "new epoch")] = "next"
@@ -135,7 +135,7 @@ class Pipeline(Step, frozen=True):
 
 
 class Transact(OnPartition, frozen=True):
-    """Producer 0 uses version 1 of the transaction protocol, and producer 1 version 2 (KIP-890)."""
+    """Acts on a transaction. Producer 0 uses version 1 of the transaction protocol, and producer 1 version 2 (KIP-890)."""
 
     producer: Annotated[int, OneOf(0, 1)] = 0
     action: Annotated[str, OneOf("commit", "commit", "abort", "abort", "init", "time out", "offsets")] = "commit"
@@ -151,14 +151,14 @@ class Group(OnPartition, frozen=True):
 
 
 class Wait(Step, frozen=True):
-    """`settle`: wait until retention and compaction have done what they must, then read everything."""
+    """Lets time pass. With `settle`, waits until retention and compaction have done their work, and reads all records."""
 
     ms: Annotated[int, OneOf(5, 120, 250, 600)] = 5
     settle: Flag = False
 
 
 class Restart(Step, frozen=True):
-    """`stay_down`: in a cluster of three, until the next Restart."""
+    """Restarts a broker. With `stay_down`, a broker in a cluster of three stays down until the next `Restart`."""
 
     node: Annotated[int, OneOf(0, 1, 2)] = 0
     how: Annotated[str, OneOf("shutdown", "kill", "power cut")] = "shutdown"

@@ -31,7 +31,7 @@ class UnreachablePeer:
 
 
 class Node:
-    """Node 1 of three, whose parts and directories have the numbers 10, 20 and 30."""
+    """The context of broker 1 in a cluster of three. The brokers' epochs and directory ids are 10, 20 and 30."""
 
     def __init__(self) -> None:
         self.node, self.clock, self.topics, self.proposed = 1, ManualClock(), Topics(), list[Command]()

@@ -1,4 +1,4 @@
-"""Breadth first through all orders of events of a model: each state once, and the shortest way to what is broken."""
+"""A breadth-first model checker. It visits each reachable state once, and reports a shortest trace to a violation."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ State = TypeVar("State", bound=Hashable)
 
 
 class Broken(AssertionError):
-    """A promise does not hold."""
+    """An invariant of the model is violated."""
 
 
 class Model(Protocol[State]):
@@ -19,7 +19,7 @@ class Model(Protocol[State]):
 
 
 class Found(AssertionError):
-    """`trace`: what happened."""
+    """The search found a violation. `trace` lists the events that lead to it."""
 
     def __init__(self, why: object, trace: list[str]) -> None:
         super().__init__("\n  ".join([str(why), *trace]))
@@ -27,7 +27,7 @@ class Found(AssertionError):
 
 
 def search(model: Model[State], states_max: int = 3_000_000) -> int:
-    """How many states there are. Found: something is broken."""
+    """Check every reachable state, and return the number of states. Raises Found if an invariant is violated."""
     start = model.start()
     came: dict[State, tuple[State | None, str]] = {start: (None, "all are there")}
     frontier = [start]

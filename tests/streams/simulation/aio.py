@@ -1,4 +1,4 @@
-"""The same seeds with aiokafka inside: its idempotent producer and its consumer, which know nothing of simulation."""
+"""Runs the streams simulation with aiokafka's idempotent producer and consumer as the clients."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PLACES: Final = [aiokafka.TopicPartition(TOPIC, place) for place in range(PARTIT
 
 class AioRun(Run):
     ADOPTS = ("aiokafka",)
-    RACK = ""  # of the consumers
+    RACK = ""  # the consumers' `client.rack`
 
     def _options(self, name: str) -> dict[str, Any]:
         return {
@@ -48,7 +48,7 @@ class AioRun(Run):
                 place = draws.randint(0, PARTITIONS - 1)
                 value = b"%d %d" % (number, sent[place])
                 sent[place] += 1
-                now_ms = ports.clock.wall_ms()  # the library's compiled part would ask the machine
+                now_ms = ports.clock.wall_ms()  # Without an explicit timestamp, aiokafka's C extension reads the real clock.
                 try:
                     future = await producer.send(TOPIC, value, partition=place, timestamp_ms=now_ms)
                 except KafkaError:
@@ -59,8 +59,11 @@ class AioRun(Run):
         return main
 
     def _reported(self, place: int, value: bytes, is_stuck: asyncio.Event, future: asyncio.Future[Any]) -> None:
-        """A record that was given up may be there or not. After one that is not, brokers refuse all that this producer sends: its
-        user makes another."""
+        """Record the result of a send, and set `is_stuck` if the producer must be replaced.
+
+        A failed send may or may not have been written. If it was not, the sequence numbers have a gap, and the broker rejects the
+        producer's later batches.
+        """
         if isinstance(future.exception(), OutOfOrderSequenceNumber):
             is_stuck.set()
         elif future.exception() is None:
@@ -93,7 +96,7 @@ class AioRun(Run):
         return main
 
     async def watch(self, group: str, reported: list[Committed], is_over: Callable[[], bool]) -> None:
-        """Ask again and again how far the group is."""
+        """Poll the group's committed offsets until `is_over()` is true, and append each result to `reported`."""
         options = {"group_id": group, "enable_auto_commit": False, **self._options("watcher")}
         consumer = await started(lambda: aiokafka.AIOKafkaConsumer(client_rack=self.RACK, **options))
         while not is_over():

@@ -1,4 +1,4 @@
-"""What clients received, held against what the partitions hold in the end."""
+"""Checks the history of simulated Kafka clients against the final contents of the partitions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Acked(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """What a leader said is safe."""
+    """A high watermark that a partition's leader reported, with its leader epoch and the time."""
 
     partition: int
     epoch: int
@@ -27,7 +27,7 @@ class Seen(NamedTuple):
 
 
 class History:
-    """`reads`: by partition and offset, all that was ever read there."""
+    """The observations of all clients. `reads` maps (partition, offset) to every value that was ever read there."""
 
     def __init__(self) -> None:
         self.acked: list[Acked] = []
@@ -41,7 +41,7 @@ class History:
 
 
 def find_violations(history: History, final: Mapping[int, list[Read]]) -> list[Violation]:
-    """`final`: each partition from its first record to its last, after all faults."""
+    """Return all violations in the history. `final` holds all records of each partition, read after the faults ended."""
     found = list(history.wrong)
     for partition, records in final.items():
         held = {record.offset: record.value for record in records}
@@ -53,7 +53,7 @@ def find_violations(history: History, final: Mapping[int, list[Read]]) -> list[V
 
 
 def changed(history: History, final: Mapping[int, list[Read]]) -> list[Violation]:
-    """What was read once is there in the end."""
+    """Return a violation for each offset at which a consumer read a value that differs from the final one."""
     held = {(partition, record.offset): record.value for partition, records in final.items() for record in records}
     return [
         Violation("changed", f"{place} was read as {[*values]}, and holds {held.get(place)!r}")
@@ -63,7 +63,7 @@ def changed(history: History, final: Mapping[int, list[Read]]) -> list[Violation
 
 
 def _order(partition: int, records: list[Read]) -> list[Violation]:
-    """Values are "PRODUCER NUMBER": each comes once, and those of a producer in order."""
+    """Return violations for offset gaps, and for duplicated or reordered records. Each value is "PRODUCER NUMBER"."""
     found, last, offset = [], dict[bytes, int](), 0
     for record in records:
         if record.offset != offset:
@@ -77,7 +77,7 @@ def _order(partition: int, records: list[Read]) -> list[Violation]:
 
 
 def _falling(watermarks: list[Seen]) -> list[Violation]:
-    """Within a leader epoch, and from one to the next: what was safe stays so."""
+    """Return a violation wherever a high watermark decreased, within a leader epoch or across epochs."""
     found, highest = [], dict[int, Seen]()
     for seen in sorted(watermarks, key=lambda each: (each.partition, each.epoch, each.at_s)):
         before = highest.get(seen.partition)

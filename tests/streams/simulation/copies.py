@@ -1,5 +1,8 @@
-"""What became of a copy, held against what was to be copied. A record of a copy is "PARTITION OFFSET TRANSACTION": where it comes
-from, and which transaction wrote it; each goes to every partition of the copy."""
+"""Checks that transactional clients copied a topic exactly once.
+
+Each copied record has the value "PARTITION OFFSET TRANSACTION", which names its source and the transaction that wrote it. Every
+record is written to every partition of the target topic.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,11 @@ from tests.streams.simulation.client import Read
 
 @dataclass(slots=True)
 class Transaction:
-    """Of a client that copies `place`. `token`: of his lock; 0: he has none. `sent_s`: when he asked for its commit."""
+    """A transaction that copies records from the source partition `place`.
+
+    `token` is the fencing token of the client's lock, or 0 without a lock. `asked_s` is the time at which the client requested
+    the commit.
+    """
 
     place: int
     token: int
@@ -22,7 +29,7 @@ class Transaction:
 
 
 class Taken(NamedTuple):
-    """The lock for a partition was."""
+    """A client acquired the lock of partition `place` at the time `at_s`, with this fencing token."""
 
     place: int
     token: int
@@ -30,7 +37,7 @@ class Taken(NamedTuple):
 
 
 class Committed(NamedTuple):
-    """How far the group was said to be, by an answer to a question that was asked then."""
+    """One read of the group's committed offset for partition `place`, with the times of its request and its response."""
 
     place: int
     asked_s: float
@@ -40,14 +47,17 @@ class Committed(NamedTuple):
 
 @dataclass
 class Copies:
-    """`transactions`: by their numbers."""
+    """The history of the copying clients. A transaction's number is its index in `transactions`."""
 
     transactions: list[Transaction] = field(default_factory=list)
     locks: list[Taken] = field(default_factory=list)
     committed: list[Committed] = field(default_factory=list)
 
     def find_violations(self, sources: Mapping[int, int], final: Mapping[int, list[Read]]) -> list[Violation]:
-        """`sources`: how many records each partition had. `final`: what those read who want only what was committed."""
+        """Return the violations of exactly-once copying, atomicity, fencing and monotonic committed offsets.
+
+        `sources` has the record count of each source partition. `final` has each target partition's records under read_committed.
+        """
         found, seen = falling(self.committed), list[dict[int, None]]()
         for copy, records in final.items():
             written = [tuple(map(int, record.value.split())) for record in records]
@@ -64,7 +74,7 @@ class Copies:
         return found
 
     def _of(self, number: int) -> list[Violation]:
-        """Of a transaction that readers see."""
+        """Return a violation if this transaction, whose records are visible, was aborted or committed under a stale lock."""
         transaction = self.transactions[number]
         if transaction.is_aborted:
             return [Violation("aborted", f"transaction {number} was aborted, and is read: {transaction}")]
@@ -74,7 +84,7 @@ class Copies:
 
 
 def falling(reported: list[Committed]) -> list[Violation]:
-    """Who asks after another was notified hears the same or more."""
+    """Return a violation for each read of a committed offset that is lower than a read that completed before it began."""
     found = list[Violation]()
     by_end = sorted(reported, key=lambda each: each.reported_s)
     for each in reported:

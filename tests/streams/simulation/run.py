@@ -1,4 +1,4 @@
-"""One simulated seed of streams: producers and consumers that speak Kafka's protocol, and what they received is judged."""
+"""Simulates one seed of the streams service: Kafka producers and consumers run under faults, and their history is checked."""
 
 from __future__ import annotations
 
@@ -34,20 +34,23 @@ class StreamsCluster(ServiceCluster):
 
 @dataclass
 class Run(ServiceRun):
-    """`history`: of TOPIC. `final`: its partitions, from the first record to the last, after all faults."""
+    """One simulated run with idempotent producers and a consumer.
+
+    `history` records what the clients observed of TOPIC. `final` holds all records of each partition, read after the faults end.
+    """
 
     SERVICE = StreamsNodeService
     CLUSTER = StreamsCluster
     TOPICS: ClassVar[tuple[str, ...]] = (TOPIC,)
-    PACE_S: ClassVar[float] = 0.03  # between two requests of a client
+    PACE_S: ClassVar[float] = 0.03  # the pause between a client's requests
 
     history: History = field(default_factory=History)
     final: dict[int, list[Read]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.is_over = False
-        self.is_made = asyncio.Event()  # every topic
-        self.acked_s: dict[int, float] = {}  # when a record of each partition was acknowledged last
+        self.is_made = asyncio.Event()  # set once all topics have been created
+        self.acked_s: dict[int, float] = {}  # the time of the latest acknowledgement, by partition
 
     def begin(self) -> None:
         self.nodes = {number: host.address for number, host in enumerate(self.cluster.hosts, 1)}
@@ -60,11 +63,11 @@ class Run(ServiceRun):
         self.begin_client("r1", self._consumer(1))
 
     def is_served_since(self, at_s: float) -> bool:
-        """Does each partition take records?"""
+        """Return whether every partition has acknowledged a record after the time `at_s`."""
         return len({partition for partition, acked_s in self.acked_s.items() if acked_s > at_s}) == PARTITIONS
 
     def victim(self) -> SimHost:
-        """Mostly one that leads: that must move."""
+        """Choose the host for the next fault. Partition leaders are preferred, because their failure forces a fail-over."""
         machines = [service.machine for node in self.cluster.running()[:1] for service in node.services]
         tables = [machine.topics.partitions for machine in machines if isinstance(machine, StreamsMachine)]
         leaders = [partition.leader for partitions in tables for partition in partitions if partition.leader]
@@ -84,7 +87,7 @@ class Run(ServiceRun):
     # --- clients -------------------------------------------------------------------------------------------------------------
 
     async def _first(self, ports: Environment) -> None:
-        """Makes the topics."""
+        """Create the topics, retrying until they exist."""
         client = Client(ports, self.nodes)
         for name in self.TOPICS:
             wanted, code = {"name": name, "num_partitions": PARTITIONS, "replication_factor": 3}, -1
@@ -124,7 +127,7 @@ class Run(ServiceRun):
             await asyncio.sleep(0.1)
 
     async def _send(self, client: Client, place: _Place, producer: tuple[int, int], draws: RandomStream) -> None:
-        """The same batch until its fate is known."""
+        """Try once to produce the partition's pending batch. After a retriable error or no response, it stays pending."""
         try:
             leader, _ = (
                 (await client.leaders(draws.randint(1, 3), TOPIC))[place.partition] if not place.leader else (place.leader, 0)
@@ -166,7 +169,7 @@ class Run(ServiceRun):
         return main
 
     async def _fetch(self, client: Client, partition: int, offset: int, draws: RandomStream, whole: list[Read] | None) -> int:
-        """Gives the offset to continue from."""
+        """Fetch once from `offset`, add the records and the high watermark to the history, and return the next offset."""
         try:
             leader, epoch = (await client.leaders(draws.randint(1, 3), TOPIC))[partition]
             if leader < 1:
@@ -210,7 +213,7 @@ class Run(ServiceRun):
         return records[-1].offset + 1 if records else offset
 
     async def _last(self, ports: Environment) -> None:
-        """Reads all that there is."""
+        """Read every partition from start to end into `final`."""
         client, draws = Client(ports, self.nodes), self.env.rng("last")
         for partition in range(PARTITIONS):
             offset, whole = 0, list[Read]()
@@ -221,7 +224,7 @@ class Run(ServiceRun):
 
 @dataclass
 class _Place:
-    """A partition, as a producer has it. `next`: the sequence of the next record."""
+    """A producer's state for one partition. `next` is the sequence number of the first record in its next batch."""
 
     partition: int
     next: int = 0
