@@ -192,7 +192,7 @@ async def test_entering_twice_in_one_task_is_an_error_not_a_deadlock(hosts: str,
 
 
 @in_loop
-async def test_office_passes_on_and_who_lost_it_stands_again(
+async def test_leadership_passes_on_and_the_deposed_leader_rejoins_the_election(
     hosts: str, proxy: Proxy, zookeeper_servers: Servers, path: str
 ) -> None:
     async with connect_async(proxy.hosts, timeout_s=6) as one, connect_async(hosts, timeout_s=6) as two:

@@ -60,7 +60,7 @@ def test_bound_to_a_type(connect: Connect, path: str) -> None:
     assert msgspec.json.decode(cluster.kazoo.get(path)[0]) == {"banner": "all", "later": "from a later release"}
 
 
-def test_what_the_type_refuses_is_not_written(connect: Connect, path: str) -> None:
+def test_a_value_that_fails_validation_is_not_written(connect: Connect, path: str) -> None:
     cluster = connect()
     shop, strict = cluster.config(path, Shop), cluster.config(path, Strict)
     with pytest.raises(ConfigError, match=r"not all have a default .*rateLimit"):
@@ -149,7 +149,9 @@ def test_lost_replies_apply_a_change_once(connect: Connect, proxy: Proxy, path: 
     assert proxy.lost == 3 and settings.version == 2 and settings.value == {"a": 3}
 
 
-def test_a_write_whose_fate_cannot_be_known_is_said_to_be_unknown(connect: Connect, proxy: Proxy, path: str) -> None:
+def test_a_write_that_cannot_be_verified_after_a_lost_reply_raises_outcome_unknown(
+    connect: Connect, proxy: Proxy, path: str
+) -> None:
     one, two = connect(proxy.hosts), connect().config(path)
     settings = one.config(path)
     settings.update(a=1)

@@ -28,7 +28,7 @@ def test_what_is_no_address_is_refused_at_once(given: Any) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["5", 0, -1, None, True, float("nan")])
-def test_what_is_no_session_timeout_is_refused_at_once(timeout: Any) -> None:
+def test_an_invalid_session_timeout_is_rejected_immediately(timeout: Any) -> None:
     with pytest.raises(ClientError, match="seconds above 0"):
         loggos.connect("127.0.0.1:1", timeout=timeout)
 

@@ -132,13 +132,13 @@ def test_whatever_is_refused_is_refused_in_words(connect: Connect, path: str, wh
     assert isinstance(failed.value, NoAuthError)
 
 
-def test_member_that_is_refused_hears_where(connect: Connect, path: str) -> None:
+def test_a_denied_join_names_the_groups_path(connect: Connect, path: str) -> None:
     """It knows the folder, not the name of its node: and of a folder it is said what limits it may have reached."""
     with pytest.raises(Refused, match=f"a change at {path}/team: "):
         without_rights(connect, path).members(f"{path}/team").join("me")
 
 
-def test_counter_that_may_not_count_says_so(connect: Connect, path: str) -> None:
+def test_counter_without_permission_raises_no_auth(connect: Connect, path: str) -> None:
     other = without_rights(connect, path)
     with pytest.raises(Refused, match=rf"{path}.*auth=") as failed:
         other.counter(path).add()

@@ -131,7 +131,7 @@ def test_words_mean_what_they_mean_for_threading_lock(
 
 
 @pytest.mark.parametrize(("blocking", "timeout"), [(False, 3), (2, 3), (True, "3"), ("3", None), (True, float("nan"))])
-def test_what_says_nothing_is_refused(blocking: Any, timeout: Any) -> None:
+def test_invalid_blocking_and_timeout_arguments_are_rejected(blocking: Any, timeout: Any) -> None:
     with pytest.raises(ClientError):
         parse_acquire_timeout(blocking, timeout)
 

@@ -201,7 +201,9 @@ def test_counter_is_exact_when_replies_are_lost(connect: Connect, proxy: Proxy, 
     assert connect().counter(path).value == 5
 
 
-def test_counter_says_when_it_cannot_know(connect: Connect, proxy: Proxy, hosts: str, path: str) -> None:
+def test_counter_raises_outcome_unknown_if_the_reply_and_the_session_are_lost(
+    connect: Connect, proxy: Proxy, hosts: str, path: str
+) -> None:
     cluster, other = connect(proxy.hosts, timeout_s=4.0, operation_timeout_s=60.0), connect()
     counter = cluster.counter(path)
     counter.add()
@@ -232,7 +234,7 @@ def test_counter_survives_the_end_of_its_session(connect: Connect, hosts: str, p
     assert counter.add() == 2
 
 
-def test_what_is_no_counter_is_refused(connect: Connect, path: str) -> None:
+def test_counter_rejects_a_znode_that_holds_no_integer(connect: Connect, path: str) -> None:
     cluster = connect()
     cluster.kazoo.create(path, b"hello", makepath=True)
     with pytest.raises(ClientError, match="not an integer"):
@@ -246,7 +248,7 @@ def test_server_is_distinguished_and_timeout_is_the_granted_one(connect: Connect
     assert cluster.session_timeout_s < 1000.0
 
 
-def test_closed_and_forked_connections_say_so(connect: Connect, path: str) -> None:
+def test_closed_and_forked_connections_raise_connect_error(connect: Connect, path: str) -> None:
     cluster = connect()
     held = cluster.lock(path).acquire()
     child = os.fork()

@@ -179,7 +179,7 @@ def test_guarded_write_at_what_is_no_path_costs_no_connection(connect: Connect, 
         held.check()
 
 
-def test_lost_reply_of_a_guarded_write_is_said_to_be_unknown(connect: Connect, proxy: Proxy, path: str) -> None:
+def test_lost_reply_of_a_guarded_write_raises_outcome_unknown(connect: Connect, proxy: Proxy, path: str) -> None:
     one = connect(proxy.hosts)
     one.kazoo.create(f"{path}-data", b"0", makepath=True)
     with one.lock(path) as held:

@@ -65,7 +65,7 @@ def test_first_tries_leave_time_for_another_server_later_ones_are_patient() -> N
     assert min(later) > max(first[0])
 
 
-def test_a_client_that_closes_waits_no_longer_than_it_says() -> None:
+def test_a_closing_client_does_not_wait_beyond_its_deadline() -> None:
     line = NotingLine(TIMEOUT_S)
     line.set_close_deadline(1.0)
     line.create_connection(address=("10.0.0.1", 1), timeout=TIMEOUT_S)
@@ -92,7 +92,7 @@ class Silent(FailoverHandler):
         self.left += 1
 
 
-def test_a_connection_on_which_nothing_comes_is_left_whatever_its_server_says_elsewhere() -> None:
+def test_a_silent_connection_is_dropped_before_the_session_times_out() -> None:
     line, logger = Silent(TIMEOUT_S), SessionLogger("test")
     session = ClientSession(KazooClient("127.0.0.1:1", handler=line, logger=logger), TIMEOUT_S, TIMEOUT_S, logger)
     session.connected = True

@@ -27,7 +27,9 @@ def test_one_question_confirms_all_locks(connect: Callable[..., Cluster], proxy:
     assert all(held)
 
 
-def test_loss_is_heard_before_later_answers_even_if_other_watchers_are_slow(connect: Callable[..., Cluster], path: str) -> None:
+def test_lock_loss_is_seen_before_later_replies_even_if_other_watchers_are_slow(
+    connect: Callable[..., Cluster], path: str
+) -> None:
     cluster, other = connect(), connect()
     one, two = (cluster.lock(f"{path}/{name}").acquire() for name in ("one", "two"))
     busy, through = threading.Event(), threading.Event()

@@ -31,7 +31,7 @@ def test_one_holder_until_its_time_is_over(connect: Connect, path: str) -> None:
     assert not theirs.take()
 
 
-def test_of_many_who_try_one_has_it(connect: Connect, path: str) -> None:
+def test_exactly_one_of_many_contenders_gets_the_lease(connect: Connect, path: str) -> None:
     clusters = [connect() for _ in range(3)]
     got: list[bool] = []
 

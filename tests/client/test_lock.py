@@ -114,7 +114,7 @@ def test_timeout_names_the_holder_and_leaves_no_place(connect: Connect, path: st
     two.lock(path).acquire(timeout=0).release()
 
 
-def test_release_of_the_lock_itself_says_what_to_release(connect: Connect, path: str) -> None:
+def test_release_on_the_lock_object_points_to_held_release(connect: Connect, path: str) -> None:
     with pytest.raises(NotHeld, match=r"held\.release\(\)"):
         connect().lock(path).release()
 

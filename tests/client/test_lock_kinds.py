@@ -153,7 +153,7 @@ def test_readers_beside_curators(connect: Connect, path: str) -> None:
 # --- semaphores ------------------------------------------------------------------------------------------------------------
 
 
-def test_semaphore_lets_so_many_in_and_wakes_who_waits(connect: Connect, path: str) -> None:
+def test_semaphore_limits_its_holders_and_wakes_waiters(connect: Connect, path: str) -> None:
     clusters = [connect(identifier=f"client {number}") for number in range(3)]
     inside, most = 0, 0
     counting = threading.Lock()

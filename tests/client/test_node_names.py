@@ -83,7 +83,7 @@ def test_lock_with_curators_names_takes_turns_with_curator(connect: Connect, pat
 
 
 @pytest.mark.parametrize("mark", CURATOR_MARKS.values())
-def test_queue_of_others_who_would_not_wait_is_refused(connect: Connect, path: str, mark: str) -> None:
+def test_acquire_fails_if_the_queue_has_incompatible_curator_znodes(connect: Connect, path: str, mark: str) -> None:
     one, curator = connect(), connect()
     theirs = join_as_curator(curator, path, mark)
     advice = next(names for names, known in CURATOR_MARKS.items() if known == mark)
@@ -93,7 +93,7 @@ def test_queue_of_others_who_would_not_wait_is_refused(connect: Connect, path: s
     assert one.kazoo.get_children(path) == [theirs.rpartition("/")[2]]
 
 
-def test_other_who_comes_later_and_does_not_wait_is_no_secret(connect: Connect, path: str) -> None:
+def test_a_held_lock_is_lost_when_an_incompatible_curator_contender_joins(connect: Connect, path: str) -> None:
     one, curator = connect(), connect()
     held = one.lock(path).acquire()
     join_as_curator(curator, path, "lock-")
@@ -126,7 +126,7 @@ def test_semaphore_on_the_same_path_is_refused(connect: Connect, path: str) -> N
 
 
 @pytest.mark.parametrize("make", ["semaphore", "unknown"])
-def test_stranger_who_comes_later_is_no_secret_either(connect: Connect, path: str, make: str) -> None:
+def test_a_held_lock_is_lost_when_an_unknown_recipe_uses_its_path(connect: Connect, path: str, make: str) -> None:
     one, two = connect(), connect()
     held = one.lock(path).acquire()
     if make == "semaphore":

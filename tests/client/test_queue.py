@@ -79,7 +79,7 @@ def test_values_of_a_type_and_what_does_not_fit_it(connect: Connect, path: str) 
         cluster.queue(path).put(object())
 
 
-def test_what_no_server_takes_is_refused_before_it_is_sent(connect: Connect, proxy: Proxy, path: str) -> None:
+def test_oversized_values_are_rejected_before_they_are_sent(connect: Connect, proxy: Proxy, path: str) -> None:
     """Servers end the connection that sends it, and again whenever it is repeated."""
     cluster = connect(proxy.hosts)
     queue = cluster.queue(path, str)

@@ -30,7 +30,7 @@ def test_by_those_of_threading(hosts: str, path: str) -> None:
         entry.done()
 
 
-def test_what_is_no_time_is_refused_by_both(hosts: str, path: str) -> None:
+def test_timeout_and_timeout_s_both_reject_an_invalid_duration(hosts: str, path: str) -> None:
     with loggos.connect(hosts) as cluster:
         with pytest.raises(ClientError):
             cluster.lock(path, timeout="soon")  # type: ignore[call-overload]

@@ -35,7 +35,7 @@ def empty_accepts(leader: Node, to: Node) -> int:
     return sum(not message.entries for message in reported(leader, to, (Accept, raft.AppendEntries)))
 
 
-def test_an_unattended_follower_gets_no_message_that_only_tells_of_a_choice(engine_type: type[Engine]) -> None:
+def test_an_idle_follower_gets_no_commit_only_messages(engine_type: type[Engine]) -> None:
     world, leader, idle, busy = with_an_idle_follower(engine_type)
     for number in range(3):
         assert world.propose(leader, b"%d" % number)
@@ -45,7 +45,7 @@ def test_an_unattended_follower_gets_no_message_that_only_tells_of_a_choice(engi
     assert empty_accepts(leader, idle) == 0
 
 
-def test_it_learns_with_the_next_heartbeat(engine_type: type[Engine]) -> None:
+def test_an_idle_follower_learns_of_a_commit_from_the_next_heartbeat(engine_type: type[Engine]) -> None:
     world, leader, idle, _ = with_an_idle_follower(engine_type)
     assert world.propose(leader, b"x")
     world.flush()
@@ -66,7 +66,7 @@ def test_its_votes_count_as_any_others(engine_type: type[Engine]) -> None:
     assert leader.state == [b"x"]
 
 
-def test_when_what_it_asks_for_comes_it_hears_at_once(engine_type: type[Engine]) -> None:
+def test_a_follower_with_waiters_learns_of_a_commit_immediately(engine_type: type[Engine]) -> None:
     world, leader, idle, _ = with_an_idle_follower(engine_type)
     leader.engine.peer_has_waiters(idle.node)
     before = world.now
@@ -127,7 +127,7 @@ def test_a_fresh_leader_treats_all_as_attended(engine_type: type[Engine]) -> Non
     assert [node for node, peer in leader.engine.lead.peers.items() if not peer.has_waiters] == [idle.node]
 
 
-def test_a_follower_in_a_new_life_is_attended_until_it_says_otherwise(engine_type: type[Engine]) -> None:
+def test_a_restarted_follower_is_assumed_to_have_waiters(engine_type: type[Engine]) -> None:
     world, leader, idle, _ = with_an_idle_follower(engine_type)
     world.crash(idle.node)
     assert leader.engine.lead is not None and not leader.engine.lead.peers[idle.node].has_waiters
@@ -146,7 +146,7 @@ def test_a_node_that_does_not_lead_takes_no_note(engine_type: type[Engine]) -> N
 
 
 @pytest.mark.parametrize("attended", [False, True])
-def test_the_reply_survives_the_wire_and_says_yes_or_no(attended: bool) -> None:
+def test_a_heartbeat_reply_round_trips_and_an_invalid_boolean_is_rejected(attended: bool) -> None:
     message = HeartbeatReply(Ballot(258), Slot(7), Slot(9), 3, attended)
     encoded = CODEC.encode(message)
     assert CODEC.decode(encoded) == message

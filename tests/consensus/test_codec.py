@@ -169,7 +169,7 @@ def test_a_message_of_the_other_engine_is_refused(wire: codec.MessageCodec, data
         wire.decode(other.encode(data.draw(MESSAGES[other])))
 
 
-def test_a_count_is_not_believed_before_the_bytes_are_there() -> None:
+def test_an_entry_count_that_exceeds_the_message_is_rejected() -> None:
     encoded = CODEC.encode(Accept(Ballot(257), (), Slot(0)))
     with pytest.raises(PeerError, match="too short for"):
         CODEC.decode(encoded[:-4] + b"\xff\xff\xff\xff")

@@ -66,7 +66,7 @@ def test_fail_over_is_quick_when_the_connection_breaks(engine_type: type[Engine]
         assert world.now - began <= 100, seed
 
 
-def test_followers_hear_at_once_what_is_chosen(engine_type: type[Engine]) -> None:
+def test_followers_learn_of_a_commit_without_waiting_for_a_tick(engine_type: type[Engine]) -> None:
     world = World(engine=engine_type)
     leader = world.elect()
     world.run(100)

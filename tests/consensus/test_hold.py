@@ -7,7 +7,7 @@ from loggos.consensus.engine import Engine
 from tests.consensus.harness import World
 
 
-def test_it_accepts_and_learns_but_delivers_nothing_until_it_is_let_go(engine_type: type[Engine]) -> None:
+def test_a_node_with_apply_paused_replicates_but_delivers_nothing_until_resumed(engine_type: type[Engine]) -> None:
     world = World(seed=3, engine=engine_type)
     leader = world.elect()
     held = next(node for node in world.nodes.values() if node is not leader)
@@ -22,7 +22,7 @@ def test_it_accepts_and_learns_but_delivers_nothing_until_it_is_let_go(engine_ty
     assert held.state == [b"meanwhile"] and held.engine.status().is_reachable
 
 
-def test_it_does_not_lead(engine_type: type[Engine]) -> None:
+def test_a_node_with_apply_paused_does_not_lead(engine_type: type[Engine]) -> None:
     world = World(seed=4, engine=engine_type)
     first = world.elect()
     world.run(200)

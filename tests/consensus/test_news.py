@@ -132,7 +132,7 @@ def test_a_driver_is_informed_when_a_chosen_rejoin_can_be_saved(engine_type: typ
     assert [ready.hard_state for ready in drain(engine)] == [HardState(promised, Slot(2))]
 
 
-def test_a_node_that_begins_has_its_standing_to_tell(engine_type: type[Engine]) -> None:
+def test_a_restarted_engine_reports_its_status_and_committed_entries(engine_type: type[Engine]) -> None:
     entries = (noop(1, B2), data(2, B2)) if engine_type is Paxos else (RAFT_NOOP, data(2, TERM))
     engine = CHECKED[engine_type](
         NodeId(1),

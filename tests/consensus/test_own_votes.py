@@ -40,7 +40,7 @@ def news(leader: Node, to: Node) -> list[Accept]:
     return [m for receiver, m in leader.sent if receiver == to.node and isinstance(m, Accept) and not m.entries]
 
 
-def test_a_follower_applies_before_its_leader_has_heard_of_its_vote() -> None:
+def test_a_follower_applies_before_the_leader_receives_its_vote() -> None:
     world, leader, (one, other) = settled()
     assert world.propose(leader, b"x")
     deliver(world, leader, one)
@@ -49,7 +49,7 @@ def test_a_follower_applies_before_its_leader_has_heard_of_its_vote() -> None:
     assert leader.state == [b"x"] and news(leader, one) == [], "it knows already"
 
 
-def test_it_waits_for_its_own_disk() -> None:
+def test_a_follower_does_not_count_its_own_vote_until_it_is_durable() -> None:
     world, leader, (one, _) = settled()
     world.held[one.node] = True
     assert world.propose(leader, b"x")
@@ -60,7 +60,7 @@ def test_it_waits_for_its_own_disk() -> None:
     assert one.state == [b"x"]
 
 
-def test_it_waits_for_its_leaders_disk() -> None:
+def test_a_follower_does_not_count_the_leaders_vote_until_it_is_durable() -> None:
     world, leader, (one, _) = settled()
     world.held[leader.node] = True
     assert world.propose(leader, b"x")
@@ -71,7 +71,7 @@ def test_it_waits_for_its_leaders_disk() -> None:
     assert one.state == [b"x"]
 
 
-def test_a_leader_with_a_slow_disk_tells_what_the_others_chose() -> None:
+def test_a_leader_with_a_stalled_disk_announces_entries_chosen_by_its_followers() -> None:
     world, leader, followers = settled()
     world.held[leader.node] = True
     assert world.propose(leader, b"x")
@@ -187,7 +187,7 @@ def test_a_follower_attended_while_slots_are_in_flight_learns_of_those_before_to
     assert one.state == [b"x", b"y"] and other.state == []
 
 
-def test_an_older_life_of_the_leader_does_not_count() -> None:
+def test_a_vote_from_another_incarnation_of_the_leader_does_not_count() -> None:
     world, leader, (one, _) = settled()
     assert world.propose(leader, b"x")
     for packet in [packet for packet in world.network if packet.to == one.node]:

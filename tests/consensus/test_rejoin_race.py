@@ -61,7 +61,7 @@ def run(world: World, milliseconds: int, without: int) -> None:
         world.carry_snapshots()
 
 
-def test_the_promise_of_a_lost_life_says_nothing_above_its_rejoin() -> None:
+def test_the_promise_of_a_wiped_incarnation_does_not_cover_slots_after_the_rejoin() -> None:
     world = World(voters=(1, 2, 3, 4, 5), bounds_random=False)
     world.now += 1000
     world.nodes[NodeId(1)].engine.tick(world.now)

@@ -56,7 +56,7 @@ def leader_of_open_slots(count: int, bounds: EngineLimits = EngineLimits(), size
     return engine, campaign.ballot
 
 
-def test_what_has_no_effect_is_repeated_less_and_less_often() -> None:
+def test_retransmissions_back_off_exponentially_up_to_a_limit() -> None:
     engine = lone()
     ballot = lead_by_hand(engine, [2])
     drain(engine)
@@ -79,7 +79,7 @@ def test_a_vote_alone_is_an_effect_too() -> None:
     assert repeats(engine, ballot, 150, held=1) == [100]
 
 
-def test_what_is_new_has_its_time_from_when_it_leaves() -> None:
+def test_the_retransmit_timer_of_an_entry_starts_when_it_is_sent() -> None:
     engine, ballot = leader_of_open_slots(0)
     engine.step(NodeId(2), INCARNATION, Accepted(ballot, Slot(1), Slot(1), Slot(0)))
     assert repeats(engine, ballot, 500, held=1) == []
@@ -135,7 +135,7 @@ def test_a_hole_in_what_it_holds_is_filled() -> None:
     assert engine.log.chosen == 4, "its votes and this node's own"
 
 
-def test_a_new_life_of_a_follower_is_paced_again() -> None:
+def test_a_new_incarnation_of_a_follower_resets_the_backoff() -> None:
     engine, ballot = leader_of_open_slots(1)
     assert repeats(engine, ballot, 1_000) == [100, 300, 700]
     for node, life in ((QUIET, Incarnation(7)), (NodeId(2), INCARNATION)):
@@ -169,7 +169,7 @@ def test_a_quicker_answer_shortens_the_wait_little_by_little() -> None:
     assert engine.retransmit_wait_ms(engine.lead.peers[QUIET]) == EngineLimits().retransmit_backoff_ms, "but not for ever"
 
 
-def test_what_was_measured_is_void_after_a_lost_connection_and_after_silence() -> None:
+def test_a_disconnect_or_silence_resets_the_backoff_and_the_response_time() -> None:
     def lose(engine: Paxos, ballot: Ballot) -> None:
         engine.peer_lost(QUIET)
 

@@ -174,7 +174,7 @@ def test_36_duelling_candidates_settle(engine_type: type[Engine]) -> None:
         assert world.now - began <= 1_000, seed
 
 
-def test_36_a_candidate_is_not_heard_of_before_its_promise_is_durable() -> None:
+def test_36_a_candidate_sends_no_prepare_before_its_own_promise_is_durable() -> None:
     engine = lone()
     engine.tick(10_000)
     (asked,) = {message.ballot for message in sent(drain(engine), PreVote) if isinstance(message, PreVote)}
@@ -471,7 +471,7 @@ def test_rule_3_a_proposer_behind_anothers_compaction_gives_up() -> None:
     assert [type(message).__name__ for message in sent(readys, object)] == ["Fetch"]
 
 
-def test_rule_6_a_new_life_votes_only_after_its_rejoin() -> None:
+def test_rule_6_a_new_incarnation_votes_only_after_its_rejoin() -> None:
     engine = lone()
     ballot = lead_by_hand(engine, [2])
     drain(engine)

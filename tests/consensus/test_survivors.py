@@ -143,7 +143,7 @@ def test_a_voter_that_has_promised_leaves_its_candidate_time() -> None:
 # --- supplying -----------------------------------------------------------------------------------------------------------
 
 
-def test_what_is_proposed_at_once_leaves_in_messages_of_bounded_size() -> None:
+def test_a_burst_of_entries_is_split_into_messages_of_bounded_size() -> None:
     engine = lone(bounds=EngineLimits(entries_bytes=100))
     ballot = lead_by_hand(engine, [2])
     drain(engine)
@@ -197,7 +197,7 @@ def test_a_snapshot_of_what_is_delivered_already_changes_nothing() -> None:
     assert engine.status().applied == 0, "the state machine has not said so"
 
 
-def test_a_snapshot_with_a_new_life_of_a_voter_voids_what_its_old_one_promised() -> None:
+def test_a_snapshot_with_a_voters_new_incarnation_voids_the_old_ones_promise() -> None:
     engine = lone()
     engine.tick(10_000)
     assert engine.campaign is not None
@@ -275,7 +275,7 @@ def test_a_followers_barrier_is_refused_at_its_deadline() -> None:
 # --- a node pressed for room ---------------------------------------------------------------------------------------------
 
 
-def test_a_node_without_room_vouches_only_for_what_comes_before_the_first_entry_it_refused() -> None:
+def test_a_node_under_backpressure_acknowledges_only_slots_before_the_first_rejected_entry() -> None:
     engine = lone(node=3)
     engine.step(NodeId(2), INCARNATION, Accept(B2, (noop(1, B2),), Slot(0)))
     engine.step(NodeId(2), INCARNATION, Accept(B2, (data(3, B2),), Slot(0)))
@@ -326,7 +326,7 @@ def test_an_offered_snapshot_is_waited_for_and_one_that_brings_nothing_is_not() 
         assert asked[0] == asked_at
 
 
-def test_a_lost_voter_votes_again_when_a_snapshot_tells_of_its_new_life() -> None:
+def test_a_wiped_voter_votes_again_once_a_snapshot_contains_its_new_incarnation() -> None:
     life = Incarnation(7)
     engine = lone(node=3, restored=RestoredState(HardState(Ballot(0), Slot(0)), Slot(0), MEMBERS, (), life))
     engine.step(NodeId(2), INCARNATION, Heartbeat(B2, Slot(9), 0))
@@ -338,7 +338,7 @@ def test_a_lost_voter_votes_again_when_a_snapshot_tells_of_its_new_life() -> Non
     assert engine.status().role is Role.FOLLOWER and engine.may_vote()
 
 
-def test_what_was_delivered_before_a_snapshot_does_not_come_back_into_the_next() -> None:
+def test_entries_delivered_before_a_snapshot_do_not_roll_back_the_applied_state() -> None:
     engine = lone(node=3)
     engine.step(NodeId(2), INCARNATION, Accept(B2, (noop(1, B2),), Slot(1)))
     assert engine.ready() is not None  # delivered, and applied only by way of the snapshot
@@ -472,7 +472,7 @@ def test_a_cut_header_of_an_entry_is_reported_as_such() -> None:
         codec.decode_entry(memoryview(bytes(codec.ENTRY_HEADER.size - 1)), 0)
 
 
-def test_a_snapshot_drops_the_entries_that_it_covers_and_nothing_lies_before_it() -> None:
+def test_a_snapshot_drops_the_entries_that_it_covers_and_advances_the_last_slot() -> None:
     log = SlotLog(Slot(0))
     for slot in (1, 2, 3):
         log.put(data(slot, B1, b"x"))
@@ -509,7 +509,7 @@ def test_voters_stand_one_after_another_when_their_leader_is_gone() -> None:
     assert world.nodes[second].engine.election_due_ms == world.now + EngineLimits().election_stagger_ms
 
 
-def test_what_a_follower_holds_does_not_shrink_with_an_older_vote() -> None:
+def test_a_stale_vote_does_not_lower_a_followers_acknowledged_prefix() -> None:
     world = World(seed=1)
     leader = world.elect()
     assert world.propose(leader, b"x") and leader.engine.lead is not None

@@ -94,7 +94,7 @@ def test_slots_that_waited_for_a_change_of_the_membership_are_closed_when_it_tur
     assert engine.membership == MEMBERS and set(slots) == {2, 3}, "the open one, and the opening no-op of the term"
 
 
-def test_a_candidate_that_hears_that_it_is_behind_asks_for_what_it_lacks() -> None:
+def test_a_lagging_candidate_fetches_the_missing_entries() -> None:
     engine = lone()
     engine.tick(10_000)
     (request,) = set(sent(drain(engine), PreVote))
@@ -106,7 +106,7 @@ def test_a_candidate_that_hears_that_it_is_behind_asks_for_what_it_lacks() -> No
 # --- voters and their lives ----------------------------------------------------------------------------------------------
 
 
-def test_votes_of_a_life_that_is_over_count_no_more_for_slots_still_open() -> None:
+def test_votes_of_a_replaced_incarnation_do_not_count_for_open_slots() -> None:
     """It accepted, and lost its disk before the slot was chosen: that vote is on no disk any more."""
     engine = lone()
     ballot = lead_by_hand(engine, [2, 3])
@@ -123,7 +123,7 @@ def test_votes_of_a_life_that_is_over_count_no_more_for_slots_still_open() -> No
     assert engine.status().chosen == 3
 
 
-def test_a_leader_whose_own_life_is_over_follows_nobody_as_a_learner() -> None:
+def test_a_leader_whose_incarnation_is_replaced_becomes_a_learner_without_a_leader() -> None:
     engine = lone()
     ballot = lead_by_hand(engine, [2])
     drain(engine)
@@ -184,7 +184,7 @@ def test_a_leader_that_takes_a_snapshot_beyond_what_it_knows_as_chosen_leads_no_
 # --- words that come late, or from strangers -----------------------------------------------------------------------------
 
 
-def test_a_refusal_by_a_life_that_does_not_vote_ends_no_term() -> None:
+def test_a_nack_from_a_non_voting_incarnation_does_not_depose_the_leader() -> None:
     engine = lone()
     ballot = lead_by_hand(engine, [2])
     higher = make_ballot(99, NodeId(3))

@@ -34,7 +34,7 @@ def cut_to_leader(world: World) -> tuple[Node, Node]:
     return leader, victim
 
 
-def test_it_learns_that_it_is_not_heard_and_stands_for_nothing(engine_type: type[Engine]) -> None:
+def test_a_follower_detects_a_one_way_partition_and_starts_no_election(engine_type: type[Engine]) -> None:
     world = World(seed=3, engine=engine_type)
     leader, victim = cut_to_leader(world)
     ballot = leader.engine.status().ballot
@@ -51,7 +51,7 @@ def test_it_learns_that_it_is_not_heard_and_stands_for_nothing(engine_type: type
     assert leader.engine.status().settled and leader.engine.status().ballot == ballot
 
 
-def test_it_still_follows_the_log_and_is_heard_again_once_the_way_is_open(engine_type: type[Engine]) -> None:
+def test_a_follower_keeps_applying_during_a_one_way_partition_and_recovers_after_it(engine_type: type[Engine]) -> None:
     world = World(seed=4, engine=engine_type)
     leader, victim = cut_to_leader(world)
     world.run(1_000)
@@ -86,7 +86,7 @@ def test_barriers_that_it_asked_for_are_refused_at_once(engine_type: type[Engine
     assert victim.reads == [(context, Slot(-1))]
 
 
-def test_one_word_after_a_pause_is_not_believed(engine_type: type[Engine]) -> None:
+def test_a_follower_ignores_reports_of_unreachability_within_the_grace_period(engine_type: type[Engine]) -> None:
     """A follower that stood still is notified too, by heartbeats older than its answers."""
     follower = lone(node=3, engine=engine_type)
     follower.tick(1_000)

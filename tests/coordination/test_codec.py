@@ -24,7 +24,7 @@ def test_an_event_is_a_reply_with_xid_minus_one() -> None:
 
 
 @pytest.mark.parametrize(("read_only", "length"), [(None, 36), (False, 37), (True, 37)])
-def test_the_connect_reply_holds_read_only_only_for_those_who_sent_it(read_only: bool | None, length: int) -> None:
+def test_the_connect_reply_has_the_read_only_flag_only_if_the_request_had_it(read_only: bool | None, length: int) -> None:
     frame = codec.encode_connect_reply(4000, 0x1_0000_0001, b"p" * 16, read_only)
     assert struct.unpack_from(">iiiqi16s", frame) == (length, 0, 4000, 0x1_0000_0001, 16, b"p" * 16)
     assert len(frame) == 4 + length

@@ -72,7 +72,7 @@ def test_a_container_is_answered_as_create2_and_shown_as_persistent(driver: Driv
     assert client.stat(check(b"/c", 2)).owner == client.stat(set_acl(b"/c", (Acl(31, b"world", b"anyone"),))).owner == 0
 
 
-def test_the_request_alone_says_what_is_a_container(driver: Driver, client: Client) -> None:
+def test_the_opcode_and_not_the_flags_makes_a_znode_a_container(driver: Driver, client: Client) -> None:
     for flags in range(4):
         made = client.request(create_container(b"/c%d-" % flags, flags=flags))
         assert is_container(driver, parse_string(made.body)[0]), flags
@@ -84,7 +84,7 @@ def test_the_request_alone_says_what_is_a_container(driver: Driver, client: Clie
         assert client.code(create_container(b"/x", flags=flags)) == client.code(create(b"/x", flags=flags)) == code
 
 
-def test_in_a_multi_the_flags_say_it_too(driver: Driver, client: Client) -> None:
+def test_in_a_multi_either_the_opcode_or_the_flags_make_a_container(driver: Driver, client: Client) -> None:
     kinds = (create, create2, create_container)
     results = client.multi(*[kind(b"/f%d" % n, flags=4) for n, kind in enumerate(kinds)])
     assert [(opcode, result[0]) for opcode, result in results] == [(15, b"/f0"), (15, b"/f1"), (15, b"/f2")]
@@ -94,7 +94,7 @@ def test_in_a_multi_the_flags_say_it_too(driver: Driver, client: Client) -> None
     assert not driver.machine.sessions[client.session].ephemerals
 
 
-def test_below_level_4_they_alone_say_it() -> None:
+def test_below_level_4_only_the_flags_make_a_container_in_a_multi() -> None:
     """As in ZooKeeper 3.9: a log of that time must give the same tree on every node."""
     driver = Driver(level=ZOOKEEPER_39_LEVEL - 1)
     client = driver.client()
@@ -102,7 +102,7 @@ def test_below_level_4_they_alone_say_it() -> None:
     assert not is_container(driver, b"/p") and list(driver.machine.sessions[client.session].ephemerals) == [b"/e"]
 
 
-def test_it_may_have_children_of_every_kind_and_outlives_its_maker(driver: Driver, client: Client) -> None:
+def test_a_container_takes_children_of_every_kind_and_outlives_its_creators_session(driver: Driver, client: Client) -> None:
     client.run(create_container(b"/c"), create_container(b"/c/c"), create(b"/c/e", flags=1), create(b"/c/s-", flags=3))
     assert sorted(driver.machine.sessions[client.session].ephemerals) == [b"/c/e", b"/c/s-0000000002"]
     client.run(close())
@@ -132,7 +132,7 @@ def test_each_that_goes_takes_an_index_and_one_that_stays_takes_none(driver: Dri
     assert [(event.position, event.index) for event in outcome.events] == [(0, driver.index - 1), (1, driver.index)]
 
 
-def test_what_may_not_go_stays(driver: Driver, client: Client) -> None:
+def test_reaping_skips_znodes_that_are_ineligible_or_have_changed(driver: Driver, client: Client) -> None:
     used, plain = emptied(driver, client, b"/used"), emptied(driver, client, b"/again")
     client.run(create(b"/used/x"), create(b"/again/x"), delete(b"/again/x"), create_container(b"/new"), create(b"/plain"))
     client.run(create(b"/plain/x"), delete(b"/plain/x"), create(b"/e", flags=1))
@@ -218,7 +218,7 @@ def keep(cluster: FakeCluster, seconds: float) -> None:
 
 
 @in_loop
-async def test_the_leader_has_it_deleted_at_the_second_look_and_watchers_are_notified() -> None:
+async def test_the_leader_deletes_an_empty_container_at_the_second_check_and_watches_fire() -> None:
     cluster = FakeCluster(2).start()
     client, watcher = await RawClient(cluster, 1).connect(), await RawClient(cluster, 2).connect()
     keep(cluster, 0)  # it looks as soon as it leads
@@ -238,7 +238,7 @@ async def test_the_leader_has_it_deleted_at_the_second_look_and_watchers_are_not
 
 
 @in_loop
-async def test_one_that_was_used_between_two_looks_waits_for_two_more() -> None:
+async def test_using_a_container_between_checks_postpones_its_deletion() -> None:
     cluster = FakeCluster(1).start()
     client = await RawClient(cluster).connect()
     await left_empty(client, b"/c")
@@ -292,7 +292,7 @@ async def test_a_follower_and_a_new_leader_delete_nothing_that_they_have_not_see
 
 
 @in_loop
-async def test_the_options_say_how_often_it_looks() -> None:
+async def test_the_container_check_interval_is_configurable() -> None:
     cluster = FakeCluster(1, options=ServiceOptions(container_check_ms=200)).start()
     client = await RawClient(cluster).connect()
     await left_empty(client, b"/c")

@@ -27,7 +27,7 @@ def planted(tree: Tree, count: int, name_bytes: int = 20) -> ChildSet:
     return children
 
 
-def test_500_000_children_have_room() -> None:
+def test_500_000_lock_znodes_fit_within_the_limit_of_a_child_list() -> None:
     lock = "0123456789abcdef0123456789abcdef__lock__0000000000"  # a long name that is in use: kazoo's locks
     assert 500_000 * (4 + len(lock)) < CHILDREN_BYTES_MAX - 1_000
 

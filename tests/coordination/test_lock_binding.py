@@ -75,7 +75,7 @@ def test_any_bytes_behind_bind_are_answered(rest: bytes) -> None:
     assert outcome.codes == [NO_NODE] if is_whole else outcome.refused == MARSHALLING
 
 
-def test_what_is_gone_is_heard_in_order_whatever_removed_it() -> None:
+def test_deleted_znodes_and_ended_sessions_emit_events_in_order() -> None:
     driver = Driver()
     keeper, owner, idle = driver.client(), driver.client(), driver.client()
     keeper.run(create(b"/a"), create(b"/b"), create(b"/c"))
@@ -101,5 +101,5 @@ def test_every_kind_crosses_a_socket(event: Event) -> None:
     assert events.decoder(CoordinationStateMachine.EMITS)(events.encode(event)) == event
 
 
-def test_a_signature_tells_what_a_kind_means() -> None:
+def test_an_event_signature_lists_its_name_and_field_types() -> None:
     assert events.signature(LockReleased) == "LockGone(path: bytes, czxid: int)"

@@ -107,7 +107,7 @@ def test_auth_is_stored_as_the_callers_ids(driver: Driver, owner: Client) -> Non
     assert driver.client().code(create(b"/x", acl=(Acl(31, b"auth", b""),))) == -114
 
 
-def test_a_stranger_is_kept_out_until_it_proves_who_it_is(driver: Driver, owner: Client) -> None:
+def test_an_acl_denies_a_client_until_it_authenticates(driver: Driver, owner: Client) -> None:
     stranger = driver.client()
     requests = [create(b"/mine/x"), delete(b"/mine/kid"), set_data(b"/mine"), set_acl(b"/mine", OPEN_ACL), check(b"/mine")]
     assert [stranger.code(request) for request in requests] == [-102] * 5

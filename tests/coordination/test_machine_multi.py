@@ -84,7 +84,9 @@ FAILURES: list[tuple[Request, int]] = [
 
 
 @pytest.mark.parametrize(("failing", "code"), FAILURES)
-def test_a_failed_multi_changes_nothing_and_tells_which_part(driver: Driver, client: Client, failing: Request, code: int) -> None:
+def test_a_failed_multi_changes_nothing_and_reports_the_failed_operation(
+    driver: Driver, client: Client, failing: Request, code: int
+) -> None:
     before, children = driver.machine.digest(), dict(driver.machine.tree.nodes[b"/a"].children or {})
     index = driver.index
     parts = [
@@ -134,7 +136,9 @@ def test_permissions_hold_inside_a_multi(driver: Driver, client: Client) -> None
 
 
 @pytest.mark.parametrize("opcode", [3, 4, 7, 14, 20, 100, -11, 555])
-def test_what_cannot_be_part_of_a_multi_makes_all_of_it_unreadable(driver: Driver, client: Client, opcode: int) -> None:
+def test_an_unsupported_operation_fails_the_whole_multi_with_a_marshalling_error(
+    driver: Driver, client: Client, opcode: int
+) -> None:
     body = set_acl(b"/a", (Acl(31, b"world", b"anyone"),))[1]
     reply = client.request(multi(create(b"/b"), (opcode, body)))
     assert reply.error == -5 and b"/b" not in driver.machine.tree.nodes and driver.events == []

@@ -142,7 +142,7 @@ def test_one_expire_ends_several_sessions_each_at_its_own_index(driver: Driver) 
     assert sorted(driver.machine.sessions) == sorted([clients[1].session, clients[3].session])
 
 
-def test_headers_that_are_cut_short_or_lie_are_refused(driver: Driver, client: Client) -> None:
+def test_truncated_headers_and_false_counts_are_rejected(driver: Driver, client: Client) -> None:
     digest = driver.machine.digest()
     for header in (REQUESTS_HEADER, ATTACH_HEADER, EXPIRE_HEADER):
         kind = {REQUESTS_HEADER: 1, ATTACH_HEADER: 2, EXPIRE_HEADER: 3}[header]

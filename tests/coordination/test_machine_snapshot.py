@@ -84,7 +84,7 @@ def test_slices_are_bounded(driver: Driver) -> None:
     assert driver.machine.tree.copy_on_write is None and driver.machine.sessions.copy_on_write is None
 
 
-def test_what_happens_between_slices_does_not_show(driver: Driver) -> None:
+def test_a_snapshot_excludes_writes_made_between_its_slices(driver: Driver) -> None:
     clients, machine = clients_of(driver), driver.machine
     digest, names = machine.digest(), sorted(machine.tree.nodes)
     chunks, slices, turn = machine.snapshot(), [], 0
@@ -108,7 +108,7 @@ def test_what_happens_between_slices_does_not_show(driver: Driver) -> None:
     assert copy.digest() != machine.digest()
 
 
-def test_what_happens_before_the_first_slice_does_not_show_either(driver: Driver) -> None:
+def test_a_snapshot_excludes_writes_made_before_its_first_slice_is_read(driver: Driver) -> None:
     digest = driver.machine.digest()
     chunks = driver.machine.snapshot()
     clients_of(driver)[0].run(set_data(b"/d0", b"new"), close())
@@ -217,7 +217,7 @@ def test_an_ephemeral_without_its_session_is_refused() -> None:
         CoordinationStateMachine().restore(list(machine.snapshot()))
 
 
-def test_what_is_applied_between_the_steps_of_a_restore_is_replaced_and_until_then_there(driver: Driver) -> None:
+def test_writes_during_a_restore_stay_visible_until_the_state_is_replaced(driver: Driver) -> None:
     chunks = list(driver.machine.snapshot())
     present = Driver()
     client = present.client()

@@ -86,7 +86,7 @@ def events(caplog: pytest.LogCaptureFixture) -> list[tuple[str, str]]:
     return [(str(one.msg), str(one.args.get("why", ""))) for one in own_records(caplog) if isinstance(one.args, dict)]
 
 
-def test_why_a_client_was_refused_or_cut_off_is_said_and_an_ordinary_end_is_not(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejections_and_forced_disconnects_are_logged_but_normal_closes_are_not(caplog: pytest.LogCaptureFixture) -> None:
     @in_loop
     async def run() -> None:
         cluster = FakeCluster(options=ServiceOptions(connections_max=7)).start()

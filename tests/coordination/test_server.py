@@ -213,7 +213,7 @@ async def test_closing_the_session_is_answered_then_closed_and_nothing_after_it_
 
 
 @in_loop
-async def test_what_a_vanishing_client_asked_last_is_still_proposed() -> None:
+async def test_the_last_request_before_a_disconnect_is_still_proposed() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     client.send(client.end())
@@ -399,7 +399,7 @@ async def test_a_connect_request_that_met_no_leader_is_not_proposed_after_its_cl
 
 
 @in_loop
-async def test_what_met_no_leader_goes_to_the_next_one_whatever_was_sent_to_the_last() -> None:
+async def test_requests_queued_without_a_leader_survive_the_interruption_of_earlier_ones() -> None:
     cluster = FakeCluster().start()
     waiting, unlucky = await RawClient(cluster).connect(), await RawClient(cluster).connect()
     cluster.logs[1].held = True
@@ -457,7 +457,7 @@ async def test_a_digest_opens_a_node_and_the_log_holds_no_password() -> None:
 
 
 @in_loop
-async def test_whether_a_node_exists_is_reported_to_those_who_may_read_it() -> None:
+async def test_exists_requires_the_read_permission() -> None:
     """As by ZooKeeper 3.9; 3.8 gave any client its size, its times and its owner."""
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
@@ -468,7 +468,7 @@ async def test_whether_a_node_exists_is_reported_to_those_who_may_read_it() -> N
 
 
 @in_loop
-async def test_the_hash_of_an_acl_is_hidden_from_who_may_not_change_it() -> None:
+async def test_get_acl_hides_digests_from_clients_without_the_admin_permission() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     acl = encode_acl([Acl(31, b"digest", b"u:hash"), Acl(1, b"world", b"anyone")])
@@ -555,7 +555,7 @@ async def test_multi_read_gives_each_its_result() -> None:
 
 
 @in_loop
-async def test_what_would_take_too_long_or_grow_too_large_is_refused() -> None:
+async def test_an_oversized_multi_read_is_rejected() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     await client.do(client.create(b"/a", bytes(900_000)))

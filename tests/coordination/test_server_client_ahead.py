@@ -34,7 +34,7 @@ async def moving_to_a_node_behind() -> tuple[FakeCluster, RawClient]:
 
 
 @in_loop
-async def test_it_is_served_as_soon_as_the_node_has_caught_up() -> None:
+async def test_a_client_ahead_of_the_node_is_served_once_the_node_catches_up() -> None:
     cluster, moved = await moving_to_a_node_behind()
     cluster.logs[2].held = False
     cluster.logs[2].step()
@@ -57,7 +57,7 @@ async def test_a_node_that_stays_behind_sends_it_on() -> None:
 
 
 @in_loop
-async def test_it_does_not_wait_for_a_node_that_hears_nothing() -> None:
+async def test_a_client_ahead_of_the_node_is_disconnected_if_the_node_stays_behind() -> None:
     cluster, moved = await moving_to_a_node_behind()
     await asyncio.sleep(CATCH_UP_WAIT_MS / 1000 + 0.05)
     assert moved.closed and moved.take() == b"" and len(cluster.entries) == 2

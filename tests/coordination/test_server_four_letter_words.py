@@ -130,7 +130,7 @@ async def test_a_client_that_only_connected_has_asked_for_a_session() -> None:
 
 
 @in_loop
-async def test_cons_tells_the_last_the_least_and_the_average_latency_apart() -> None:
+async def test_cons_reports_the_last_minimum_average_and_maximum_latency() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     cluster.logs[1].held = True
@@ -149,7 +149,7 @@ async def test_cons_tells_the_last_the_least_and_the_average_latency_apart() -> 
 
 
 @in_loop
-async def test_mntr_has_the_size_of_the_data_who_waits_for_a_sync_and_what_the_node_adds() -> None:
+async def test_mntr_reports_the_data_size_pending_syncs_and_extra_stats() -> None:
     cluster = FakeCluster(2, options=ServiceOptions(extra_stats=lambda: {"learners": 1})).start()
     client = await RawClient(cluster).connect()
     await client.do(client.create(b"/abc", b"12345"))

@@ -147,7 +147,7 @@ async def test_connection_limits_in_all_and_by_address() -> None:
 
 
 @in_loop
-async def test_the_oldest_that_has_said_nothing_gives_way() -> None:
+async def test_at_the_limit_the_oldest_connection_without_a_session_is_closed() -> None:
     cluster = FakeCluster(options=ServiceOptions(connections_max=3)).start()
     session = await RawClient(cluster).connect()
     silent = [RawClient(cluster) for _ in range(2)]

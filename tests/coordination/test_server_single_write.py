@@ -53,7 +53,7 @@ def runs(cluster: FakeCluster) -> list[tuple[int, int]]:
 
 
 @in_loop
-async def test_it_is_with_the_log_before_the_turn_ends_and_answered_with_the_batch() -> None:
+async def test_a_single_write_is_proposed_immediately_and_answered_when_its_batch_is_applied() -> None:
     cluster, client = held_cluster()
     entries = len(cluster.entries)
     client.send(client.set(b"/v", b"1"))
@@ -91,7 +91,7 @@ async def test_an_interruption_closes_a_client_whose_lone_write_is_under_way() -
 
 
 @in_loop
-async def test_what_counts_for_people_is_counted_once() -> None:
+async def test_metrics_count_each_request_once() -> None:
     cluster, client = held_cluster()
     counters, tally = cluster.services[1].counters, client.connection.stats
     writes, packets, received = counters.writes, counters.packets_received, tally.received
@@ -109,7 +109,7 @@ async def test_what_counts_for_people_is_counted_once() -> None:
 
 
 @in_loop
-async def test_what_is_no_whole_single_write_is_not_taken_so() -> None:
+async def test_only_one_complete_write_frame_takes_the_fast_path() -> None:
     """Half a frame, a frame and a half, a read, the end of the session, an impossible length."""
     cluster, client = held_cluster()
     entries = len(cluster.entries)
@@ -136,7 +136,7 @@ async def test_what_is_no_whole_single_write_is_not_taken_so() -> None:
 
 
 @in_loop
-async def test_what_follows_in_the_same_turn_keeps_its_place() -> None:
+async def test_requests_in_the_same_loop_iteration_stay_in_order() -> None:
     cluster, client = held_cluster()
     client.send(client.set(b"/v", b"1"))
     client.send(client.set(b"/v", b"2") + client.get(b"/v") + client.set(b"/v", b"3"))
@@ -155,7 +155,7 @@ async def test_what_follows_in_the_same_turn_keeps_its_place() -> None:
 
 
 @in_loop
-async def test_what_follows_in_a_later_turn_keeps_its_place() -> None:
+async def test_requests_in_later_loop_iterations_stay_in_order() -> None:
     cluster, client = held_cluster()
     client.send(client.set(b"/v", b"1"))
     await settle()

@@ -192,7 +192,7 @@ async def test_a_session_that_acted_after_the_expiry_was_proposed_lives() -> Non
 
 
 @in_loop
-async def test_a_command_applied_before_the_expiry_is_proposed_is_a_sign_of_life() -> None:
+async def test_a_write_applied_before_the_expiry_is_proposed_renews_the_session() -> None:
     """Found by simulation: a write was applied, its touch had not been relayed yet, and the lease had just run out."""
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect(timeout_ms=4_000)

@@ -89,7 +89,7 @@ def test_watches_are_restored_whether_they_come_before_or_after_the_credentials(
 
 
 @in_loop
-async def test_what_waits_for_a_sign_in_is_bounded_and_stays_out_of_the_log():
+async def test_requests_queued_behind_a_sign_in_are_bounded_and_stay_out_of_the_log():
     cluster = SecuredCluster()
     client = await cluster.client().connect()
     await client.do(*[client.auth(b"digest", b"app:%d" % number) for number in range(100)])

@@ -80,7 +80,7 @@ async def test_a_client_that_goes_meanwhile_is_not_answered_and_does_not_hold_up
 
 
 @in_loop
-async def test_what_goes_meanwhile_does_not_count() -> None:
+async def test_znodes_deleted_during_a_count_are_not_counted() -> None:
     driver = kit.Driver()
     client = driver.client()
     names = [b"/a", *[b"/a/%d" % n for n in range(20)]]

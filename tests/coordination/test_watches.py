@@ -174,7 +174,7 @@ async def test_a_watch_fires_once_and_one_event_is_enough_for_two_watches() -> N
 
 
 @in_loop
-async def test_deletion_tells_the_node_once_and_the_parent() -> None:
+async def test_a_deletion_fires_one_event_for_the_znode_and_one_for_its_parent() -> None:
     cluster = FakeCluster().start()
     watcher, writer = await RawClient(cluster).connect(), await RawClient(cluster).connect()
     await writer.do(writer.create(b"/a"), writer.create(b"/a/b"))

@@ -35,7 +35,7 @@ async def test_requests_may_come_byte_by_byte_or_all_at_once(play):
 
 
 @story(nodes=1)
-async def test_framing_that_lies_is_refused_and_leaves_nothing(play):
+async def test_invalid_http_framing_is_rejected_and_creates_no_file(play):
     for request in (
         PUT + b"Content-Length: -1\r\n\r\n",
         PUT + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nab",
@@ -84,7 +84,7 @@ async def test_pages_of_other_sites_are_refused(play):
 
 
 @story(nodes=1, trusted=[])
-async def test_a_name_from_another_machine_is_not_believed(play):
+async def test_a_user_name_from_an_untrusted_address_is_rejected(play):
     assert "loopback only" in (await play.request("PUT", "/d", "MKDIRS")).json["message"]
     assert b"/user/dr.who" in await said(play, b"GET /webhdfs/v1?op=GETHOMEDIRECTORY HTTP/1.0\r\n\r\n")
 

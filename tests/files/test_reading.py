@@ -19,7 +19,7 @@ async def test_a_scan_that_meets_damage_continues_from_that_byte_with_another_re
 
 
 @story()
-async def test_what_was_read_does_not_wait_for_the_garbage_collector(play):
+async def test_read_buffers_are_freed_without_the_garbage_collector(play):
     await play.put("/f", data(4 * BLOCK), replication=1)
     gc.collect()
     gc.set_debug(gc.DEBUG_SAVEALL)

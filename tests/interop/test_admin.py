@@ -91,7 +91,7 @@ def test_an_admin_command_has_the_keys_of_zookeeper(cluster: ProcessCluster, com
         assert found["error"] is None and set(KEYS[command].split()) <= found.keys()
 
 
-def test_what_the_commands_say(cluster: ProcessCluster, connect: Callable[..., KazooClient]) -> None:
+def test_admin_commands_report_the_state_of_the_server(cluster: ProcessCluster, connect: Callable[..., KazooClient]) -> None:
     leader = cluster[cluster.leader()]
     zookeeper = connect(leader, timeout_s=15.0)
     zookeeper.create("/admin", b"", ephemeral=True)

@@ -203,7 +203,7 @@ def test_an_unknown_opcode_is_unimplemented_and_harms_nobody(pair: Pair, op: Op)
 
 @pytest.mark.parametrize("opcode", [-10, 20])
 @pytest.mark.full
-def test_what_only_servers_send_is_refused(pair: Pair, opcode: int) -> None:
+def test_server_internal_opcodes_are_rejected_from_clients(pair: Pair, opcode: int) -> None:
     """createSession and deleteContainer are ZooKeeper's own business: no client may ask for them."""
     session, op = RawSession(pair.ours[1].endpoint), Op(f"op{opcode}", (b"",))
     assert send_request(session, op).error == -6 and send_request(session, Op("exists", (b"/", False))).error == 0

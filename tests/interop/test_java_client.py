@@ -73,7 +73,7 @@ def test_its_command_line_creates_reads_changes_and_lists(cluster: ProcessCluste
     assert "[numbered-0000000002]" in left, "the ephemeral node went with its session, the other was deleted"
 
 
-def test_its_api_does_what_its_documentation_says(cluster: ProcessCluster, release: str) -> None:
+def test_the_java_client_api_behaves_as_documented(cluster: ProcessCluster, release: str) -> None:
     if not has_java_compiler():
         pytest.skip("no java compiler, so no program on zookeeper's API")
     printed = java(release, str(PROGRAM), cluster.hosts)

@@ -38,7 +38,7 @@ def attended(leader: ClusterNode, node: ClusterNode) -> bool:
     return bool(engine.lead.peers[node.number].has_waiters)
 
 
-def test_a_leader_knows_where_nobody_waits_and_what_it_does_not_say_comes_with_a_heartbeat() -> None:
+def test_a_follower_without_waiting_clients_learns_of_commits_from_heartbeats() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         watchers = idle_followers(cluster)
         cluster.start()
@@ -64,7 +64,7 @@ def test_a_leader_knows_where_nobody_waits_and_what_it_does_not_say_comes_with_a
     in_simulation(scenario)
 
 
-def test_the_first_who_asks_at_an_idle_node_is_not_kept_waiting() -> None:
+def test_the_first_write_at_an_idle_follower_does_not_wait_for_a_heartbeat() -> None:
     """Whatever the heartbeats that are on their way say of it: an answer of before it asked must not come behind its question."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -117,7 +117,7 @@ def test_an_answer_of_the_same_turn_does_not_come_behind_the_question() -> None:
     in_simulation(scenario)
 
 
-def test_what_comes_before_a_leader_is_settled_is_proposed_when_it_is() -> None:
+def test_commands_forwarded_to_an_unsettled_leader_are_proposed_as_soon_as_it_settles() -> None:
     """Not at its next tick: clients that were held wait for it after every fail-over."""
 
     class Hasty(Watcher):

@@ -91,7 +91,7 @@ def follow(node: ClusterNode, producers: Producers) -> SteppingLog:
     return SteppingLog(node.env, "log.sock", machines, log=silent, fatal=node.fatal.append, **options)
 
 
-def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
+def test_a_process_bound_to_a_lock_is_notified_of_its_release() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         node, clients = await start(cluster), Clients(cluster)
         await clients.begin()

@@ -51,7 +51,7 @@ def test_frames_come_whole_in_any_pieces_and_keep_their_memory(seed: int) -> Non
         (b"".join(frame(99, b"x")), "unknown type 99"),  # type: ignore[arg-type]
     ],
 )
-def test_what_is_no_frame_is_refused_before_it_gets_memory(data: bytes, why: str) -> None:
+def test_an_invalid_frame_is_rejected_before_memory_is_allocated(data: bytes, why: str) -> None:
     for size_max in (1, 100):
         with pytest.raises(PeerError, match=why):
             Reader().read(data, size_max)

@@ -30,7 +30,7 @@ HINT = "if a majority has permanently lost its data, run `loggos recover` on a n
 
 
 @pytest.mark.parametrize("seed", range(1, 9))
-def test_a_wiped_node_among_strangers_finds_its_own_cluster_and_hears_no_other(seed: int) -> None:
+def test_a_wiped_node_rejoins_its_own_cluster_and_ignores_a_foreign_node(seed: int) -> None:
     """A client that it let in while it knew of no cluster, it does not keep."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -79,7 +79,7 @@ def test_nobody_begins_a_cluster_over_a_node_that_lost_its_identity(how: str) ->
     in_simulation(scenario)
 
 
-def test_a_cluster_of_two_cannot_take_back_who_lost_its_identity_and_says_so() -> None:
+def test_a_cluster_of_two_logs_why_it_cannot_readmit_a_node_with_a_damaged_identity() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         cluster.parts = replace(cluster.parts, journal=OlderJournal)
         await began(cluster)

@@ -160,7 +160,7 @@ BAD: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_cannot_be_used_is_said_in_one_line(name: str) -> None:
+def test_an_invalid_configuration_gives_a_one_line_error(name: str) -> None:
     data, why = BAD[name]
     with pytest.raises(ConfigError, match=why) as caught:
         from_dict(data, "node.toml")
@@ -214,7 +214,7 @@ def test_a_data_service_has_a_section_of_its_own_where_the_release_knows_it() ->
         from_dict(changed(place={}))
 
 
-def test_without_a_host_a_node_listens_where_the_others_look_for_it(tmp_path: Path) -> None:
+def test_the_listen_host_defaults_to_the_host_of_the_peer_address(tmp_path: Path) -> None:
     """It would be waited for in vain at a public address if it listened on loopback."""
     text = 'id = 2\ndata = "d"\ninsecure = true\n[voters]\n1 = "192.0.2.1:2185"\n2 = "192.0.2.2:2185"\n'
     assert load(write(tmp_path, text)).host == "192.0.2.2"
@@ -249,7 +249,7 @@ def test_whether_a_node_can_be_reached_where_it_listens(host: str, at: str, expe
     assert may_be_reached(host, at) is expected
 
 
-def test_a_public_address_is_for_who_says_so(tmp_path: Path) -> None:
+def test_a_public_address_without_security_requires_the_insecure_option(tmp_path: Path) -> None:
     text = 'id = 1\ndata = "d"\nhost = "10.0.0.1"\n[voters]\n1 = "10.0.0.1:2185"\n'
     with pytest.raises(ConfigError, match="public"):
         load(write(tmp_path, text))

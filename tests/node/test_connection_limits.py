@@ -43,7 +43,7 @@ def test_the_usual_limit_has_room_for_hundreds_of_clients() -> None:
 
 
 @pytest.mark.parametrize("descriptors", [0, 64, 170])
-def test_a_process_without_room_for_clients_is_informed_what_it_needs(descriptors: int) -> None:
+def test_a_descriptor_limit_that_is_too_low_is_reported_with_the_required_minimum(descriptors: int) -> None:
     with pytest.raises(ConfigError, match=rf"limit is {descriptors}, but .* 2 peers needs (\d+), and") as found:
         connection_limits(descriptors, 2)
     needed = int(str(found.value).partition(" needs ")[2].partition(",")[0])
@@ -60,7 +60,7 @@ def test_services_of_a_data_process_share_what_there_is() -> None:
 
 
 @pytest.mark.parametrize("limit", [256, 1_024, 20_000])
-def test_open_files_of_partitions_leave_their_clients_room(limit: int) -> None:
+def test_open_partition_files_leave_enough_descriptors_for_clients(limit: int) -> None:
     env = SimpleNamespace(descriptors=lambda: (30, limit))
     files = StreamsNodeService.files_max(cast(Environment, env))
     clients = data_process_limits(limit, {"streams": StreamsNodeService.CONNECTIONS_MAX}, files)["streams"]

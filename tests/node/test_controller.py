@@ -107,7 +107,7 @@ def test_the_leader_alone_decides_and_each_thing_once(count: int) -> None:
     in_simulation(scenario)
 
 
-def test_what_a_lost_node_led_is_decided_in_as_many_rounds_as_it_takes_one_right_after_another() -> None:
+def test_the_controller_clears_a_large_backlog_without_pausing_between_rounds() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()
@@ -137,7 +137,7 @@ class Flood(BaseLogListener):
             self.refusals += 1
 
 
-def test_what_it_decides_is_taken_though_the_log_has_no_room_for_others() -> None:
+def test_controller_commands_are_accepted_while_the_log_is_overloaded() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         floods: dict[int, Flood] = {}
@@ -171,7 +171,7 @@ class Deaf:
         self.taken.append(command)
 
 
-def test_what_was_lost_is_decided_again() -> None:
+def test_the_controller_proposes_a_command_again_after_an_interruption() -> None:
     """By a node that lost its lead and has it again, say."""
     with SimEnvironment(1) as env:
 
@@ -192,7 +192,7 @@ def test_what_was_lost_is_decided_again() -> None:
         assert not env.failures
 
 
-def test_it_looks_again_when_it_said_so_though_nobody_writes() -> None:
+def test_the_controller_wakes_at_its_deadline_on_an_idle_log() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         deciding = Deciding(cluster)
         cluster.start()

@@ -46,7 +46,7 @@ class Volume:
         (900 << 20, True, "900 MiB are free.*quota.*inodes"),
     ],
 )
-def test_what_there_is_too_little_of(free_bytes: int, finds_no_room: bool, reported: str) -> None:
+def test_the_disk_monitor_describes_the_shortage(free_bytes: int, finds_no_room: bool, reported: str) -> None:
     async def program() -> None:
         owner = Owner(finds_no_room)
         watch = DiskSpaceMonitor(cast(Disk, Volume(free_bytes)), owner, HostClock(), 64 << 20, NodeId(1), votes=True)

@@ -215,7 +215,7 @@ class Held(Replica):
             super()._apply(committed)
 
 
-def test_a_node_that_has_not_applied_what_was_there_does_not_tell_its_levels() -> None:
+def test_a_node_does_not_advertise_its_feature_levels_until_it_has_caught_up() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         run_release(cluster, NextRegistry, 1, 2)
         cluster.start()
@@ -476,7 +476,7 @@ def test_a_snapshot_carries_the_level() -> None:
 
 
 @pytest.mark.parametrize("registry", [NextRegistry, LastRegistry])
-def test_what_was_stamped_lower_comes_under_the_rules_in_force(registry: type[StateMachineRegistry]) -> None:
+def test_a_batch_with_a_lower_feature_level_is_applied_at_the_active_level(registry: type[StateMachineRegistry]) -> None:
     it = made(registry)
     for slot, stamped in ((1, NEXT), (2, NEWEST_LEVEL), (3, NEXT)):
         it.apply(Slot(slot), batch(stamped, b"a=1"))
@@ -484,7 +484,7 @@ def test_what_was_stamped_lower_comes_under_the_rules_in_force(registry: type[St
 
 
 @pytest.mark.parametrize("level", [NO_LEVEL, NEWEST_LEVEL - 1, NEXT])
-def test_what_is_refused_leaves_no_trace(level: int) -> None:
+def test_a_batch_with_an_unsupported_feature_level_changes_no_state(level: int) -> None:
     it = made(ThisRegistry)
     before = it.full_digest()
     with pytest.raises(ConfigError, match=f"the entry in slot 1 has feature level {level}"):

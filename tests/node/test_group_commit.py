@@ -34,7 +34,7 @@ async def with_one_in_flight(cluster: MemberCluster) -> ClusterNode:
     return leader
 
 
-def test_what_waits_behind_a_slot_in_flight_leaves_together() -> None:
+def test_commands_queued_behind_an_in_flight_slot_form_one_batch() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         leader = await with_one_in_flight(cluster)
         slot = leader.replica.registry.slot

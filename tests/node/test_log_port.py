@@ -235,7 +235,7 @@ def test_too_much_is_refused_whole_and_later_taken(run: Run) -> None:
     run(scenario)
 
 
-def test_a_proposer_that_was_refused_is_informed_when_there_is_room(run: Run) -> None:
+def test_a_rejected_proposer_is_notified_when_the_log_is_writable_again(run: Run) -> None:
     async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         service = roles(services)[1]
         reported: list[int] = []
@@ -257,7 +257,7 @@ def test_a_proposer_that_was_refused_is_informed_when_there_is_room(run: Run) ->
     run(scenario)
 
 
-def test_a_command_that_comes_after_its_end_does_nothing_and_its_service_hears_of_it(run: Run) -> None:
+def test_an_expired_command_is_not_applied_and_its_proposer_is_notified(run: Run) -> None:
     async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         service, other = roles(services)[1:]
 
@@ -301,7 +301,7 @@ def test_the_fate_of_what_was_out_is_unknown_when_the_leader_is_lost(run: Run) -
     run(scenario)
 
 
-def test_what_waits_for_a_leader_goes_to_the_next_one(run: Run) -> None:
+def test_commands_proposed_during_an_election_go_to_the_next_leader(run: Run) -> None:
     async def scenario(cluster: MemberCluster, services: list[Service]) -> None:
         leading, one, two = roles(services)
         await cluster.stop(leading.node.number)

@@ -248,7 +248,7 @@ def settle(engine: Paxos) -> tuple[list[int], list[Message]]:
     return slots, said
 
 
-def test_under_pressure_nothing_new_is_accepted_and_nothing_false_is_said() -> None:
+def test_a_follower_under_backpressure_neither_accepts_nor_acknowledges_new_entries() -> None:
     engine = follower()
     engine.step(NodeId(2), INCARNATION, Accept(BALLOT, (entry(1), entry(2)), Slot(0)))
     assert settle(engine)[0] == [1, 2]
@@ -325,7 +325,7 @@ def calm(cluster: MemberCluster) -> None:
         host.device.faults.reset()
 
 
-def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
+def test_a_leader_low_on_disk_space_yields_to_a_node_with_free_space() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
@@ -341,7 +341,7 @@ def test_a_leader_below_the_reserve_makes_way_for_one_with_room() -> None:
     in_simulation(scenario)
 
 
-def test_the_only_voter_with_room_soon_leads_and_continues() -> None:
+def test_the_only_voter_with_free_space_becomes_and_stays_the_leader() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()
@@ -357,7 +357,7 @@ def test_the_only_voter_with_room_soon_leads_and_continues() -> None:
     in_simulation(scenario)
 
 
-def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapshots_are_made() -> None:
+def test_a_full_cluster_takes_snapshots_and_rejects_writes_until_space_is_free() -> None:
     """What the cluster itself writes, sessions that come and go, continues: its log takes what it is given."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -389,7 +389,7 @@ def test_without_room_anywhere_all_nodes_refuse_writes_until_there_is_and_snapsh
     in_simulation(scenario)
 
 
-def test_a_full_cluster_lives_on_the_room_that_its_snapshots_free() -> None:
+def test_a_full_cluster_keeps_committing_in_the_space_that_snapshots_free() -> None:
     """Sessions come and go for ever, though not even a segment of the journal would find room."""
 
     async def scenario(cluster: MemberCluster) -> None:

@@ -148,14 +148,14 @@ def test_a_single_command_larger_than_the_bound_is_taken_alone() -> None:
         outbox.put(7, b"")
 
 
-def test_what_a_leader_queued_is_given_up_though_nothing_was_sent() -> None:
+def test_an_interruption_can_discard_queued_commands_that_were_never_sent() -> None:
     outbox = Outbox(ME, 5)
     outbox.put(7, b"expire")
     assert outbox.interrupt(queued_too=True) and not outbox.queue and outbox.epoch == 6
     assert not outbox.interrupt(queued_too=True), "nothing waits any more"
 
 
-def test_room_comes_back_with_outcomes_and_with_interruptions() -> None:
+def test_outcomes_and_interruptions_free_outbox_capacity() -> None:
     outbox = Outbox(ME, 0, 100)
     for _ in range(50):
         outbox.put(7, b"x" * 80)

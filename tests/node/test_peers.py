@@ -38,7 +38,7 @@ def link(node: ClusterNode, peer: ClusterNode) -> PeerLink:
 
 
 @pytest.mark.parametrize("away_s", [3.3, 5.0, 8.0])
-def test_after_a_power_loss_a_voter_hears_the_leader_at_once(away_s: float) -> None:
+def test_a_voter_reconnects_to_the_leader_promptly_after_a_power_loss(away_s: float) -> None:
     """The survivors' connections to its old life do not break: TCP backs off, and would try again too late."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -147,7 +147,7 @@ def test_after_a_partition_that_swallows_packets_all_are_connected_within_a_dial
 
 
 @pytest.mark.parametrize("away_s", [37.0, 37.3, 37.6, 37.9])
-def test_a_machine_that_is_back_is_dialled_as_soon_as_it_is_heard(away_s: float) -> None:
+def test_peers_redial_a_restarted_node_as_soon_as_it_contacts_them(away_s: float) -> None:
     """Whatever attempt to dial it is under way: the packet that it waits for is lost."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -221,7 +221,7 @@ class Silent(asyncio.Protocol):
         self.asked += decode_hello(body).requests_hello
 
 
-def test_a_peer_is_asked_for_its_hello_until_it_says_it() -> None:
+def test_the_hello_is_retried_until_the_peer_responds() -> None:
     with SimEnvironment(1) as env:
         one, two, peer = env.host("one"), env.host("two"), Silent()
 

@@ -301,7 +301,7 @@ def test_a_follower_that_needs_all_is_notified_of_everything() -> None:
     assert reported.received == [("applied", 3), ("applied", 4), ("done", 4)]
 
 
-def test_it_is_asked_again_whenever_it_was_notified() -> None:
+def test_the_fast_path_is_reconsidered_after_each_listener_callback() -> None:
     reported = RecordingFollower()
     reported.then_all = True
     registry, session = registry_with(reported)
@@ -312,7 +312,7 @@ def test_it_is_asked_again_whenever_it_was_notified() -> None:
     assert reported.received[4:] == [("applied", 7), ("plainly", 9), ("done", 9)]
 
 
-def test_the_plain_way_stays_where_another_machine_hears_of_coordination() -> None:
+def test_the_fast_path_is_used_when_another_machine_consumes_coordination_events() -> None:
     """What is plainest makes no events."""
     reported = RecordingFollower()
     hearer = Echo()

@@ -78,7 +78,7 @@ def test_a_broken_connection_interrupts_then_restores() -> None:
     in_simulation(scenario, voters=1)
 
 
-def test_what_was_not_sent_when_the_connection_broke_is_sent_on_the_next() -> None:
+def test_requests_made_while_disconnected_are_sent_after_reconnecting() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -166,7 +166,7 @@ def test_a_process_that_joins_under_load_gets_exactly_the_state() -> None:
     in_simulation(scenario, voters=1)
 
 
-def test_what_is_applied_while_the_state_travels_comes_after_it() -> None:
+def test_commands_applied_during_a_state_transfer_are_delivered_after_the_state() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         node = cluster.nodes[1]
@@ -248,7 +248,7 @@ def test_a_process_that_connects_while_an_idle_node_installs_a_snapshot_gets_the
     in_simulation(scenario, voters=1)
 
 
-def test_a_machine_that_listens_hears_the_others_over_the_socket() -> None:
+def test_a_remote_state_machine_receives_the_events_of_other_machines() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         cluster.machines = lambda number: [Ledger(), Echo()]
         cluster.serves = [LEDGER, ECHO]
@@ -351,7 +351,7 @@ def test_credit_bounds_what_one_process_has_out() -> None:
     in_simulation(scenario, voters=1)
 
 
-def test_what_the_log_cannot_take_yet_waits_in_the_control_process() -> None:
+def test_the_control_process_queues_commands_in_order_while_the_outbox_is_full() -> None:
     """The node's own bound is full: the process's commands are held, in order, and none is lost."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -372,7 +372,7 @@ def test_what_the_log_cannot_take_yet_waits_in_the_control_process() -> None:
     in_simulation(scenario, voters=1)
 
 
-def test_what_was_given_up_is_nobodys_any_more() -> None:
+def test_a_state_resend_drops_queued_commands_and_the_replies_to_pending_ones() -> None:
     """The state comes again while commands are with the log and others are held: the held ones are dropped, the others' outcomes
     belong to nobody, and the connection continues."""
 
@@ -401,7 +401,7 @@ def test_what_was_given_up_is_nobodys_any_more() -> None:
     in_simulation(scenario, voters=1)
 
 
-def test_what_was_proposed_under_a_lead_that_has_ended_goes_to_no_other_leader() -> None:
+def test_commands_of_a_deposed_leader_are_not_forwarded_to_its_successor() -> None:
     """What a process still had to send, and what was on its way, when its node ceased to lead (rule 13)."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -544,7 +544,7 @@ def test_a_hostile_connection_is_closed_with_a_word_and_harms_nobody(name: str) 
     in_simulation(scenario, voters=1)
 
 
-def test_a_connection_that_says_nothing_is_closed() -> None:
+def test_a_connection_that_sends_no_open_frame_is_closed() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         await one_node(cluster)
         raw = Raw()

@@ -226,7 +226,7 @@ def test_without_a_leader_a_node_takes_a_bounded_amount() -> None:
     in_simulation(scenario)
 
 
-def test_commands_that_only_look_like_runs_are_refused_by_a_leader() -> None:
+def test_a_leader_rejects_malformed_forwarded_commands() -> None:
     """A follower of another version, or a broken one: its forward is not proposed, and it is notified."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -266,7 +266,7 @@ def test_a_refused_forward_is_an_unknown_fate_for_its_sender() -> None:
     in_simulation(scenario)
 
 
-def test_what_waited_for_the_disk_is_proposed_in_the_turn_after_its_relief() -> None:
+def test_queued_commands_are_proposed_as_soon_as_backpressure_ends() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         cluster.start()
         leader = await cluster.until_led()

@@ -521,7 +521,7 @@ def test_a_learner_added_after_the_first_snapshot_is_supplied() -> None:
 
 
 @pytest.mark.parametrize("gone", ["stopped", "damaged"])
-def test_nodes_say_why_nobody_leads(gone: str) -> None:
+def test_nodes_log_why_there_is_no_leader(gone: str) -> None:
     async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         for _ in range(5):
@@ -548,7 +548,7 @@ def test_nodes_say_why_nobody_leads(gone: str) -> None:
     in_simulation(scenario)
 
 
-def test_a_node_says_which_peers_are_connected_and_hang() -> None:
+def test_a_node_logs_which_peers_are_connected_but_unresponsive() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         await began(cluster)
         for number in (1, 2):

@@ -132,7 +132,7 @@ def hearers(*machines: int, **attributes: Any) -> tuple[StateMachineRegistry, li
     return StateMachineRegistry([*made, Ledger()], lambda origin, epoch: False), received
 
 
-def test_events_are_heard_at_the_index_of_their_command_in_the_order_of_machines_before_followers() -> None:
+def test_events_carry_their_commands_index_and_reach_machines_in_id_order_before_listeners() -> None:
     made, received = hearers(12, 3, 9)
     reported: list[Any] = []
 
@@ -164,7 +164,7 @@ def test_followers_are_not_notified_of_events_that_changed_nothing() -> None:
     assert received and not reported
 
 
-def test_events_are_made_only_where_another_machine_hears_them() -> None:
+def test_events_are_created_only_if_another_machine_consumes_them() -> None:
     class Silent(Ledger):
         def events(self, outcome: Any, kinds: Any) -> list[Event]:
             raise AssertionError("nobody hears")
@@ -187,7 +187,7 @@ def later() -> Any:
     return type("Later", (Subscriber,), {"LEVEL": OLDEST_LEVEL + 1, "received_by_all": []})()
 
 
-def test_a_machine_is_shut_and_hears_nothing_until_its_level_is_in_force() -> None:
+def test_a_machine_is_inactive_and_gets_no_events_below_its_feature_level() -> None:
     machine = later()
     made = TwoLevels([Ledger(), machine], lambda origin, epoch: False)
     assert made.active == {LEDGER} and made.inactive == {ECHO: OLDEST_LEVEL + 1}

@@ -15,7 +15,7 @@ def test_a_large_volume_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("volume_bytes", [16 * MIB, 64 * MIB, 200 * MIB])
-def test_on_a_small_one_three_nodes_find_room_for_journals_and_reserve(volume_bytes: int) -> None:
+def test_the_journals_of_three_nodes_and_the_reserve_fit_on_a_small_volume(volume_bytes: int) -> None:
     sizes = fit_to_volume(StorageSizes(), volume_bytes, "data")
     journal_bytes = 2 * sizes.snapshot_journal_bytes + 3 * sizes.segment_bytes
     assert 3 * journal_bytes + sizes.disk_reserve_bytes < volume_bytes
@@ -26,7 +26,7 @@ def test_one_that_is_too_small_is_refused_in_words_that_help() -> None:
         fit_to_volume(StorageSizes(), 8 * MIB, "/data")
 
 
-def test_a_new_node_needs_room_to_begin() -> None:
+def test_a_new_node_requires_a_minimum_of_free_space() -> None:
     check_free_space(8 * MIB, "/data")
     with pytest.raises(OutOfSpaceError, match=r"3 MiB are free for the data directory /data, .*: free space"):
         check_free_space(4 * MIB - 1, "/data")

@@ -72,7 +72,7 @@ def test_a_new_leaders_clock_continues_from_what_it_adopted() -> None:
     in_simulation(scenario)
 
 
-def test_a_follower_that_is_not_heard_interrupts_and_is_notified_of_no_leader() -> None:
+def test_a_follower_that_cannot_reach_the_leader_interrupts_proposals_and_reports_no_leader() -> None:
     async def scenario(cluster: MemberCluster) -> None:
         watchers = clocked(cluster)
         cluster.start()
@@ -101,7 +101,7 @@ def test_a_follower_that_is_not_heard_interrupts_and_is_notified_of_no_leader() 
     in_simulation(scenario)
 
 
-def test_what_is_on_its_way_is_not_given_up_before_another_leads() -> None:
+def test_in_flight_proposals_are_not_interrupted_until_another_leader_is_known() -> None:
     """A leader that steps down and leads again at once has chosen what it had proposed: nobody is interrupted meanwhile."""
 
     async def scenario(cluster: MemberCluster) -> None:

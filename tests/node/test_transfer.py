@@ -266,7 +266,7 @@ class FineLedger(Ledger):
     slice_items = 1
 
 
-def test_a_snapshot_says_of_itself_where_the_state_in_it_stood_not_where_the_log_is_when_it_ends() -> None:
+def test_snapshot_metadata_has_the_log_position_at_which_the_snapshot_began() -> None:
     """By that a node starts again: with a later place the entries in between would never be applied."""
 
     async def scenario(cluster: MemberCluster) -> None:
@@ -313,7 +313,7 @@ def test_a_cluster_that_is_restarted_again_and_again_makes_snapshots_all_the_sam
     in_simulation(scenario)
 
 
-def test_what_a_node_waits_for_is_unknown_when_a_snapshot_takes_its_place() -> None:
+def test_installing_a_snapshot_interrupts_pending_proposals() -> None:
     """Its commands may lie among the entries that it never sees: it is notified, and its outbox is whole again."""
 
     async def scenario(cluster: MemberCluster) -> None:

@@ -25,7 +25,7 @@ def like(other: Identity | None) -> tuple[object, ...]:
     return (other.cluster, other.node, other.incarnation, list(other.voters), other.has_journal, other.is_lost, other.cluster_id)
 
 
-def test_what_is_written_is_loaded_after_a_power_cut() -> None:
+def test_the_identity_survives_a_power_cut() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         assert await identity.load(disk) is None
@@ -53,7 +53,7 @@ def whole(text: bytes) -> bytes:
         (whole(b'{"else":true,"format":4,'), ConfigError, "newer than 3"),
     ],
 )
-def test_what_cannot_be_read_is_reported_in_one_line(data: bytes, error: type[Exception], message: str) -> None:
+def test_an_unreadable_identity_file_gives_a_one_line_error(data: bytes, error: type[Exception], message: str) -> None:
     """Damage, but for a newer version, which the user can repair."""
 
     async def main() -> None:

@@ -47,7 +47,7 @@ def test_a_fresh_journal_is_empty_and_says_so() -> None:
     asyncio.run(main())
 
 
-def test_what_was_persisted_survives_a_power_cut_latest_per_slot() -> None:
+def test_the_latest_persisted_entry_of_each_slot_survives_a_power_cut() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         journal = (await reopen(disk)).journal
@@ -192,7 +192,7 @@ def test_removal_beside_persists_keeps_both() -> None:
     asyncio.run(main())
 
 
-def test_nothing_is_removed_before_a_later_batch_says_that_it_may_be_missing() -> None:
+def test_a_segment_is_removed_only_after_its_removal_is_durably_recorded() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         journal = (await reopen(disk)).journal
@@ -293,7 +293,7 @@ async def waits_for_room(journal: Journal) -> None:
         await asyncio.sleep(0)
 
 
-def test_where_overwriting_needs_room_a_batch_waits_for_it_and_is_written_whole() -> None:
+def test_a_batch_on_a_full_copy_on_write_disk_waits_for_space_and_stays_atomic() -> None:
     """btrfs and ZFS. Half of it may have found its place."""
 
     async def main(seed: int | None) -> None:
@@ -320,7 +320,7 @@ def test_where_overwriting_needs_room_a_batch_waits_for_it_and_is_written_whole(
         asyncio.run(main(seed))
 
 
-def test_a_journal_that_waits_for_room_can_be_closed_and_one_without_room_does_not_open() -> None:
+def test_a_journal_on_a_full_disk_can_be_closed_but_not_opened() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         journal = (await reopen(disk)).journal

@@ -28,7 +28,7 @@ from tests.storage.test_survivors import (
 )
 
 
-def test_what_is_left_of_a_torn_batch_does_not_lie_behind_the_batches_that_follow() -> None:
+def test_recovery_erases_a_torn_batch_before_later_batches_are_written() -> None:
     """A record in it may be valid, of a batch number that is given again."""
 
     async def main() -> None:
@@ -100,7 +100,7 @@ def test_zeros_go_exactly_where_they_should() -> None:
     asyncio.run(main())
 
 
-def test_a_new_file_for_which_there_is_no_room_is_gone_again() -> None:
+def test_a_new_file_is_removed_if_the_disk_is_full() -> None:
     async def main() -> None:
         disk = CountingDisk()
         disk.free = 10
@@ -123,7 +123,7 @@ def test_a_node_may_stop_before_it_awaits_a_write(size_bytes: int) -> None:
     asyncio.run(main())
 
 
-def test_a_first_journal_for_which_there_is_no_room_does_not_begin() -> None:
+def test_creating_a_journal_fails_on_a_full_disk_and_can_be_retried() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         disk.free = SEGMENT_BYTES // 2

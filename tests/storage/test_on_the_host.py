@@ -19,7 +19,7 @@ from tests.storage.test_journal import SEGMENT_BYTES, entry, state
 OURS = Identity(cluster="main", node=NodeId(1), incarnation=Incarnation(1), voters=[1])
 
 
-def test_a_life_on_a_real_disk(tmp_path: Path) -> None:
+def test_write_recovery_and_repair_on_a_real_disk(tmp_path: Path) -> None:
     async def write() -> None:
         disk = HostDisk(tmp_path, asyncio.get_running_loop())
         await identity.write(disk, OURS)

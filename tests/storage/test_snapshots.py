@@ -55,7 +55,7 @@ def test_an_empty_snapshot_is_one() -> None:
     asyncio.run(main())
 
 
-def test_two_are_kept_and_the_older_says_what_the_journal_may_forget() -> None:
+def test_two_snapshots_are_kept_and_the_older_bounds_journal_truncation() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         store = await SnapshotStore.open(disk)
@@ -71,7 +71,7 @@ def test_two_are_kept_and_the_older_says_what_the_journal_may_forget() -> None:
     asyncio.run(main())
 
 
-def test_what_a_cleaner_of_temporary_directories_took_is_not_missed() -> None:
+def test_the_store_tolerates_externally_deleted_snapshots() -> None:
     """Neither by the next snapshot, which would have removed it, nor where an older one is there."""
 
     async def main() -> None:
@@ -91,7 +91,7 @@ def test_what_a_cleaner_of_temporary_directories_took_is_not_missed() -> None:
     asyncio.run(main())
 
 
-def test_what_is_not_committed_leaves_nothing() -> None:
+def test_an_uncommitted_snapshot_leaves_no_file() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         store = await SnapshotStore.open(disk)
@@ -185,7 +185,7 @@ def test_torn_at_any_byte_or_grown_is_damage() -> None:
     asyncio.run(main())
 
 
-def test_chunks_of_another_life_of_the_same_slot_do_not_mix() -> None:
+def test_mixed_chunks_of_two_snapshots_of_one_slot_are_detected() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         store = await SnapshotStore.open(disk)

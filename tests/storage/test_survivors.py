@@ -88,7 +88,7 @@ def test_a_torn_tail_ends_at_its_last_byte_that_is_not_zero() -> None:
     assert file_io.end_of_data(bytes(9)) == 0
 
 
-def test_what_is_set_aside_is_durable_in_its_new_place_before_it_is_gone_from_the_old() -> None:
+def test_quarantine_syncs_the_target_directory_before_the_source() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         await (await with_many_segments(disk)).close()

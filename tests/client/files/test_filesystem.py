@@ -95,7 +95,7 @@ def test_closing_while_an_exception_is_handled_keeps_the_file(fs, top):
     assert fs.cat(f"{top}/*") == {f"{top}/f": b"all", f"{top}/report": b"failed"}
 
 
-def test_a_writer_that_is_dropped_says_so_and_leaves_nothing(fs, top, caplog):
+def test_an_unclosed_writer_is_logged_and_creates_no_file(fs, top, caplog):
     fs.open(f"{top}/f", "wb", blocksize=MB).write(DATA)
     assert names(fs, top) == [] and "never closed" in caplog.text
 
@@ -204,7 +204,7 @@ def test_a_listing_of_several_pages_made_by_threads(fs, top):
     assert fs.ls(top) == paths
 
 
-def test_it_is_pickled_and_forked(fs, top):
+def test_the_filesystem_works_after_pickling_and_forking(fs, top):
     def read_often(name):
         assert {fs.cat(f"{top}/{name}") for _ in range(50)} == {name.encode()}
 
@@ -227,7 +227,7 @@ def test_urls_lead_back_to_their_cluster(file_server, top):
 
 
 @pytest.mark.parametrize("address", ["host:port", "a:1,,b:2", "hdfs://a:8020", "a:99999", "http://a:1/elsewhere"])
-def test_what_is_no_address_is_refused_at_once(address):
+def test_an_invalid_address_is_rejected_immediately(address):
     with pytest.raises(ClientError, match="is not an address"):
         LoggosFileSystem(webhdfs=address)
 

@@ -70,6 +70,6 @@ PLANTED = [
 
 
 @pytest.mark.parametrize(("engine", "instance"), PLANTED, ids=[engine.__name__ for engine, _ in PLANTED])
-def test_it_finds_planted_bugs(engine: type[Paxos], instance: ChangeInstance) -> None:
+def test_the_model_checker_finds_planted_bugs(engine: type[Paxos], instance: ChangeInstance) -> None:
     with pytest.raises(Found, match=r"agreement|counting|promises"):
         ChangeExplorer(replace(instance, engine=engine, states_max=10_000)).run()

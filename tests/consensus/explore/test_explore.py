@@ -51,18 +51,18 @@ PLANTED = [
 
 
 @pytest.mark.parametrize(("engine", "crash_node"), PLANTED)
-def test_it_finds_planted_bugs(engine: type[Paxos], crash_node: int) -> None:
+def test_the_model_checker_finds_planted_bugs(engine: type[Paxos], crash_node: int) -> None:
     with pytest.raises(Found, match=r"agreement|two values|counting") as found:
         Explorer(Instance(engine=engine, crash_nodes=(crash_node,))).run()
     assert len(found.value.trace) <= 16, "the trace is a shortest one"
 
 
-def test_it_finds_that_a_leaders_vote_of_another_term_counts() -> None:
+def test_the_model_checker_finds_a_leaders_vote_counted_in_the_wrong_term() -> None:
     with pytest.raises(Found, match=r"agreement|counting"):
         Explorer(replace(RETURNS, engine=planted.LeadersVoteOfAnyBallot)).run()
 
 
-def test_it_finds_that_the_lowest_ballot_wins() -> None:
+def test_the_model_checker_finds_a_proposer_that_adopts_the_lowest_ballot() -> None:
     """Needs three ballots: the third proposer must choose between two values."""
     with pytest.raises(Found, match=r"agreement|two values|counting"):
         Explorer(Instance(engine=planted.LowestBallotWins, stands={1: 2, 2: 1}, crashes=0)).run()

@@ -71,13 +71,13 @@ def test_changes_with_a_wiped_voter_are_safe(instance: ChangeInstance, states_le
     assert explorer.last_chosen >= instance.slots, "the next voters never commit an entry"
 
 
-def test_it_finds_a_vote_that_was_not_persisted() -> None:
+def test_the_model_checker_finds_a_vote_that_was_not_persisted() -> None:
     with pytest.raises(Found, match=r"^election safety") as found:
         explore(replace(VOTER_CRASHES, engine=planted.VoteNotPersisted))
     assert any("node 3 crashes" in action for action in found.value.trace)
 
 
-def test_it_finds_an_earlier_terms_entry_committed_by_counting() -> None:
+def test_the_model_checker_finds_an_earlier_terms_entry_committed_by_counting() -> None:
     with pytest.raises(Found, match=r"^leader completeness: node 3"):
         explore(replace(raft.FIGURE_3_7, engine=planted.CommitsEarlierTermByCounting))
 
@@ -107,6 +107,6 @@ PLANTED = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("engine", "instance", "rule"), PLANTED, ids=[engine.__name__ for engine, _, _ in PLANTED])
-def test_it_finds_planted_bugs(engine: type[Raft], instance: Instance, rule: str) -> None:
+def test_the_model_checker_finds_planted_bugs(engine: type[Raft], instance: Instance, rule: str) -> None:
     with pytest.raises(Found, match=f"^{rule}"):
         explore(replace(instance, engine=engine))

@@ -29,6 +29,6 @@ def test_followers_that_count_are_safe(name: str) -> None:
     explore(replace(INSTANCES[name], followers_count=True), states_least=without + 1)
 
 
-def test_it_finds_a_wiped_follower_that_counts_itself() -> None:
+def test_the_model_checker_finds_a_wiped_follower_that_counts_itself() -> None:
     with pytest.raises(Found, match=r"^counting"):
         explore(replace(INSTANCES["readmission"], engine=planted.WipedFollowerCounts, followers_count=True))

@@ -144,7 +144,7 @@ def test_the_content_of_a_private_directory_is_private():
         find(machine, "a/", BOB)
 
 
-def test_what_keeps_a_file_from_being_displaced():
+def test_a_lease_name_conflict_condition_or_quota_prevents_displacing_a_file():
     machine = WithBucket()
     machine.fill(["a", "n" * 242, "taken"])
     machine.do(c.BeginUpload(SUPER, "/bucket/leased", NEW))

@@ -66,7 +66,7 @@ async def test_headers_are_stored_and_overridden_but_never_injected(play):
 
 
 @s3_story()
-async def test_what_is_left_out_gets_501_and_changes_nothing(play):
+async def test_unsupported_features_get_501_and_change_nothing(play):
     await play.ok("PUT", "/box/k?x-id=PutObject", b"kept", {"x-amz-acl": "private", "x-amz-storage-class": "STANDARD"})
     for method in ("GET", "PUT", "DELETE"):
         assert (await play.s3(method, "/box/k?versionId=3")).error == (400, "InvalidArgument")

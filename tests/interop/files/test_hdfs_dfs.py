@@ -92,5 +92,5 @@ def test_ours_does_the_same(with_trash, tmp_path, capsys):
 
 
 @pytest.mark.full
-def test_hadoops_shell_says_the_same_of_hdfs(on_loggos, hdfs, tmp_path):
+def test_hadoops_shell_prints_the_same_for_loggos_and_hdfs(on_loggos, hdfs, tmp_path):
     assert not (found := differences(on_loggos, by_hadoop(hdfs.webhdfs[0].removeprefix("http://"), tmp_path))), found

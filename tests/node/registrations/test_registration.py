@@ -139,7 +139,7 @@ def test_parts_register_serve_and_continue_over_an_election() -> None:
 
 
 @pytest.mark.parametrize("what", ["hangs", "is cut off"])
-def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with_another_epoch(what: str) -> None:
+def test_an_unreachable_data_process_stops_is_fenced_and_returns_with_a_higher_epoch(what: str) -> None:
     async def scenario(cluster: MemberCluster) -> None:
         parted = Parted(cluster)
         await parted.start()
@@ -253,7 +253,7 @@ def test_a_part_whose_process_has_ended_is_fenced_at_once() -> None:
     in_simulation(scenario)
 
 
-def test_what_a_node_ran_before_it_restarted_counts_until_the_next_process_has_its_place() -> None:
+def test_a_registration_survives_a_node_restart_until_another_process_replaces_it() -> None:
     """It may be paused, and not know that its node is gone."""
 
     async def scenario(cluster: MemberCluster) -> None:

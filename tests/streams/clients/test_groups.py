@@ -100,7 +100,7 @@ def test_a_broker_finds_the_topics_that_match_a_pattern_also_later(bench: Bench)
     assert sorted(each.value or b"" for each in reader.read(2)) == [b"", b"-more"]
 
 
-def test_a_group_without_offsets_begins_where_it_says(bench: Bench) -> None:
+def test_a_group_without_offsets_follows_auto_offset_reset(bench: Bench) -> None:
     bench.make()
     producer = bench.producer()
     producer.write(bench.topic, [Record(b"old", partition=0)])

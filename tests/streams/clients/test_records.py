@@ -99,7 +99,7 @@ def test_records_far_from_the_present_are_refused(bench: Bench) -> None:
     assert bench.producer().write(bench.topic, [Record(b"x", partition=0)])[0].offset == 0
 
 
-def test_what_is_deleted_is_gone_and_offsets_continue(bench: Bench) -> None:
+def test_delete_records_advances_the_start_offset_and_keeps_the_end_offset(bench: Bench) -> None:
     bench.make()
     producer = bench.producer()
     producer.write(bench.topic, [Record(b"%d" % number, partition=0) for number in range(10)])

@@ -52,7 +52,7 @@ def test_a_topic_is_made_changed_and_removed(bench: Bench) -> None:
     wait_for(lambda: topic not in admin.topics())
 
 
-def test_what_cannot_be_is_refused(bench: Bench) -> None:
+def test_invalid_admin_requests_get_kafkas_error_codes(bench: Bench) -> None:
     topic, admin = bench.make(3), bench.admin
     assert refusal(lambda: admin.create(topic, 1, {})) == Code.TOPIC_ALREADY_EXISTS
     assert refusal(lambda: admin.create("no/topic", 1, {})) == Code.INVALID_TOPIC_EXCEPTION

@@ -81,7 +81,7 @@ def test_the_next_producer_of_an_id_fences_the_one_before(bench: Bench) -> None:
     assert [each.value for each in bench.reader(settings=COMMITTED).read(1)] == [b"kept"]
 
 
-def test_a_fenced_producer_hears_it_when_it_starts_over(bench: Bench) -> None:
+def test_a_fenced_producer_fails_in_its_next_transaction(bench: Bench) -> None:
     bench.make()
     settings = {"transactional.id": bench.topic}
     first, second = bench.producer(settings), bench.producer(settings)

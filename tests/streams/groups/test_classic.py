@@ -18,7 +18,7 @@ def test_members_join_and_the_leader_shares_out() -> None:
     assert reasons == [f"{a.member} (a at h) joined", f"{b.member} (b at h) joined"]
 
 
-def test_a_member_that_is_silent_is_left_out_and_the_others_hear_of_it() -> None:
+def test_a_member_without_heartbeats_is_removed_and_the_group_rebalances() -> None:
     harness = GroupHarness()
     a, b = harness.two()
     for _ in range(4):
@@ -63,7 +63,7 @@ def test_a_new_coordinator_continues_and_gives_everybody_a_full_session() -> Non
     assert synced is not None and synced.assignment == b"1"
 
 
-def test_a_coordinator_whose_word_the_log_refuses_looks_again() -> None:
+def test_a_stale_coordinator_reloads_the_group_when_its_command_is_rejected() -> None:
     harness = GroupHarness()
     a, b = harness.two()
     late, harness.group = harness.group, harness.coordinator()
@@ -78,7 +78,7 @@ def test_a_coordinator_whose_word_the_log_refuses_looks_again() -> None:
     assert sorted(late.members) == [a.member]
 
 
-def test_what_is_asked_while_the_log_is_slow_waits_for_it() -> None:
+def test_join_requests_wait_for_pending_log_commands() -> None:
     harness = GroupHarness()
     harness.is_slow = True
     assert harness.join("a") is None and harness.join("b") is None
@@ -147,7 +147,7 @@ def test_a_coordinator_that_was_held_up_blames_nobody() -> None:
     assert harness.beat(a) == Code.NONE and len(harness.group.members) == 2
 
 
-def test_sessions_that_end_together_with_a_rebalance_leave_the_group_to_who_joined() -> None:
+def test_sessions_that_expire_at_the_rebalance_timeout_leave_only_the_joined_member() -> None:
     harness = GroupHarness(first_delay_ms=1)
     for name in "ab":
         harness.join(name, rebalance_ms=10_000)

@@ -160,7 +160,7 @@ def test_a_lost_answer_is_asked_for_again_and_a_wrong_epoch_refused() -> None:
     assert harness.request("a", LEAVE_EPOCH).epoch == LEAVE_EPOCH and harness.request("a", 2).error == Code.UNKNOWN_MEMBER_ID
 
 
-def test_offsets_are_committed_by_who_reads_the_partition_even_in_an_earlier_epoch() -> None:
+def test_a_partitions_owner_may_commit_offsets_with_an_earlier_member_epoch() -> None:
     harness = GroupHarness()
     harness.join("a")
     harness.join("b")
@@ -282,7 +282,7 @@ def test_shares_are_what_they_were_made_of() -> None:
 
 
 @pytest.mark.parametrize("is_done", [False, True])
-def test_a_member_that_waits_for_the_log_hears_if_it_refuses(is_done: bool) -> None:
+def test_a_pending_heartbeat_gets_not_coordinator_if_its_command_is_rejected(is_done: bool) -> None:
     harness, received = GroupHarness(), list[HeartbeatResult]()
     joining = ConsumerHeartbeat("a", JOIN_EPOCH, rebalance_ms=1, topics=("t",), owned=())
     harness.group.consumer_heartbeat(harness.now_ms, joining, received.append)

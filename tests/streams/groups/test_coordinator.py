@@ -64,7 +64,7 @@ class Broker:
 
 
 @pytest.mark.parametrize("then", ["leaves", "joins", "asks"])
-def test_what_follows_a_commit_does_not_overtake_it(then: str) -> None:
+def test_later_group_requests_do_not_overtake_an_offset_commit(then: str) -> None:
     async def run() -> None:
         broker = Broker()
         times = {"session_timeout_ms": 60_000, "rebalance_timeout_ms": 60_000}

@@ -31,7 +31,7 @@ def test_whole_names_match_as_with_apache_kafka(pattern: str, places: set[int]) 
 
 
 @pytest.mark.parametrize("pattern", ["(", "a(?=b)", r"(.)\1", "a**", "a{1001}", "(?>a)", r"\u0061", "\ud800", ""])
-def test_what_re2_does_not_know_is_refused(pattern: str) -> None:
+def test_a_pattern_that_is_too_long_or_invalid_in_re2_is_rejected(pattern: str) -> None:
     with pytest.raises(KafkaError) as caught:
         compile_pattern(pattern or "a" * (PATTERN_CHARACTERS_MAX + 1))
     assert caught.value.code == Code.INVALID_REGULAR_EXPRESSION and len(caught.value.reason) > 20
@@ -46,7 +46,7 @@ def test_no_pattern_takes_long(pattern: str) -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(.{0,30}){30}", "(?i)\\pL{200}"])
-def test_what_compiles_to_too_much_is_refused(pattern: str) -> None:
+def test_a_pattern_whose_compiled_form_is_too_large_is_rejected(pattern: str) -> None:
     with pytest.raises(KafkaError, match="too large"):
         compile_pattern(pattern)
 

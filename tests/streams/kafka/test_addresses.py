@@ -58,7 +58,7 @@ def test_a_node_behind_a_forwarded_port_does_not_give_its_own_address_to_the_oth
     assert [end.host for end in found(*parts, came_to="127.0.0.2", host="127.0.0.2")] == ["localhost", "localhost"]
 
 
-def test_brokers_of_several_machines_are_where_they_say() -> None:
+def test_broker_endpoints_have_the_registered_address_and_rack() -> None:
     racked = part(2, "[fd00::2]:9092", place=Location("r2"))
     assert found(part(1, "10.0.0.1:9092"), racked) == [
         BrokerEndpoint(1, "10.0.0.1", 9092, None),
@@ -66,11 +66,11 @@ def test_brokers_of_several_machines_are_where_they_say() -> None:
     ]
 
 
-def test_what_is_advertised_comes_first() -> None:
+def test_the_advertised_address_overrides_the_listen_address() -> None:
     assert found(part(1, "127.0.0.1:9092", "kafka.example:19092")) == [BrokerEndpoint(1, "kafka.example", 19092, None)]
 
 
-def test_a_broker_that_is_gone_is_reported_only_to_those_who_ask() -> None:
+def test_a_fenced_broker_is_listed_only_on_request() -> None:
     gone = part(1, "127.0.0.1:9092", state=RegistrationState.FENCED)
     assert found(gone) == [] and found(gone, fenced=True)[0].is_fenced
 
@@ -113,7 +113,7 @@ def test_an_advertised_host_has_the_port_of_the_listener(advertised: str, at: st
 
 
 @pytest.mark.parametrize("wrong", ["a b", "host:port", "host:0", "http://host"])
-def test_what_is_no_address_is_not_advertised(wrong: str) -> None:
+def test_an_invalid_advertised_address_is_rejected(wrong: str) -> None:
     with pytest.raises(msgspec.ValidationError, match="write a host, or host:port"):
         msgspec.convert({"advertised": wrong}, Section)
 

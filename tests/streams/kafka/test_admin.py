@@ -102,14 +102,14 @@ def test_a_topic_is_made_extended_and_dropped(admin: AdminClient) -> None:
     assert refused(admin.delete_topics(["made"])["made"]).code() == Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_a_topic_is_placed_where_its_maker_says(admin: AdminClient) -> None:
+def test_create_topics_follows_an_explicit_replica_assignment(admin: AdminClient) -> None:
     create(admin, NewTopic("placed", 2, replica_assignment=[[3, 1], [2, 3]])).result()
     assert [[node.id for node in each.replicas] for each in partitions(admin, "placed")] == [[3, 1], [2, 3]]
     wrong = refused(create(admin, NewTopic("misplaced", 1, replica_assignment=[[9]])))
     assert (wrong.code(), wrong.str()) == (Code.INVALID_REPLICA_ASSIGNMENT, "the cluster has no broker 9; it has [1, 2, 3]")
 
 
-def test_what_cannot_be_made_is_refused_with_the_reason(admin: AdminClient) -> None:
+def test_an_invalid_topic_is_rejected_with_the_reason(admin: AdminClient) -> None:
     create(admin, NewTopic("there", 1, 1)).result()
     for topic, code, why in (
         (NewTopic("there", 1, 1), Code.TOPIC_ALREADY_EXISTS, "topic there already exists"),
@@ -217,7 +217,9 @@ def test_brokers_are_given_settings_while_they_run(bootstrap: str, admin: AdminC
         ("1", "min.insync.replicas", "1", Code.INVALID_CONFIG, "can only be set for all brokers: leave the broker id empty"),
     ],
 )
-def test_what_brokers_cannot_set(bootstrap: str, name: str, setting: str, value: str, code: Code, why: str) -> None:
+def test_an_invalid_broker_setting_is_rejected_with_the_reason(
+    bootstrap: str, name: str, setting: str, value: str, code: Code, why: str
+) -> None:
     error, message = alter_config(bootstrap, name, setting, value)
     assert error == code and why in message
 

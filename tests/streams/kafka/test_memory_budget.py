@@ -105,7 +105,7 @@ def test_requests_come_whole_in_whatever_pieces(tmp_path: Path) -> None:
     asyncio.run(run())
 
 
-def test_a_request_takes_what_came_of_it_and_not_what_it_says(tmp_path: Path) -> None:
+def test_a_request_is_charged_for_the_bytes_received_and_not_its_declared_size(tmp_path: Path) -> None:
     async def run() -> None:
         async with serving(tmp_path) as (listener, dial):
             for _ in range(100):
@@ -153,7 +153,7 @@ def test_a_client_that_asks_much_at_once_does_not_hold_up_others(tmp_path: Path)
     asyncio.run(run())
 
 
-def test_a_client_that_never_ends_a_request_makes_way_for_those_who_wait(tmp_path: Path) -> None:
+def test_a_client_with_a_stalled_request_is_evicted_when_others_need_memory(tmp_path: Path) -> None:
     async def run() -> None:
         async with serving(tmp_path, wait_ms=300) as (listener, dial):
             for _ in range(3):

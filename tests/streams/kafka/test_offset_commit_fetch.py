@@ -12,7 +12,7 @@ from loggos.streams.kafka.offset_commit_fetch import _topic_error
 
 
 @pytest.mark.parametrize("version", [1, 3, 7])
-def test_clients_that_look_at_partitions_alone_hear_of_an_error(version: int) -> None:
+def test_offset_fetch_repeats_a_group_error_in_every_partition(version: int) -> None:
     asked, body = SimpleNamespace(name="orders", partition_indexes=[0, 1]), bytearray()
     answer = {"topics": [_topic_error(asked, Code.COORDINATOR_LOAD_IN_PROGRESS)], "error_code": Code.COORDINATOR_LOAD_IN_PROGRESS}
     writer("OffsetFetch", "response", version)(body, answer)

@@ -26,7 +26,7 @@ def serves(servers):
 
 
 @pytest.mark.process
-def test_sessions_may_be_as_short_as_the_broker_says(tmp_path):
+def test_the_minimum_session_timeout_is_configurable(tmp_path):
     with Hasty.running(tmp_path, 1) as brokers:
         wait_for(lambda: serves(brokers.servers), "a broker")
         with Kafka(brokers.servers) as kafka:

@@ -105,7 +105,7 @@ def test_a_newer_question_for_versions_is_answered_in_the_oldest(raw: Raw) -> No
 
 
 @pytest.mark.parametrize("key, version", [(0, 2), (0, 99), (1, 3), (999, 0)])
-def test_what_is_not_offered_ends_the_connection(raw: Raw, key: int, version: int) -> None:
+def test_an_unsupported_api_or_version_closes_the_connection(raw: Raw, key: int, version: int) -> None:
     raw.send(key, version, bytes(20))
     assert raw.receive() is None
 

@@ -244,7 +244,7 @@ def test_a_value_is_removed_even_if_the_rest_compresses_to_more_bytes(log_host):
     log_host.run(program)
 
 
-def test_a_tombstone_takes_a_value_with_it_that_an_older_release_left(log_host):
+def test_compacting_a_tombstone_also_removes_a_stale_value_left_by_an_older_release(log_host):
     async def program(store):
         log = compacted(store)
         put(log, [("a", "1"), ("a", None)])

@@ -83,7 +83,7 @@ def test_a_whole_batch_is_taken(settings: TopicSettings) -> None:
         (batch(attributes=7), Code.UNSUPPORTED_COMPRESSION_TYPE),
     ],
 )
-def test_what_is_wrong_is_refused(wrong: bytes, code: Code) -> None:
+def test_an_invalid_batch_is_rejected_with_its_error_code(wrong: bytes, code: Code) -> None:
     assert refusal(wrong) == code
 
 

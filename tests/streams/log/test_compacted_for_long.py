@@ -71,7 +71,7 @@ def committed(stored, producers):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_what_was_committed_stays_so_for_readers_and_for_replicas_that_copy_it(log_host, seed):
+def test_compaction_preserves_transaction_outcomes_for_consumers_and_followers(log_host, seed):
     async def program(store):
         log, draws, wanted = compacted(store), log_host.env.rng(f"transactions {seed}"), {"filler": "x"}
         for number in range(25):
@@ -150,7 +150,7 @@ def test_merging_does_not_keep_records_from_getting_too_old(log_host):
     log_host.run(program)
 
 
-def test_a_deletion_is_as_old_as_its_first_compaction_through_all_lives(log_host):
+def test_tombstone_retention_counts_from_the_first_compaction_across_restarts(log_host):
     """Until then, readers may have got the value that it deletes."""
 
     def is_there(now_ms):

@@ -28,7 +28,7 @@ def test_blocks_of_lz4_stand_alone_for_javas_clients_refuse_others() -> None:
     assert compress(b"abc" * 100_000, 3)[4] & INDEPENDENT
 
 
-def test_what_unpacks_to_too_much_is_refused() -> None:
+def test_decompression_beyond_the_size_limit_is_rejected() -> None:
     for codec in (1, 2, 3, 4):
         with pytest.raises(CorruptRecordsError):
             decompress(memoryview(compress(bytes(10_000), codec)), codec, 9_000)

@@ -56,7 +56,7 @@ class Way:
         pass
 
 
-def test_what_is_damaged_on_disk_is_not_copied(log_host: LogHost) -> None:
+def test_a_batch_corrupted_on_disk_is_not_replicated(log_host: LogHost) -> None:
     async def program(store: PartitionStore) -> None:
         log, home, ways = store.log(TOPIC, 0), FakeBrokerContext(), [Way(), Way()]
         append(log, bytes(100))
@@ -73,7 +73,7 @@ def test_what_is_damaged_on_disk_is_not_copied(log_host: LogHost) -> None:
     log_host.run(program)
 
 
-def test_what_a_connection_has_damaged_is_not_taken(log_host: LogHost) -> None:
+def test_a_follower_rejects_a_batch_corrupted_in_transit(log_host: LogHost) -> None:
     class Transport:
         is_aborted = False
 
@@ -108,7 +108,7 @@ def test_what_a_connection_has_damaged_is_not_taken(log_host: LogHost) -> None:
 
 
 @pytest.mark.parametrize("length", [-12, 0, (1 << 31) - 1])
-def test_a_length_that_lies_is_found(log_host: LogHost, length: int) -> None:
+def test_a_corrupt_batch_length_is_detected(log_host: LogHost, length: int) -> None:
     async def program(store: PartitionStore) -> None:
         log = store.log(TOPIC, 0)
         for number in range(3):

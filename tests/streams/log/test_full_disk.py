@@ -85,7 +85,7 @@ def test_the_last_of_the_disk_is_not_for_records() -> None:
         log_host.run(program)
 
 
-def test_producers_hear_that_there_is_no_room() -> None:
+def test_producers_get_a_storage_error_while_the_disk_is_full() -> None:
     with SimEnvironment(7) as env:
         log_host = LogHost(env)
 

@@ -50,7 +50,7 @@ class DropsLiveKeys(LogHost):
     STORE = type("Planted", (PartitionStore,), {"COMPACTION": Careless})
 
 
-def test_the_newest_of_each_key_stays_through_all_lives() -> None:
+def test_the_latest_value_of_each_key_survives_restarts() -> None:
     assert {seed: found for seed in SEEDS if (found := lost(seed))} == {}
 
 

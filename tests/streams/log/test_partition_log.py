@@ -53,7 +53,7 @@ def test_a_read_ends_where_it_was_asked_to(log_host: LogHost) -> None:
     log_host.run(program)
 
 
-def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
+def test_batches_above_the_high_watermark_stay_cached_for_followers() -> None:
     async def program(store: PartitionStore) -> None:
         log, safe = store.log(TOPIC, 0), 0
         log.high_watermark = lambda: safe
@@ -75,7 +75,7 @@ def test_what_other_replicas_lack_stays_in_memory_for_them() -> None:
         LogHost(env, recent_bytes=1_000).run(program)
 
 
-def test_the_next_life_finds_what_was_flushed(log_host: LogHost) -> None:
+def test_flushed_batches_and_leader_epochs_survive_a_power_cut(log_host: LogHost) -> None:
     async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 3)
         written = [append(log, b"x" * number, epoch=1 + number // 4) for number in range(10)]
@@ -118,7 +118,7 @@ def test_a_cut_holds_at_once_and_on_disk_before_what_comes_after(log_host: LogHo
     log_host.run(second)
 
 
-def test_what_begins_elsewhere_is_found_there(log_host: LogHost) -> None:
+def test_a_log_reset_to_a_later_offset_survives_a_power_cut(log_host: LogHost) -> None:
     async def first(store: PartitionStore) -> list[bytes]:
         log = store.log(TOPIC, 0)
         for _ in range(5):
@@ -199,7 +199,7 @@ def test_after_a_clean_stop_a_start_reads_no_records(log_host: LogHost) -> None:
     log_host.run(second)
 
 
-def test_what_comes_after_a_stop_is_never_flushed(log_host: LogHost) -> None:
+def test_batches_appended_after_close_are_never_flushed(log_host: LogHost) -> None:
     async def first(store: PartitionStore) -> bytes:
         log = store.log(TOPIC, 0)
         written = append(log)

@@ -88,7 +88,7 @@ def test_each_record_is_looked_at_where_none_may_be_old(codec: int) -> None:
     assert refused(timed(oldest_ms - 5, NOW_MS, packed(LATER), attributes=codec), RECENT) == Code.INVALID_TIMESTAMP
 
 
-def test_what_looking_at_each_takes_is_bounded() -> None:
+def test_timestamp_validation_rejects_a_batch_with_too_many_records() -> None:
     many = CHECKED_RECORDS_MAX + 1
     records = timed(NOW_MS, NOW_MS, bytes(cramjam.zstd.compress(LATER * many)), attributes=4, records=many)
     assert settle(records, TopicSettings()).records == many

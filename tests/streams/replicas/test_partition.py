@@ -78,7 +78,7 @@ def test_a_follower_deletes_nothing_for_what_may_be_cut() -> None:
     assert node.partition.leader_state is not None and node.partition.leader_state.watermark == 2, "it is in sync alone"
 
 
-def test_a_producer_hears_the_time_that_the_log_gave_also_when_it_asks_twice() -> None:
+def test_a_duplicate_batch_gets_the_original_log_append_time() -> None:
     node = Node()
     node.set_in_sync(1, 2)
     node.partition.log.settings = TopicSettings(message_timestamp_type=LOG_APPEND_TIME)
@@ -90,7 +90,7 @@ def test_a_producer_hears_the_time_that_the_log_gave_also_when_it_asks_twice() -
     assert [(each.base, each.time_ms) for each in first + again] == [(0, NOON_MS), (0, NOON_MS)]
 
 
-def test_a_follower_without_room_holds_up_nobody() -> None:
+def test_a_follower_with_a_full_disk_leaves_the_isr_instead_of_blocking_writes() -> None:
     node = Node()
     node.set_in_sync(1, 2, 3)
     node.partition.on_follower_ack(Replica(2, 20), 0)
@@ -112,7 +112,7 @@ def test_a_follower_without_room_holds_up_nobody() -> None:
     assert node.proposed[1:] == [ChangeIsr(TOPIC, 0, 2, 1, ((1, 10), (2, 20), (3, 30)))]
 
 
-def test_a_leader_without_room_makes_way_for_one_who_has() -> None:
+def test_a_leader_with_a_full_disk_yields_to_a_replica_with_free_space() -> None:
     node = Node()
     node.set_in_sync(1, 2, 3)
     node.produce()
@@ -124,7 +124,7 @@ def test_a_leader_without_room_makes_way_for_one_who_has() -> None:
     assert node.proposed == [ChangeIsr(TOPIC, 0, 1, 1, ((2, 20),))]
 
 
-def test_a_leader_who_may_be_the_last_to_know_does_not_tell_a_producer_that_records_are_lost() -> None:
+def test_a_leader_confirms_its_leadership_before_reporting_a_sequence_gap() -> None:
     for is_current, leader, error in ((True, 1, Code.OUT_OF_ORDER_SEQUENCE_NUMBER), (True, 2, None), (False, 1, None)):
         node = Node()
         node.set_in_sync(1, 2)
@@ -136,7 +136,7 @@ def test_a_leader_who_may_be_the_last_to_know_does_not_tell_a_producer_that_reco
         assert [each.error for each in received] == [error or Code.NOT_LEADER_OR_FOLLOWER]
 
 
-def test_memory_does_where_the_topic_says_so_as_long_as_the_disk_keeps_up() -> None:
+def test_replicated_durability_acknowledges_before_the_sync_unless_the_disk_lags() -> None:
     for durability, waiting, is_enough in (
         (SYNCED, 1, False),
         (REPLICATED, 1, True),

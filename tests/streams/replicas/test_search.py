@@ -31,7 +31,7 @@ FULL_AND_CRASHED = Left(records=1, crashes=1, full=1)
     ("model", "left", "states_least"),
     [(Model, FENCED, 6_000), (Model, CRASHED, 12_000), (Model, FULL, 1_000), (Moving, MOVED, 1_000), (Lone, ACCEPTED, 10_000)],
 )
-def test_what_is_safe_stays_safe(model: type[Model], left: Left, states_least: int) -> None:
+def test_the_replication_invariants_hold_in_every_reachable_state(model: type[Model], left: Left, states_least: int) -> None:
     assert search(model(left)) >= states_least, "the instance has become smaller than it was: what is no longer explored?"
 
 

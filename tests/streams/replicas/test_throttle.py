@@ -36,7 +36,7 @@ def test_a_rate_holds_for_the_replicas_that_their_topic_names() -> None:
     assert throttle_rates(topics, named, third, 3) == throttle_rates(topics, TopicSettings(), first, 3) == []
 
 
-def test_what_was_sent_is_forgiven_with_the_time() -> None:
+def test_the_throttle_delay_decreases_as_time_passes() -> None:
     pace, limits = ReplicationThrottle(), [ThrottleRate(LEADER_RATE, 1, 100)]
     assert pace.wait_s(limits, 0, 5.0) == 0
     assert pace.wait_s(limits, 200, 5.0) == 2
@@ -184,7 +184,7 @@ def test_a_follower_whose_disk_hangs_is_distinguished_from_a_slow_one() -> None:
         log_host.run(program)
 
 
-def test_what_is_read_from_files_waits_until_it_may_be_sent() -> None:
+def test_replication_from_disk_waits_for_the_throttle() -> None:
     with SimEnvironment(7) as env:
         log_host = LogHost(env, recent_bytes=0)
 

@@ -67,7 +67,7 @@ def test_a_follower_serves_a_record_as_soon_as_it_is_committed_and_no_sooner():
 
 
 @pytest.mark.slow
-def test_what_a_follower_lacks_is_left_to_the_leader():
+def test_a_follower_redirects_fetches_that_it_cannot_serve_to_the_leader():
     async def scenario():
         await scene.redirect()
         assert (await scene.fetch(2, 9)).error_code == Code.NOT_LEADER_OR_FOLLOWER

@@ -26,7 +26,7 @@ SEEDS = 3 * SCALE
 CHUNK = 3
 
 
-def test_what_was_acknowledged_is_there_once_and_in_order() -> None:
+def test_acknowledged_records_are_stored_exactly_once_and_in_order() -> None:
     assert complaints(Run, range(5, 7)) == []
 
 

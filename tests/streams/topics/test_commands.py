@@ -165,7 +165,7 @@ def test_a_node_that_comes_back_begins_a_new_leader_epoch() -> None:
     assert cluster.partition.leader_epoch == epoch + 1, "nobody came"
 
 
-def test_a_move_leaves_someone_who_can_lead() -> None:
+def test_a_reassignment_must_keep_a_replica_that_can_lead() -> None:
     cluster = TopicsDriver()
     cluster.create(1)
     assert cluster.move(3, 4).is_done
@@ -208,7 +208,7 @@ def test_a_leader_that_leaves_gives_the_partition_to_another_member() -> None:
     assert "only if another member can lead" in alone.reason and cluster.partition == one
 
 
-def test_only_a_topic_that_allows_it_is_led_by_who_lacks_records() -> None:
+def test_an_out_of_sync_replica_leads_only_with_unclean_leader_election() -> None:
     for settings, leader in (((), 1), ((UNCLEAN,), 2)):
         cluster = TopicsDriver(2)
         cluster.create(1, 2, settings=settings)
@@ -410,7 +410,7 @@ def test_unclean_election_can_be_set_for_all_brokers_and_overridden_by_a_topic()
         assert cluster.partition.leader == leader, (everywhere, own)
 
 
-def test_brokers_settings_are_changed_by_who_knows_them() -> None:
+def test_changing_broker_settings_is_a_compare_and_set() -> None:
     cluster, configured = TopicsDriver(), (Setting("log.retention.ms", "5"),)
     cluster.must(ChangeBrokerSettings(2, (), configured))
     assert not cluster.run(ChangeBrokerSettings(2, (), ())).is_done

@@ -199,7 +199,7 @@ def test_offsets_count_when_their_transaction_is_committed() -> None:
     )
 
 
-def test_what_takes_too_long_is_ended_and_its_producer_fenced() -> None:
+def test_a_timed_out_transaction_is_aborted_and_its_producer_fenced() -> None:
     log = Log()
     me = log.producer()
     log.request(AddToTxn("x", me, (P0,)))
@@ -234,7 +234,7 @@ def test_a_topic_that_is_dropped_leaves_its_transactions() -> None:
     assert log.request(AddToTxn("x", me, (P0,))) == 0 and not len(log.transactions.joined)
 
 
-def test_what_comes_late_on_an_older_connection_ends_nothing() -> None:
+def test_a_late_request_on_an_older_connection_does_not_affect_the_transaction() -> None:
     log = Log()
     old, new = ConnectionId(1, 1), ConnectionId(1, 2)
     me = log.begin(connection=old)
@@ -292,7 +292,7 @@ def test_ids_that_do_nothing_are_forgotten() -> None:
     assert log.request(AddToTxn("x", me)) == -Code.INVALID_PRODUCER_ID_MAPPING
 
 
-def test_the_controller_ends_what_takes_too_long_and_looks_again_when_it_may_have_to() -> None:
+def test_the_controller_expires_transactions_and_idle_ids_and_schedules_its_next_check() -> None:
     log = Log()
     me = log.producer()
 
@@ -332,7 +332,7 @@ def test_an_offset_that_is_promised_again_counts_once() -> None:
     )
 
 
-def test_a_producer_hears_of_a_stale_member_in_words_that_it_knows() -> None:
+def test_a_transactional_offset_commit_of_a_stale_member_gets_illegal_generation() -> None:
     log = Log()
     log.request(BumpGroupEpoch("g", 0, "a joined", "uniform", (ConsumerMember("g", "a", epoch=2),), (), (("a", ()),)))
     stale = OffsetCommit("g", (PartitionOffset(TOPIC, 0, 1),), 1, "a")

@@ -52,7 +52,7 @@ def refusal(log: Log, sequence: int, records: int = 1, epoch: int = 0) -> Code:
     return caught.value.code
 
 
-def test_what_comes_again_has_the_offset_of_the_first_time() -> None:
+def test_a_duplicate_batch_gets_its_original_offsets() -> None:
     log = Log()
     for sequence in range(0, 18, 3):
         assert log.offer(sequence, 3) is None

@@ -101,7 +101,7 @@ def test_each_transaction_has_an_epoch_of_its_own(kafka_cluster: Cluster) -> Non
             assert partition.produce(late, "a")[0] == Code.INVALID_PRODUCER_EPOCH
 
 
-def test_what_belongs_to_no_transaction_is_refused(kafka_cluster: Cluster) -> None:
+def test_transactional_batches_without_an_id_and_control_batches_are_rejected(kafka_cluster: Cluster) -> None:
     partition = Partition(kafka_cluster)
     assert partition.produce(batch(7, 0, 0, TRANSACTIONAL)) == (Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, -1)
     assert partition.produce(batch(-1, -1, -1, CONTROL)) == (Code.INVALID_RECORD, -1), "only brokers end transactions"
