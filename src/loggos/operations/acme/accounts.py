@@ -18,7 +18,7 @@ from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, AccountSt
 from loggos.operations.monitor.context import Setting
 
 if TYPE_CHECKING:
-    from loggos.operations.acme.orders import Cluster
+    from loggos.operations.acme.orders import OrderContext
 
 logger = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ _SEPARATOR: Final = "next key:\n"  # in the secret, during a change
 class Account:
     """The account's row for the CA of `plan`. `key` is empty if there is none, or if it cannot be read."""
 
-    def __init__(self, cluster: Cluster, plan: OrderPlan) -> None:
+    def __init__(self, cluster: OrderContext, plan: OrderPlan) -> None:
         self._cluster = cluster
         self._plan = plan
         self._name = account_name(plan.acme.directory)

@@ -27,7 +27,7 @@ VIEW_POLL_S: Final = 0.02
 
 
 class _OwnNode:
-    """The `Cluster` of orders.py, on the monitor's node."""
+    """The `OrderContext` of orders.py, on the monitor's node."""
 
     def __init__(self, context: DutyContext) -> None:
         self._context = context

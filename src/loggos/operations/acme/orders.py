@@ -56,7 +56,7 @@ POLL_SHARE: Final = 10  # a slow order is polled after this fraction of its age
 CONFIRM_POLL_MS: Final = 3_000
 
 
-class Cluster(Protocol):
+class OrderContext(Protocol):
     """What orders need from their node. A call that fails raises a LoggosError, which ends the pass."""
 
     node: int
@@ -114,7 +114,7 @@ def _row_of(setting: Setting, plan: OrderPlan) -> _Row:
 class Orders:
     """Orders, renews and revokes certificates. All that must outlast it is in the cluster's settings."""
 
-    def __init__(self, cluster: Cluster, now_ms: Callable[[], int], chance: Callable[[], float] = random.random) -> None:
+    def __init__(self, cluster: OrderContext, now_ms: Callable[[], int], chance: Callable[[], float] = random.random) -> None:
         self._cluster = cluster
         self._chance = chance
         self._now_ms = now_ms
