@@ -24,7 +24,7 @@ _CERTIFICATES: Final = {
     "ca": ("The cluster's CA", 90, "Replace it with `loggos secure rotate-ca`"),
     "node": ("The certificate of node {}", 14, "The node has failed to renew it: its `node.log` says why"),
     "operator": ("Your certificate on node {}", 14, "Replace the file that `security.certificate` names. The node reloads it"),
-    "proxy": ("The proxy's certificate", 14, "Store a renewed one with `loggos secret set`, and apply the fleet file again"),
+    "proxy": ("The proxy's certificate", 14, "Store a renewed one with `loggos secret set`, which restarts the proxies"),
 }
 
 
