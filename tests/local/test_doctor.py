@@ -15,6 +15,7 @@ from loggos.local.doctor.subject import Subject, find_subject
 from loggos.local.firewall.state import TURN_ON, FirewallState
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions, first_settings, validated
+from tests.cli.kit import variables
 
 PUBLIC = "203.0.113.1"
 ABSENT = FirewallState("absent", "it is absent", TURN_ON)
@@ -131,3 +132,8 @@ def test_the_default_packages_of_rhel_9_and_ubuntu_22_04_are_reported(tmp_path):
 def test_a_mistyped_configuration_is_not_taken_for_a_machine_without_a_node(tmp_path):
     with pytest.raises(ConfigError, match="cannot read the configuration"):
         find_subject(str(tmp_path / "data"), str(tmp_path / "typo"), None, None)
+
+
+def test_the_node_is_looked_for_in_the_directory_of_the_variable(tmp_path):
+    with variables(LOGGOS_NODE_DIR=str(tmp_path / "elsewhere")), pytest.raises(ConfigError, match="elsewhere"):
+        find_subject(None, None, None, None)

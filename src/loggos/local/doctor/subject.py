@@ -21,6 +21,7 @@ from loggos.local.systemctl import JOURNAL, NODE, RUNNER, is_systemd_running, sh
 from loggos.local.units import Units
 from loggos.node.config import NodeConfig, parse_address, read
 from loggos.node.membership.saved_members import decode_record
+from loggos.security.node_directory import DIRECTORY_VARIABLE
 
 RESPONSE_S: Final = 5.0  # within which TCP repeats a lost SYN twice
 AS_OWNER: Final = "Run the command with sudo, and name a configuration that you wrote yourself with --config"
@@ -41,7 +42,12 @@ class Subject:
 
 
 def find_subject(data: str | None, config_dir: str | None, config_file: Path | None, base_port: int | None) -> Subject:
-    """Return the node that the flags name, or else the installed one, or else the user's. Raises ConfigError for a bad flag."""
+    """Return the node that the flags or $LOGGOS_NODE_DIR name, or else the installed one, or else the user's.
+
+    Raises ConfigError if the named configuration cannot be read.
+    """
+    if not (data or config_dir or config_file or base_port):
+        config_dir = os.environ.get(DIRECTORY_VARIABLE) or None
     files = NodeFiles.locate(data, config_dir)
     planned = validated(first_settings(files, "loggos", 1, MachineOptions("127.0.0.1", base_port, listen="0.0.0.0"), str), files)
     if config_file or config_dir:
