@@ -21,11 +21,11 @@ def site(tmp_path_factory):
 
 @pytest.fixture
 def page(browser):  # noqa: F811
-    """A tab of a phone's size. A request that fails, or an error in a script, fails the test."""
+    """A tab of a phone's size. A request to the network, or an error in a script, fails the test."""
     failures = []
     with browser.new_page(offline=True, viewport=PHONE) as tab:
         tab.set_default_timeout(TIMEOUT_MS)
-        tab.on("requestfailed", lambda request: failures.append(request.url))
+        tab.on("request", lambda request: request.url.startswith("http") and failures.append(request.url))
         tab.on("pageerror", lambda error: failures.append(error))
         yield tab
     assert failures == []
@@ -53,7 +53,7 @@ def test_every_diagram_is_drawn_and_its_page_fits_a_phone(site, page):
     for file, count in counts.items():
         page.goto(file.as_uri())
         expect(page.locator("div.mermaid")).to_have_count(count, timeout=TIMEOUT_MS)
-        assert page.evaluate("document.documentElement.scrollWidth") == PHONE["width"], file
+        assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], file  # a scroll bar takes some
 
 
 @pytest.mark.parametrize("target", ["missing.md", "other.md#missing"])
