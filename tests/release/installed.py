@@ -28,6 +28,12 @@ def lower_bounds() -> list[str]:
     return sorted({needed.replace(">=", "==") for needed in (*project["dependencies"], *extras)})
 
 
+def quick_tier_tools() -> list[str]:
+    """Return the extra `dev` without Zensical, which no quick test uses, and which rejects the lowest supported pathspec."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    return [needed for needed in project["optional-dependencies"]["dev"] if not needed.startswith("zensical")]
+
+
 def installed_pythons() -> list[dict]:
     """Return the Pythons that uv finds on the PATH or among its own installations."""
     command = [*UV, "python", "list", "--only-installed", "--output-format", "json"]
@@ -55,7 +61,7 @@ def install(folder: Path, python: str, pins: list[str]) -> Path:
     subprocess.run([*UV, "venv", "--python", python, folder / "venv"], check=True)
     interpreter = folder / "venv/bin/python"
     wheel = next(folder.glob("*.whl"))
-    subprocess.run([*UV, "pip", "install", "--quiet", "--python", interpreter, f"{wheel}[dev]", *pins], check=True)
+    subprocess.run([*UV, "pip", "install", "--quiet", "--python", interpreter, wheel, *quick_tier_tools(), *pins], check=True)
     return interpreter
 
 
