@@ -19,10 +19,11 @@ from loggos.cli.framework import (
     cluster_rules,
     command_group,
 )
-from loggos.cli.members_client import find_member, refresh_profile, wait_for_drain, wait_for_maintenance
+from loggos.cli.members_client import find_member, refresh_profile
 from loggos.cli.options import Duration, as_typed, confirm
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.handover import wait_for_drain, wait_for_maintenance
 from loggos.client.membership import (
     TOKEN_MINUTES_MAX,
     Member,
@@ -156,7 +157,7 @@ def maintain(
     api = avoiding(api, members, member)
     call_repeatable(api, "members/maintain", **member_id(member), cancel=cancel)
     if wait and not cancel:
-        progress = wait_for_maintenance(api, member)
+        progress = wait_for_maintenance(api, member, warn)
     else:
         progress = call_repeatable(api, "members/maintenance", **member_id(member))
     if as_json:
@@ -225,7 +226,7 @@ def drain(
         api.call("members/cancel-drain", **member_id(member))
     else:
         call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication)
-    progress = wait_for_drain(api, member, lambda each: cancel or not wait or is_empty(each))
+    progress = wait_for_drain(api, member, lambda each: cancel or not wait or is_empty(each), warn)
     state = "draining" if progress["is_draining"] else "not draining"
     data = describe_remaining(progress) if progress["is_draining"] else describe_held(progress)
     print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {data}.")
@@ -275,7 +276,7 @@ def remove(
     confirm(*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings), yes=yes)
 
     call_repeatable(api, "members/drain", **request)
-    progress = wait_for_drain(api, member, lambda each: each["can_remove"])
+    progress = wait_for_drain(api, member, lambda each: each["can_remove"], warn)
     _remove_drained(api, member)
     admin.refresh_profile(api, is_forced=is_in_profile)
     if loss := describe_loss(progress):
