@@ -12,9 +12,9 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from loggos.base.errors import ConfigError
-from loggos.cli.probe import parse_cluster
 from loggos.cli.status import cluster_addresses, cluster_status, exit_code
 from loggos.cli.tables import show_status
+from loggos.client.resolver.probe import parse_cluster
 
 HOST = "127.0.0.1"
 TIMEOUT_S = 30.0

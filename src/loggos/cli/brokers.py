@@ -18,8 +18,9 @@ from loggos.base.task_identity import task_cluster, task_kafka_settings
 from loggos.cli.cluster_choice import KAFKA_VARIABLE, NO_CHOICE, ClusterChoice
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import ADDRESSES, ClusterOption, OptionGroup
-from loggos.cli.probe import node_configuration, parse_cluster, require_brokers, require_cluster, require_service
+from loggos.cli.probe import require_brokers, require_cluster, require_service
 from loggos.cli.record_options import KafkaConfigOption, read_kafka_config
+from loggos.client.resolver.probe import node_configuration, parse_cluster
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.errors import Code
 from loggos.security.denials import with_names

@@ -23,8 +23,9 @@ from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, ProfileOption, cluster_rules
-from loggos.cli.probe import node_configuration, parse_cluster, require_service
+from loggos.cli.probe import require_service
 from loggos.cli.s3_settings import S3_CLIENTS, S3Access
+from loggos.client.resolver.probe import node_configuration, parse_cluster
 from loggos.client.resolver.target import Source
 from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 from loggos.security.private_files import write_private

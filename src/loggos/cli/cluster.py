@@ -200,9 +200,10 @@ def status(
     """
     from msgspec import to_builtins
 
-    from loggos.cli.probe import UnreachableError, parse_cluster, require_cluster
+    from loggos.cli.probe import UnreachableError, require_cluster
     from loggos.cli.status import NO_LEADER, cluster_status, exit_code, unlisted_nodes
     from loggos.cli.status_problems import fetch_problems, public_fleet_hosts, show_plain_traffic, show_problems
+    from loggos.client.resolver.probe import parse_cluster
 
     try:
         require_cluster(",".join(parse_cluster(cluster.hosts)), cluster.profile)

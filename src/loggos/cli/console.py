@@ -13,7 +13,8 @@ from typer import Option
 from loggos.base.errors import ConfigError
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import listen_option
-from loggos.cli.probe import parse_cluster, require_cluster
+from loggos.cli.probe import require_cluster
+from loggos.client.resolver.probe import parse_cluster
 from loggos.host.signals import stop_signals
 from loggos.local.ports import listen_for_console
 from loggos.node.config import is_host, is_loopback

@@ -100,10 +100,11 @@ def situation_of(error: LoggosError) -> Situation:
     # Imported here, because only a command that fails should pay for them.
     from loggos.client.admin_api import AdminError
     from loggos.client.errors import ConnectError, OutcomeUnknown
+    from loggos.client.resolver.probe import SignInError
     from loggos.client.streams.records import TopicError
     from loggos.protocols.kafka.client import KafkaFailure, KafkaSignInFailure
 
-    if isinstance(error, KafkaSignInFailure) or (isinstance(error, AdminError) and error.status == _UNAUTHORIZED):
+    if isinstance(error, KafkaSignInFailure | SignInError) or (isinstance(error, AdminError) and error.status == _UNAUTHORIZED):
         return Situation.NOT_ADMITTED
     if isinstance(error, ConnectError):
         return Situation.NO_CLUSTER

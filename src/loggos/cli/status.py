@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import ExitCode
-from loggos.cli.probe import HTTP, KAFKA, NOT_SERVING, node_configuration, parse_cluster, probe
 from loggos.client.resolver.listeners import ask, split_endpoint
+from loggos.client.resolver.probe import HTTP, KAFKA, NOT_SERVING, node_configuration, parse_cluster, probe
 from loggos.client.transport import Transport
 from loggos.node.config import parse_address
 from loggos.security.tls_errors import describe_connect_error

@@ -27,12 +27,13 @@ from loggos.cli.framework import (
     command_group,
 )
 from loggos.cli.options import confirm
-from loggos.cli.probe import parse_cluster, require_brokers, require_cluster, require_service
+from loggos.cli.probe import require_brokers, require_cluster, require_service
 from loggos.cli.record_options import KafkaConfigOption
 from loggos.cli.tables import show
 from loggos.cli.topic_schema import schema_app
 from loggos.cli.topic_tail import tail
 from loggos.client import kafka_admin
+from loggos.client.resolver.probe import parse_cluster
 from loggos.client.streams.records import TopicError
 
 _ADDRESS_HELP = (

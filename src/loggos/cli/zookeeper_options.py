@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from loggos.base.errors import ConfigError
-from loggos.cli.probe import parse_cluster
+from loggos.client.resolver.probe import parse_cluster
 from loggos.client.znodes import check_path
 
 

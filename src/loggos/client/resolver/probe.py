@@ -1,0 +1,160 @@
+"""Checks that an address speaks the expected protocol before a command uses it.
+
+Client libraries retry for a long time, which suits an application but hides a mistyped port from a person. A probe is one small
+request. If the response is not the expected one, further probes find out which protocol the port does speak.
+"""
+
+from __future__ import annotations
+
+import ssl
+import struct
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from loggos.base.addresses import join_address
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.client.resolver.listeners import (
+    ZOOKEEPER_PORT,
+    WrongSecretError,
+    connect,
+    is_zookeeper,
+    parse_settings,
+    read_listeners,
+    split_cluster,
+    split_endpoint,
+)
+from loggos.client.resolver.target import DEFAULT_CLUSTER
+from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_connect_error, describe_tls_failure
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
+
+# Every address first gets a short time, so that one hung node delays a command only briefly. Silent ones then get a longer one.
+QUICK_TIMEOUT_S: Final = 0.5
+PATIENT_TIMEOUT_S: Final = 5.0
+NOT_SERVING: Final = "not currently serving requests"  # the response of Loggos and Apache ZooKeeper without a leader
+_RESPONSE_BYTES: Final = 4096
+_CORRELATION_ID: Final = b"prob"
+
+
+class Protocol(NamedTuple):
+    """How to recognise a wire protocol on a port: a harmless request, and a test for the first bytes of the response."""
+
+    name: str
+    default_port: int
+    request: bytes
+    matches: Callable[[bytes], bool]
+
+
+ZOOKEEPER: Final = Protocol("ZooKeeper", ZOOKEEPER_PORT, b"conf", is_zookeeper)
+_API_VERSIONS: Final = struct.pack(">ihh4sh", 10, 18, 0, _CORRELATION_ID, 0)  # version 0, with an empty client id
+KAFKA: Final = Protocol("Kafka", 9092, _API_VERSIONS, lambda response: response[4:8] == _CORRELATION_ID)
+HTTP: Final = Protocol("HTTP", 80, b"OPTIONS / HTTP/1.0\r\n\r\n", lambda response: response.startswith(b"HTTP/"))
+
+
+class SignInError(LoggosError):
+    """A node has rejected the profile's user or secret."""
+
+
+class Cause(Enum):
+    """The kinds of failure that a probe distinguishes."""
+
+    NO_RESPONSE = auto()
+    WRONG_PORT = auto()
+    NOT_ADMITTED = auto()
+
+
+class Failure(NamedTuple):
+    """Why an address did not respond in the expected protocol. `is_timeout` means that a longer wait might still succeed."""
+
+    reason: str
+    cause: Cause = Cause.NO_RESPONSE
+    is_timeout: bool = False
+
+
+def parse_cluster(cluster: str) -> list[str]:
+    """Return each "host:port" of a --cluster value, without its chroot. Raises ConfigError if it is empty or invalid."""
+    if not cluster.partition("/")[0].strip(", "):
+        raise ConfigError(f"--cluster names no address: write for example {DEFAULT_CLUSTER}")
+    return [join_address(host, port) for host, port in split_cluster(cluster)]
+
+
+def _exchange(endpoint: tuple[str, int], profile: Profile | None, protocol: Protocol, timeout_s: float) -> bytes:
+    """Send the protocol's test request and return the start of the response, or b"" if the server hangs up. Raises OSError."""
+    with connect(*endpoint, profile, timeout_s, timeout_s) as connection:
+        try:
+            connection.sendall(protocol.request)
+            response = connection.recv(_RESPONSE_BYTES)
+            while 0 < len(response) < 8 and (more := connection.recv(_RESPONSE_BYTES)):
+                response += more
+        except ConnectionError:
+            return b""
+    return response
+
+
+def _identify(endpoint: tuple[str, int], profile: Profile | None, expected: Protocol, timeout_s: float) -> Protocol | None:
+    for protocol in (HTTP, KAFKA, ZOOKEEPER):
+        try:
+            if protocol is not expected and protocol.matches(_exchange(endpoint, profile, protocol, timeout_s)):
+                return protocol
+        except OSError:
+            continue
+    return None
+
+
+def probe(address: str, profile: Profile | None, protocol: Protocol, timeout_s: float) -> Failure | None:
+    """Return None if the address responds in the protocol within `timeout_s`, and otherwise the reason."""
+    endpoint = split_endpoint(address.rpartition("://")[2].partition("/")[0], protocol.default_port)
+    try:
+        response = _exchange(endpoint, profile, protocol, timeout_s)
+        if protocol.matches(response):
+            return None
+        if response.startswith(TLS_ALERT):
+            return Failure(NEEDS_PROFILE, Cause.NOT_ADMITTED)
+        failure = Failure(f"the port does not speak the {protocol.name} protocol", Cause.WRONG_PORT)
+    except TimeoutError:
+        failure = Failure(f"no response within {timeout_s:g} s", is_timeout=True)
+    except (ssl.SSLError, ConnectionResetError, BrokenPipeError) as error:  # a port without TLS may hang up on the handshake
+        return Failure(describe_tls_failure(error), Cause.NOT_ADMITTED)
+    except OSError as error:
+        return Failure(describe_connect_error(error))
+    actual = _identify(endpoint, profile, protocol, min(timeout_s, QUICK_TIMEOUT_S))
+    if actual is None:
+        return failure
+    return Failure(f"the port speaks {actual.name}, not {protocol.name}", Cause.WRONG_PORT)
+
+
+def probe_until_one_responds(addresses: Sequence[str], profile: Profile | None, protocol: Protocol) -> dict[str, Failure]:
+    """Return the failure of each address, or no failures as soon as one address responds in the protocol."""
+    pending = addresses
+    failures: dict[str, Failure] = {}
+    for timeout_s in (QUICK_TIMEOUT_S, PATIENT_TIMEOUT_S):
+        for address in pending:
+            failure = probe(address, profile, protocol, timeout_s)
+            if failure is None:
+                return {}
+            failures[address] = failure
+        pending = [address for address in pending if failures[address].is_timeout]
+    return failures
+
+
+def node_configuration(address: str, profile: Profile | None, timeout_s: float) -> dict[str, str]:
+    """Return a node's settings, or none if it is unreachable or has no leader. Raises SignInError if it rejects the secret."""
+    return parse_settings(_read_configuration(address, profile, timeout_s))
+
+
+def _read_configuration(address: str, profile: Profile | None, timeout_s: float) -> str:
+    response_s = max(timeout_s, PATIENT_TIMEOUT_S) if profile else timeout_s  # a rejection is delayed
+    try:
+        return read_listeners(*split_endpoint(address), profile, timeout_s, response_s)
+    except WrongSecretError as error:
+        raise SignInError(f"cannot connect to {address}: {error.strerror}") from None
+    except OSError:
+        return ""
+
+
+def serving_configurations(cluster: str, profile: Profile | None) -> list[dict[str, str]]:
+    """Return the settings of each node of `cluster` that responds and has a leader. Raises SignInError."""
+    responses = [_read_configuration(address, profile, PATIENT_TIMEOUT_S) for address in parse_cluster(cluster)]
+    return [parse_settings(response) for response in responses if response and NOT_SERVING not in response]
