@@ -19,10 +19,10 @@ from typing import Any
 import psutil
 import pytest
 
+from loggos.admin.node_status import admin_page, cluster_status
+from loggos.admin.node_status import exit_code as status_code
 from loggos.base.errors import ConfigError
 from loggos.bench import wire
-from loggos.cli.status import admin_page, cluster_status
-from loggos.cli.status import exit_code as status_code
 from loggos.cli.tables import show_nodes
 from loggos.host.processes import child_environment
 from loggos.local.cluster_options import UpOptions

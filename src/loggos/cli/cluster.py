@@ -12,11 +12,11 @@ from typer import Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
-from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
+from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, consensus_option
 from loggos.cli.options import SECONDS, Duration, as_typed, listen_option
 from loggos.cli.tables import show_nodes, show_status
-from loggos.client.resolver.target import Source, current_context, resolve
+from loggos.client.resolver.target import current_context, resolve
 
 FormerClusterName = Annotated[str | None, Option("--cell", hidden=True)]  # the released spelling of --cluster NAME
 LocalData = Annotated[str | None, Option(metavar="DIR", help="Data directory [default: ./loggos-data]")]
@@ -200,9 +200,9 @@ def status(
     """
     from msgspec import to_builtins
 
+    from loggos.admin.status_report import collect_status
     from loggos.cli.probe import UnreachableError, require_cluster
-    from loggos.cli.status import NO_LEADER, cluster_status, exit_code, unlisted_nodes
-    from loggos.cli.status_problems import fetch_problems, public_fleet_hosts, show_plain_traffic, show_problems
+    from loggos.cli.status_problems import public_fleet_hosts, show_plain_traffic, show_problems
     from loggos.client.resolver.probe import parse_cluster
 
     try:
@@ -211,12 +211,9 @@ def status(
         if as_json:
             print(json.dumps({"nodes": [{"address": at, "error": failure.reason} for at, failure in error.failures.items()]}))
         raise
-    nodes = cluster_status(cluster.hosts, cluster.profile, STATUS_TIMEOUT_MS / 1000, only)
-    is_list_of_profile = "," in cluster.hosts and cluster.source not in (Source.ARGUMENT, Source.VARIABLE)
-    if is_list_of_profile and not only:
-        nodes += unlisted_nodes(nodes, cluster.profile, STATUS_TIMEOUT_MS / 1000)
-    listed = fetch_problems(nodes, cluster.profile, STATUS_TIMEOUT_MS / 1000)
-    code = exit_code(nodes)
+    report = collect_status(cluster.hosts, cluster.source, cluster.profile, STATUS_TIMEOUT_MS / 1000, only=only)
+    nodes = report.nodes
+    listed = report.listed
     public = public_fleet_hosts(nodes)
     if as_json:
         problems = {"problems": to_builtins(listed.problems), "unchecked": listed.unchecked}
@@ -224,15 +221,10 @@ def status(
     else:
         show_status(nodes)
         show_plain_traffic(public)
-        show_problems(listed, is_all_reached=code == ExitCode.OK)
-    is_selection = only or ("," in cluster.hosts and not is_list_of_profile)
-    shown = {each.get("node") for each in nodes}
-    counts_problems = not is_selection or shown >= set(listed.members)  # a node that was left out must not decide the code
-    if code == ExitCode.OK and counts_problems and any(each.is_critical for each in listed.problems):
-        code = ExitCode.FAILED
-    if code == ExitCode.UNREACHABLE and any(each["error"] == NO_LEADER for each in nodes):
+        show_problems(listed, is_all_reached=report.is_all_reached)
+    if report.lacks_leader:
         raise Situation.NO_LEADER.error(address=cluster.hosts)
-    raise typer.Exit(code)
+    raise typer.Exit(report.verdict)
 
 
 def recover(

@@ -1,58 +1,23 @@
-"""Fetches and prints the list of problems for `loggos status`."""
+"""Prints the list of problems for `loggos status`."""
 
 from __future__ import annotations
 
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
-
-import msgspec
+from collections.abc import Sequence
+from typing import Any, Final
 
 from loggos.base.addresses import address_parts
 from loggos.cli.escaping import escape_controls
-from loggos.cli.status import NO_LEADER, admin_page
-from loggos.client.transport import Transport
 from loggos.local.exposure import plain_traffic, public_hosts
-from loggos.node.config import parse_address
 from loggos.operations.problems.grouping import folded
-from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S
 from loggos.operations.problems.model import ProblemList
-from loggos.operations.problems.nodes import seen_from_outside, with_older_nodes
 from loggos.operations.problems.symptoms import manual_link
 from loggos.operations.problems.wording import why_incomplete
 
-if TYPE_CHECKING:
-    from loggos.security.profile import Profile
-
 SHOWN_PER_KIND: Final = 5  # --json has the others
 _MARGIN: Final = " " * len("critical  ")
-
-
-def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
-    """Return the list of the first node that gives one, or else what the entries `nodes` of `status --json` show."""
-    for admin in _admin_addresses(nodes, profile):
-        with suppress(msgspec.ValidationError):  # the node is unreachable, or of 0.7.0
-            page = Transport(profile).read_page(admin, "/problems", timeout_s + RESPONSE_TIMEOUT_S)
-            return with_older_nodes(msgspec.convert(page, ProblemList), nodes)
-    has_leader = any("error" not in each for each in nodes)
-    running = [each for each in nodes if "error" not in each or (each["error"] == NO_LEADER and not has_leader)]
-    statuses = [admin_page(each["address"], profile, timeout_s) if "node" in each else {} for each in running]
-    ids = {address: int(node) for status in statuses for node, address in status.get("nodes", {}).items()}
-    errors = {ids.get(each["address"], each["address"]): each["error"] for each in nodes if each not in running}
-    return seen_from_outside(statuses, errors, has_leader)
-
-
-def _admin_addresses(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> Iterator[str]:
-    for node in sorted(nodes, key=lambda each: each.get("mode") != "leader"):
-        admin = node.get("services", {}).get("console")
-        if admin and admin["health"] == "ok":
-            yield admin["address"]
-    if profile is not None and all("error" in each for each in nodes):  # without a leader, a node does not name its admin port
-        hosts = {parse_address(each["address"])[0] for each in nodes if each["error"] == NO_LEADER}
-        yield from (admin for admin in profile.consoles if parse_address(admin)[0] in hosts)
 
 
 def public_fleet_hosts(nodes: Sequence[dict[str, Any]]) -> list[str]:

@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from loggos.admin.node_status import cluster_addresses, cluster_status, exit_code
 from loggos.base.errors import ConfigError
-from loggos.cli.status import cluster_addresses, cluster_status, exit_code
 from loggos.cli.tables import show_status
 from loggos.client.resolver.probe import parse_cluster
 

@@ -1,4 +1,4 @@
-"""Collects the data for `loggos status`.
+"""Queries nodes from outside, for `loggos status`.
 
 Each node is queried with the four-letter word `srvr`, which works on Loggos and on Apache ZooKeeper. The admin port of a Loggos
 node also lists the other nodes and the node's services, so one address is enough to inspect a whole cluster.
@@ -10,8 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
 from loggos.base.addresses import join_address
-from loggos.base.errors import ConfigError
-from loggos.cli.exit_codes import ExitCode
+from loggos.base.errors import ConfigError, ExitCode
 from loggos.client.resolver.listeners import ask, split_endpoint
 from loggos.client.resolver.probe import HTTP, KAFKA, NOT_SERVING, node_configuration, parse_cluster, probe
 from loggos.client.transport import Transport

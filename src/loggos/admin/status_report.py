@@ -1,0 +1,82 @@
+"""Collects what `loggos status` reports: the nodes, the cluster's problems, and the verdict on both."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from loggos.admin.node_status import NO_LEADER, admin_page, cluster_status, exit_code, unlisted_nodes
+from loggos.base.errors import ExitCode
+from loggos.client.resolver.target import Source
+from loggos.client.transport import Transport
+from loggos.node.config import parse_address
+from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S
+from loggos.operations.problems.model import ProblemList
+from loggos.operations.problems.nodes import seen_from_outside, with_older_nodes
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
+
+
+class StatusReport(NamedTuple):
+    """The entries `nodes` of `status --json`, and the problems. `is_selection` means that only some nodes were asked for."""
+
+    nodes: list[dict[str, Any]]
+    listed: ProblemList
+    is_selection: bool
+
+    @property
+    def is_all_reached(self) -> bool:
+        """Whether every node serves, and none of their services is down."""
+        return exit_code(self.nodes) == ExitCode.OK
+
+    @property
+    def lacks_leader(self) -> bool:
+        """Whether no node serves, although one of them runs."""
+        return exit_code(self.nodes) == ExitCode.UNREACHABLE and any(each["error"] == NO_LEADER for each in self.nodes)
+
+    @property
+    def verdict(self) -> int:
+        """The exit code. Problems do not count if a node was left out, because they may be that node's."""
+        shown = {each.get("node") for each in self.nodes}
+        counts_problems = not self.is_selection or shown >= set(self.listed.members)
+        if self.is_all_reached and counts_problems and any(each.is_critical for each in self.listed.problems):
+            return ExitCode.FAILED
+        return exit_code(self.nodes)
+
+
+def collect_status(hosts: str, source: Source, profile: Profile | None, timeout_s: float, *, only: bool) -> StatusReport:
+    """Query the whole cluster, or just the nodes at `hosts` if `only` is set or the user has named several."""
+    nodes = cluster_status(hosts, profile, timeout_s, only)
+    is_list_of_profile = "," in hosts and source not in (Source.ARGUMENT, Source.VARIABLE)
+    if is_list_of_profile and not only:
+        nodes += unlisted_nodes(nodes, profile, timeout_s)
+    is_selection = only or ("," in hosts and not is_list_of_profile)
+    return StatusReport(nodes, fetch_problems(nodes, profile, timeout_s), is_selection)
+
+
+def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
+    """Return the list of the first node that gives one, or else what the entries `nodes` of `status --json` show."""
+    for admin in _admin_addresses(nodes, profile):
+        with suppress(msgspec.ValidationError):  # the node is unreachable, or of 0.7.0
+            page = Transport(profile).read_page(admin, "/problems", timeout_s + RESPONSE_TIMEOUT_S)
+            return with_older_nodes(msgspec.convert(page, ProblemList), nodes)
+    has_leader = any("error" not in each for each in nodes)
+    running = [each for each in nodes if "error" not in each or (each["error"] == NO_LEADER and not has_leader)]
+    statuses = [admin_page(each["address"], profile, timeout_s) if "node" in each else {} for each in running]
+    ids = {address: int(node) for status in statuses for node, address in status.get("nodes", {}).items()}
+    errors = {ids.get(each["address"], each["address"]): each["error"] for each in nodes if each not in running}
+    return seen_from_outside(statuses, errors, has_leader)
+
+
+def _admin_addresses(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> Iterator[str]:
+    for node in sorted(nodes, key=lambda each: each.get("mode") != "leader"):
+        admin = node.get("services", {}).get("console")
+        if admin and admin["health"] == "ok":
+            yield admin["address"]
+    if profile is not None and all("error" in each for each in nodes):  # without a leader, a node does not name its admin port
+        hosts = {parse_address(each["address"])[0] for each in nodes if each["error"] == NO_LEADER}
+        yield from (admin for admin in profile.consoles if parse_address(admin)[0] in hosts)
