@@ -10,6 +10,7 @@ import json
 import os
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -24,21 +25,17 @@ from loggos.local.backup_folder import open_to_node
 from loggos.local.engine_choice import choose_engine
 from loggos.local.exposure import describe_exposure, public_hosts
 from loggos.local.first_start import issue_credentials, running_node, wait_for_exit
-from loggos.local.founder import founder_settings, prepare_founder, write_founder
+from loggos.local.founder import prepare_founder
 from loggos.local.host_address import read_interfaces
 from loggos.local.installation import check_installable, configure_for_systemd
-from loggos.local.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
-from loggos.local.node_settings import MachineOptions, validated, with_options
+from loggos.local.node_files import INIT_PENDING, NodeFiles
+from loggos.local.node_settings import MachineOptions, validated
 from loggos.local.reconfiguration import update_config
-from loggos.local.relocation import EXIT_MOVED, SEED_FILE, hold_restart_lock
+from loggos.local.relocation import EXIT_MOVED, hold_restart_lock
 from loggos.node.config import NodeConfig, is_loopback, read
 from loggos.operations.migration.import_record import pending_identity
-from loggos.security.node_location import LOCATION_FILE
-from loggos.security.secrets_directory import SecretsDirectory
-from loggos.storage import identity
 
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
-_AS_REHEARSAL: Final = " as a rehearsal"  # follows the name of the backup in RESTORE_DONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,21 +91,19 @@ def init_from_backup(
     consensus: str | None = None,
 ) -> NoReturn:
     """Found a cluster with the contents of a backup. Otherwise like `init`."""
+    from loggos.cli.backup_output import working
+    from loggos.local.restored_founder import already_restored, restore_founder
+
     start.check(files)
-    has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
-    if files.is_configured and has_node:
-        restored, rehearsal, _ = (files.read(RESTORE_DONE) or "").partition(_AS_REHEARSAL)
-        if not restored or source.backup not in ("", restored) or source.is_rehearsal != bool(rehearsal):
-            what = "a rehearsal" if rehearsal else "the data of a node"
-            hint = "omit --restore to start that node, or name an empty --data and --config-dir"
-            raise ConfigError(f"the backup is not restored, because {files.data} holds {what}: {hint}")
-        warn(f"nothing is restored, because this node has already started from backup {restored}{rehearsal}")
+    if restored := already_restored(files, source.backup, is_rehearsal=source.is_rehearsal):
+        warn(f"nothing is restored, because this node has already started from backup {restored}")
         update_config(files, machine, warn, cluster, consensus)
-    elif files.is_configured and files.read(INIT_PENDING) is None:
-        hint = f"omit --restore to let the node rejoin it, or delete {files.config} to start another from the backup"
-        raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
     else:
-        _restore_founder(files, cluster, machine, source, consensus)
+        with working() as progress:
+            open_backup = partial(source.open, progress)
+            restore = restore_founder(files, cluster, machine, consensus, open_backup, warn, is_rehearsal=source.is_rehearsal)
+        warn(f"restored backup {restore.manifest.name}")
+        source.report(restore)
     if start.install and not source.is_rehearsal:
         try:
             open_to_node(Path(source.url).absolute(), is_restoring=True)  # so that a schedule continues in that folder
@@ -118,39 +113,6 @@ def init_from_backup(
     flags = ["--install"] * start.install + ["--json"] * start.as_json + [f"--unit-dir={start.units}"] * bool(start.units)
     flags += ["--no-firewall"] * start.no_firewall
     _replace_process("init", f"--config-dir={files.directory}", *flags)
-
-
-def _restore_founder(
-    files: NodeFiles, cluster: str | None, machine: MachineOptions, source: RestoreSource, consensus: str | None
-) -> None:
-    """Write a backup's data, and set the machine up. A secrets directory that is in its place keeps its CA."""
-    from loggos.cli.backup_output import working
-    from loggos.operations.restore.from_backup import check_empty
-
-    check_empty(files.data)
-    secrets = SecretsDirectory(files.secrets)
-    authorities = secrets.authorities() if secrets.exists() else ()
-    with working() as progress:
-        restore = source.open(progress)
-        manifest = restore.manifest
-        if files.is_configured:
-            update_config(files, MachineOptions(), warn, cluster, consensus)  # only checks
-            table = with_options(read(files.config), machine)
-        else:
-            table = founder_settings(files, machine, cluster or manifest.cluster, consensus or manifest.consensus)
-
-        def set_up() -> None:
-            if authorities:
-                secrets.write_authorities(authorities)  # a copy may be readable by others
-            for name in (LOCATION_FILE, SEED_FILE):  # they lead to the former cluster's nodes
-                (files.secrets / name).unlink(missing_ok=True)
-            write_founder(files, table)
-
-        restore.load()
-        done = manifest.name + _AS_REHEARSAL * source.is_rehearsal
-        restore.write(validated(table, files), lambda: files.write(RESTORE_DONE, done), set_up=set_up)
-    warn(f"restored backup {manifest.name}")
-    source.report(restore)
 
 
 def _replace_process(*words: str) -> NoReturn:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -12,7 +11,6 @@ from typer import Option
 from loggos.cli.backup_output import format_time
 from loggos.cli.exit_codes import warn
 from loggos.cli.passphrase import open_repository
-from loggos.operations.backup.messages import BackupError
 
 if TYPE_CHECKING:
     from loggos.operations.backup.verify_and_prune import Progress
@@ -41,26 +39,14 @@ class RestoreSource:
 
     def open(self, progress: Progress) -> Restore:
         """Read the backup's manifest, and return its restore. Raises BackupError and ConfigError."""
-        from loggos.operations.backup.tail import is_interim
-        from loggos.operations.offsite.archives import latest_backup
-        from loggos.operations.restore.from_backup import Restore
+        from loggos.operations.restore.backup_choice import choose_restore
         from loggos.operations.restore.resealing import saved_keys
 
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)
-        manifest, warnings = (repository.manifest(self.backup), []) if self.backup else latest_backup(repository, progress)
-        regular = manifest
-        if is_interim(manifest.name):  # which has the volumes of the backup before it
-            with suppress(BackupError):
-                regular = repository.manifest(max((name for name in repository.names() if name < manifest.name), default="-"))
-        for warning in warnings:
-            warn(f"{warning}, so an earlier backup is used")
-        for warning in regular.unsaved.values():
-            warn(f"{warning}. To restore an earlier backup, see `loggos backup ls`, and name it with --backup")
-        with_tail = self.is_latest or not self.backup
-        restore = Restore(repository, manifest, progress, saved_keys=keys, is_rehearsal=self.is_rehearsal, with_tail=with_tail)
-        restore.volumes_ms = regular.wall_ms
-        return restore
+        return choose_restore(
+            repository, self.backup, progress, warn, keys=keys, is_rehearsal=self.is_rehearsal, is_latest=self.is_latest
+        )
 
     def report(self, restore: Restore) -> None:
         """Say up to when the databases and the files return, and warn of whatever will not work in the restored cluster."""

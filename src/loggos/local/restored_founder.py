@@ -1,0 +1,77 @@
+"""Sets up a cluster's first node with the contents of a backup, for `loggos init --restore`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from loggos.base.errors import ConfigError
+from loggos.local.founder import founder_settings, write_founder
+from loggos.local.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
+from loggos.local.node_settings import MachineOptions, validated, with_options
+from loggos.local.reconfiguration import update_config
+from loggos.local.relocation import SEED_FILE
+from loggos.node.config import read
+from loggos.operations.restore.from_backup import Restore, check_empty
+from loggos.security.node_location import LOCATION_FILE
+from loggos.security.secrets_directory import SecretsDirectory
+from loggos.storage import identity
+
+_AS_REHEARSAL: Final = " as a rehearsal"  # follows the name of the backup in RESTORE_DONE
+
+
+def already_restored(files: NodeFiles, backup: str, *, is_rehearsal: bool) -> str:
+    """Describe the backup from which this machine's node has started, or return "" if the restore is still to be done.
+
+    `backup` is the wanted one, or "" for any. Raises ConfigError if the machine has another node, which must not be overwritten.
+    """
+    has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
+    if files.is_configured and has_node:
+        restored, rehearsal, _ = (files.read(RESTORE_DONE) or "").partition(_AS_REHEARSAL)
+        if not restored or backup not in ("", restored) or is_rehearsal != bool(rehearsal):
+            what = "a rehearsal" if rehearsal else "the data of a node"
+            hint = "omit --restore to start that node, or name an empty --data and --config-dir"
+            raise ConfigError(f"the backup is not restored, because {files.data} holds {what}: {hint}")
+        return restored + rehearsal
+    if files.is_configured and files.read(INIT_PENDING) is None:
+        hint = f"omit --restore to let the node rejoin it, or delete {files.config} to start another from the backup"
+        raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
+    return ""
+
+
+def restore_founder(
+    files: NodeFiles,
+    cluster: str | None,
+    machine: MachineOptions,
+    consensus: str | None,
+    open_backup: Callable[[], Restore],
+    warn: Callable[[str], None],
+    *,
+    is_rehearsal: bool,
+) -> Restore:
+    """Write a backup's data, set the machine up, and return the finished restore. Raises BackupError and ConfigError.
+
+    `open_backup` is called once the data directory is known to be empty. A secrets directory that is in its place keeps its CA.
+    """
+    check_empty(files.data)
+    secrets = SecretsDirectory(files.secrets)
+    authorities = secrets.authorities() if secrets.exists() else ()
+    restore = open_backup()
+    manifest = restore.manifest
+    if files.is_configured:
+        update_config(files, MachineOptions(), warn, cluster, consensus)  # only checks
+        table = with_options(read(files.config), machine)
+    else:
+        table = founder_settings(files, machine, cluster or manifest.cluster, consensus or manifest.consensus)
+
+    def set_up() -> None:
+        if authorities:
+            secrets.write_authorities(authorities)  # a copy may be readable by others
+        for name in (LOCATION_FILE, SEED_FILE):  # they lead to the former cluster's nodes
+            (files.secrets / name).unlink(missing_ok=True)
+        write_founder(files, table)
+
+    restore.load()
+    done = manifest.name + _AS_REHEARSAL * is_rehearsal
+    restore.write(validated(table, files), lambda: files.write(RESTORE_DONE, done), set_up=set_up)
+    return restore
