@@ -15,8 +15,8 @@ from loggos.base.errors import LoggosError
 from loggos.client.resolver.listeners import ask
 from loggos.node.config import parse_address
 from loggos.testing import Cluster, start_cluster
+from tests.admin.test_node_status import answering, conf
 from tests.cli.kit import invoke
-from tests.cli.test_status import answering, conf
 from tests.client.providers import free_port
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
