@@ -114,3 +114,12 @@ def test_a_removal_that_needs_a_lower_replication_factor_says_so(holders, holds_
     holdings = Holdings(members, (Copies("partitions", holders, holders, holds_logs=holds_logs),), (1, 2, 3))
     last = spending(usage, state_of(usage, holdings), {0: 40}).removals[-1]
     assert (last.verdict, last.reduces_replication) == ("survives", len(holders) == 3 and not holds_logs)
+
+
+@pytest.mark.parametrize(("gap", "reason"), [({"use": {}}, "no measured use of api"), ({"missing": (2,)}, "share of node 2")])
+def test_reservations_alone_do_not_show_that_a_machine_could_go(gap, reason):
+    usage = months.usage(1, state=months.tables(4, None))
+    state = state_of(usage, Holdings(tuple(Member(node, is_voter=True) for node in (1, 2, 3))))
+    found = spending(usage, replace(state, **gap), {0: 40})
+    assert {each.verdict for each in found.removals} == {"unknown"}
+    assert reason in cost_sentences(found)[1]

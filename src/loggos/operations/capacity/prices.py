@@ -162,6 +162,8 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int) -> Re
     if impact.lost or any(each.fate == "degraded" for each in impact.effects):
         why = "; ".join(f"{each.what} would be lost" for each in impact.lost) or outcome(impact)
         return Removal(node, price, "fails", None, why)
+    if impact.unknown:  # The engine has counted reservations where it lacks the use, which may be higher.
+        return Removal(node, price, "unknown", None, "; ".join(impact.unknown))
     losses = each_loss(state, scenario)
     verdicts = {each.verdict for each in losses} if remaining > 1 else {"fails"}
     next_loss: Verdict = "fails" if "fails" in verdicts else "survives" if verdicts == {"survives"} else "unknown"
