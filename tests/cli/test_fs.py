@@ -191,3 +191,8 @@ def test_a_pattern_with_a_final_slash_removes_only_folders(fs, file_server, top)
     remote.pipe({f"{top}/kept": b"1", f"{top}/folder/gone": b"2"})
     fs(f"rm -r {top}/*/")
     assert remote.find(top) == [f"{top}/kept"]
+
+
+def test_fsck_counts_one_in_the_singular(fs, file_server, top):
+    LoggosFileSystem(file_server.hosts).pipe(f"{top}/f", b"x")
+    assert fs(f"fsck {top}").startswith("1 file in 1 directory, 1 byte in 1 block\n")

@@ -103,7 +103,7 @@ def test_topics_are_mirrored_in_and_out_with_the_grants_that_the_manual_names(se
         loggos("topic", "create", "copied", "--set", "retention.bytes=1000000000", *at_other)
         loggos("topic", "send", "copied", *at_other, stdin=b"one\ntwo\n")
         loggos("group", "reset", "copied", "--topic", "copied", "--to", "1", *at_other)
-        copied = b"copied %d records of 1 topics, and the offsets of 1 groups\n"
+        copied = b"copied %d records of 1 topic, and the offsets of 1 group\n"
         mirror = ["topic", "mirror", "copied", "--from", other.kafka]
         assert b"needs describe on the cluster" in loggos(*mirror, code=1, **importer).stderr
         loggos("grant", "importer", "cluster", "--op", "describe", "--profile", secured.admin_path)

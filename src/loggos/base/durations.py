@@ -24,5 +24,16 @@ def duration_in_ms(text: str) -> Fraction | None:
 def duration(ms: float) -> str:
     """Return a length of time in its largest unit that gives at least two, such as "90 s" or "3 h"."""
     seconds = int(max(ms, 0) // 1000)
-    unit, size = next((each for each in _UNITS_S if seconds >= 2 * each[1]), ("s", 1))
+    unit, size = _unit_for(seconds)
     return f"{seconds // size} {unit}"
+
+
+def time_left(ms: float) -> str:
+    """Like `duration`, but rounded to the nearest unit, so that a period of 3 days that has just begun is "3 d"."""
+    seconds = max(ms, 0) / 1000
+    unit, size = _unit_for(seconds)
+    return f"{round(seconds / size)} {unit}"
+
+
+def _unit_for(seconds: float) -> tuple[str, int]:
+    return next((each for each in _UNITS_S if seconds >= 2 * each[1]), ("s", 1))

@@ -236,7 +236,8 @@ def mirror(
         configs=(source_settings, target_settings),
     )
     done = job.run(replication)
-    print(f"copied {done.records:,} records of {done.topics} topics, and the offsets of {done.groups} groups")
+    records = f"{counted(done.records, 'record')} of {counted(done.topics, 'topic')}"
+    print(f"copied {records}, and the offsets of {counted(done.groups, 'group')}")
 
 
 def _other_kafka(option: str, servers: str, config: Path | None) -> tuple[str, dict[str, str] | None]:

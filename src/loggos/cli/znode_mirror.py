@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 from typer import Argument, Exit, Option
 
 from loggos.base.errors import ConfigError
+from loggos.base.plurals import counted
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import ADDRESSES, DEFAULT_CHOICE, ClusterOption, JsonOption
@@ -147,4 +148,4 @@ def _describe(report: MirrorReport, *, has_copied: bool) -> str:
     lines = [f"{changes} Sequence counters advanced: {report.counters_advanced:,}.", NOT_KEPT] if has_copied else []
     lines += [escape_controls(str(finding)) for finding in report.findings]
     verdict = "the target has them all" if report.matches else "THE TARGET DIFFERS, or a client is still writing"
-    return "\n".join([*lines, f"Compared {report.compared:,} znodes: {verdict}."])
+    return "\n".join([*lines, f"Compared {counted(report.compared, 'znode')}: {verdict}."])

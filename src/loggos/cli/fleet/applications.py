@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from typer import Argument
 
+from loggos.base.durations import time_left
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
@@ -79,7 +80,7 @@ def _application_row(application: ApplicationView, wall_ms: int) -> tuple[str, .
     age = f"{text.duration(wall_ms - application.latest.wall_ms)} ago"
     mark = application.environment
     variant = f"{'preview' if mark.branch else mark.name} of {mark.base}" if mark else ""
-    expiry = f"in {text.duration(max(mark.expires_wall_ms - wall_ms, 0))}" if mark and mark.branch else ""
+    expiry = f"in {time_left(mark.expires_wall_ms - wall_ms)}" if mark and mark.branch else ""
     routes = ", ".join(application.routes)
     return application.name, state_of(application), str(application.good or ""), ready, age, variant, expiry, routes
 

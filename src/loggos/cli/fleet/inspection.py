@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from typer import Argument, Option
 
+from loggos.base.durations import time_left
 from loggos.cli.connection import fleet_client
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, explain_application, failed_applications, find_application, show_application
@@ -115,7 +116,7 @@ def why(
 
 def _next_run(details: Details) -> str:
     due_ms = details.next_due_wall_ms
-    return f"at {text.moment(due_ms, with_zone=True)}, in {text.duration(due_ms - details.wall_ms)}"
+    return f"at {text.moment(due_ms, with_zone=True)}, in {time_left(due_ms - details.wall_ms)}"
 
 
 def show(

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
+from loggos.base.plurals import counted
 from loggos.base.sizes import format_size
 from loggos.cli.fs.app import fs_command
 from loggos.cli.fs.shell import FsShell
@@ -67,9 +68,12 @@ def _fsck(shell: FsShell, path: Annotated[str, Argument(metavar="PATH", help="Su
     path = shell.path(path or "/")
     report = shell.api.get("FSCK", path)
     lines = [f"{each['path']}: block {each['block']} is missing" for each in report["missing"]]
-    lines.append("{files:,} files in {folders:,} directories, {bytes:,} bytes in {blocks:,} blocks".format_map(report))
-    lines.append("{underReplicated:,} blocks are under-replicated, {damagedReplicas:,} replicas are damaged".format_map(report))
-    advice = f"has {report['missingFiles']:,} files with missing blocks: restart the nodes that are down, or restore the files"
+    names = f"{counted(report['files'], 'file')} in {counted(report['folders'], 'directory', 'directories')}"
+    lines.append(f"{names}, {counted(report['bytes'], 'byte')} in {counted(report['blocks'], 'block')}")
+    lacking = counted(report["underReplicated"], "block is", "blocks are")
+    lines.append(f"{lacking} under-replicated, {counted(report['damagedReplicas'], 'replica is', 'replicas are')} damaged")
+    affected = counted(report["missingFiles"], "file")
+    advice = f"has {affected} with missing blocks: restart the nodes that are down, or restore the files"
     shell.emit("\n".join([*lines, f"{path} {'is healthy' if report['healthy'] else advice}"]), report)
     shell.exit_code = int(not report["healthy"])
 
@@ -114,7 +118,7 @@ def _balance(
     last = None
     while (moving := shell.api.set("BALANCE", threshold=threshold))["moving"]:
         if moving != last:
-            print(f"moving {moving['moving']} blocks, {format_size(moving['bytes'])}", flush=True)
+            print(f"moving {counted(moving['moving'], 'block')}, {format_size(moving['bytes'])}", flush=True)
         last = moving
         time.sleep(_POLL_INTERVAL_S)
     print("balanced, as far as whole blocks allow")
@@ -151,7 +155,8 @@ def _decommission(shell: FsShell, node: Node) -> None:
     last = None
     while needed := next(each["needed"] for each in shell.api.get("GETNODES") if each["node"] == node):
         if needed != last:
-            print(f"{needed:,} blocks need node {node}; a block with more replicas than remaining nodes always will", flush=True)
+            blocks_need = counted(needed, "block needs", "blocks need")
+            print(f"{blocks_need} node {node}; a block with more replicas than remaining nodes always will", flush=True)
         last = needed
         time.sleep(_POLL_INTERVAL_S)
     print(f"no file needs node {node}")

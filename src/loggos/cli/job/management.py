@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from loggos.base.plurals import counted
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.job.preflight import check_ledger_cluster
@@ -137,7 +138,7 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
         summary["logs"] = logs
         print(json.dumps({**summary, "why": state.why, "counters": state.counters(), **msgspec.to_builtins(failures)}))
         return
-    steps = ["{name}: {done:,} of {tasks:,} tasks".format_map(step) for step in summary.pop("steps")]
+    steps = [f"{step['name']}: {step['done']:,} of {counted(step['tasks'], 'task')}" for step in summary.pop("steps")]
     summary |= {"inputs": " ".join(summary["inputs"]), **{f"step {at}": step for at, step in enumerate(steps, 1)}}
     summary |= {"why": state.why.partition("\n")[0]} if state.why else {}
     print(escape_controls("\n".join([f"{name:<12} {value}" for name, value in summary.items()])))

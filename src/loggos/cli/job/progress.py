@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from loggos.base.plurals import counted
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.job.preflight import check_run_cluster
@@ -43,13 +44,14 @@ class _ProgressDisplay:
         if isinstance(entry, JobClaimed):
             self.job = state.spec.id
             self.write(
-                f"{self.job}: {state.spec.name}" + (f", with {len(state.commits)} tasks committed" if state.commits else "")
+                f"{self.job}: {state.spec.name}"
+                + (f", with {counted(len(state.commits), 'task')} committed" if state.commits else "")
             )
         elif isinstance(entry, AttemptFailed):
             self.write(f"an attempt at task {entry.failure.task} failed: {entry.failure.why}".partition("\n")[0])
         elif isinstance(entry, StepPlanned | TaskCommitted):
             done, total = state.progress(step := max(state.plans))
-            line = f"step {step + 1}, {state.plans[step].name}: {done:,} of {total:,} tasks"
+            line = f"step {step + 1}, {state.plans[step].name}: {done:,} of {counted(total, 'task')}"
             share = done / max(total, 1)
             if self._clear:
                 self.write(f"{'━' * int(share * _BAR_WIDTH):·<{_BAR_WIDTH}} {line}", "\n" if done == total else "")

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from loggos.base.durations import time_left
 from loggos.cli.fleet.text import counted, duration, one_line, table
 from loggos.cli.lock.reader import Report
 from loggos.client.lock_deadlocks import Deadlock
@@ -48,7 +49,7 @@ def _holders(lock: LockState) -> str:
 
 
 def _summary_row(lock: LockState, now_ms: int) -> list[str]:
-    state = f"{lock.state} ({duration(lock.delay_ends_ms - now_ms)} of delay left)" if lock.delay_ends_ms else lock.state
+    state = f"{lock.state} ({time_left(lock.delay_ends_ms - now_ms)} of delay left)" if lock.delay_ends_ms else lock.state
     holder = [_holders(lock), f"{_age(lock.live_holders[0], now_ms)} ago"] if lock.live_holders else ["", ""]
     longest_wait = _age(lock.waiters[0], now_ms) if lock.waiters else ""
     return [lock.path, lock.kind, state, *holder, str(len(lock.waiters)), longest_wait]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from loggos.base.plurals import counted
 from loggos.base.sizes import format_size
 from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.fleet.impact.results import Answer, Impact
@@ -49,7 +50,7 @@ def report(plan: ClusterPlan) -> Report:
     tiles = [
         (str(len(plan.nodes)), "usable nodes"),
         (HOLDS[min((loss.verdict for loss in plan.today), key=list(HOLDS).index)], "fits without any one node"),
-        (f"{plan.history_days} days", "of history"),
+        (counted(plan.history_days, "day"), "of history"),
     ]
     if plan.fits and plan.shortage is not None and plan.shortage.expected_s is not None:
         tiles.append((_date(plan.shortage.expected_s), f"{_remedy(plan.shortage_losses).lower()} is needed"))

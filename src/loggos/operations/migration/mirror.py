@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from loggos.base.plurals import counted
 from loggos.base.timeouts import is_set_within
 from loggos.coordination.zookeeper import codec
 from loggos.operations.migration.mirror_connection import Disconnected
@@ -134,7 +135,7 @@ class Mirror:
                 done = await self._pass(self._policy, _WHOLE_TREE)
                 self._report_new_findings(done)
                 if sessions != scanned_sessions:
-                    self._warn(f"following {done.znodes:,} znodes. Ctrl-C or SIGTERM copies the rest and compares")
+                    self._warn(f"following {counted(done.znodes, 'znode')}. Ctrl-C or SIGTERM copies the rest and compares")
                 scanned_sessions = sessions
                 rescan_at = time.monotonic() + rescan_s
             elif changed:
@@ -154,7 +155,7 @@ class Mirror:
 
         def show_progress() -> None:
             nonlocal timer
-            self._warn(f"{'copying' if policy.create else 'comparing'}: {current.znodes:,} znodes so far")
+            self._warn(f"{'copying' if policy.create else 'comparing'}: {counted(current.znodes, 'znode')} so far")
             timer = loop.call_later(PROGRESS_S, show_progress)
 
         timer = loop.call_later(PROGRESS_S, show_progress)
