@@ -59,6 +59,10 @@ class SetPublicPrefixes(Command, frozen=True, tag=3):
 # A caller in this group has passed the check of its grants, or uses S3 without security. No role can have this name. Users exist
 # only from feature level 5 on, so every node that applies such a caller's change knows the group.
 GRANT_HOLDERS: Final = ":granted"
+# A caller in the group ":shared:2" may not create the directory at depth 2 of the change's path, which lies above its grant.
+# A group carries this so that the encoding of `Caller` stays the same. It is sent only from SHARED_DEPTH_LEVEL on.
+SHARED_DEPTH: Final = ":shared:"
+SHARED_DEPTH_LEVEL: Final = 7
 
 
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -1,6 +1,7 @@
 """What grants and HDFS permissions allow a signed-in user."""
 
 import asyncio
+from itertools import product
 
 import pytest
 
@@ -8,6 +9,7 @@ from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.path_grants import PathGrants
 from loggos.files.webhdfs.rights import RIGHTS
 from loggos.security.grants import Operation, Principal, ResourceType
+from tests.files.simulation.kit import BLOCK
 from tests.files.webhdfs.http_client import METHODS
 from tests.files.webhdfs.secured_play import DENIED, allow, deny, secured_story
 
@@ -183,3 +185,27 @@ def test_a_listing_shows_exactly_the_entries_that_the_user_may_see():
             names, is_allowlist = grants.listing_filter(directory)
             for name in ("x", "z"):
                 assert ((name in names) == is_allowlist) == grants.may_see(f"{directory}/{name}"), (pair, name)
+
+
+@pytest.mark.slow
+@secured_story()
+async def test_a_concurrent_delete_does_not_give_a_user_the_directory_above_its_grant(play):
+    await play.add_user("boss", roles=("admin",))
+    await play.add_user("alice", allow("/all/teams/alice"))
+
+    async def delete(path, delay_s):
+        await asyncio.sleep(delay_s)
+        await play.send("boss", "DELETE", path, recursive="true")
+
+    for op, body in ("MKDIRS", b""), ("CREATE", b"small"), ("CREATE", bytes(BLOCK)):
+        refusals = set()
+        for delay_ms, deleted in product(range(12), ("/all", "/all/teams")):
+            await delete("/all", 0)
+            assert await play.may("alice", "MKDIRS", "/all/teams/alice")
+            creation = play.send("alice", op, "/all/teams/alice/x", body, permission="700")
+            answer, _ = await asyncio.gather(creation, delete(deleted, delay_ms / 1000))
+            teams = play.machine.tree.resolve(["all", "teams"]).node
+            assert teams is None or teams.owner == "root"
+            if not answer.is_done:
+                refusals.add(answer.exception)
+        assert "RetriableException" in refusals, "no delete came between the check and the creation"

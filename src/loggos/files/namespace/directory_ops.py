@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from loggos.files.commands import (
     FLAT_KEYS_LEVEL,
+    SHARED_DEPTH,
     Caller,
     ChangeHandlers,
     ChangeOrigin,
@@ -55,6 +56,9 @@ class DirectoryOps:
     def check_new(self, by: Caller, resolved: ResolvedPath, space: int) -> None:
         """Check that the caller may create the path and its missing parents, using `space` bytes of quota."""
         checks.check_parent_is_directory(resolved)
+        if by.groups and f"{SHARED_DEPTH}{len(resolved.directories)}" in by.groups:
+            gone = resolved.path_at(len(resolved.directories))
+            raise FilesError(ErrorKind.RETRY, f"{gone} was deleted or moved during this request, and nothing was created: retry")
         checks.check_parent_write(by, resolved)
         checks.check_new_names(resolved)
         checks.check_child_limit(resolved)

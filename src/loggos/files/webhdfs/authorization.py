@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.files.commands import MakeDirectories
+from loggos.files.commands import SHARED_DEPTH, SHARED_DEPTH_LEVEL, MakeDirectories
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.namespace import checks, paths
@@ -76,6 +76,7 @@ async def make_shared_ancestors(call: WebHdfsCall) -> None:
     """Before a user creates a path, create its missing ancestors that lie outside the user's grants, as the superuser.
 
     Otherwise the first user of /teams/a would own /teams, and could shut out the users of /teams/b by the mode that it asks for.
+    The caller is also marked, so that the state machine rejects its change if one of those ancestors is gone again by then.
     """
     grants = call.grants
     tree = call.machine.tree
@@ -85,11 +86,14 @@ async def make_shared_ancestors(call: WebHdfsCall) -> None:
     if shared == "/":
         return
     await call.files.read_barrier()  # Another node may just have deleted or moved the directory.
-    if tree.resolve(paths.split(shared)).node is not None:
-        return
-    resolved = checks.resolve_for_write(tree, call.by, shared)
-    call.machine.names.check_new(call.by, resolved, 0)
-    await call.files.sender.submit(MakeDirectories(replace(call.files.superuser, token=call.by.token), shared))
+    names = paths.split(shared)
+    if tree.resolve(names).node is None:
+        resolved = checks.resolve_for_write(tree, call.by, shared)
+        call.machine.names.check_new(call.by, resolved, 0)
+        await call.files.sender.submit(MakeDirectories(replace(call.files.superuser, token=call.by.token), shared))
+    if call.files.context.log.level >= SHARED_DEPTH_LEVEL:
+        marks = (f"{SHARED_DEPTH}{depth}" for depth in range(1, len(names) + 1))
+        call.by = replace(call.by, groups=(*call.by.groups, *marks))
 
 
 def _nearest_outside(grants: PathGrants, path: str) -> str:
