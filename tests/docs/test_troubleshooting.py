@@ -4,9 +4,11 @@ import re
 
 import yaml
 
+from loggos.cli.status_problems import show_problems
 from loggos.operations.alerts.dispatcher import Alert, State
 from loggos.operations.alerts.message import Message
 from loggos.operations.problems.kinds import KINDS, problem
+from loggos.operations.problems.model import ProblemList
 from loggos.operations.problems.symptoms import PAGE, manual_link
 from tests.docs.terminal import ROOT
 
@@ -32,3 +34,9 @@ def test_each_prometheus_alert_names_the_page():
     groups = yaml.safe_load((ROOT / "examples/prometheus/alerts.yml").read_text("utf-8"))["groups"]
     runbooks = [rule["annotations"]["runbook"] for group in groups for rule in group["rules"] if "alert" in rule]
     assert {runbook.partition("#")[0] for runbook in runbooks} == {PAGE}
+
+
+def test_status_names_the_section_of_each_problem(capsys):
+    listed = ProblemList(node=1, leader=1, problems=(problem("disk_full", 1, "what", "cause", "remedy"),))
+    show_problems(listed, is_all_reached=True)
+    assert f"manual:  {PAGE}#the-disk-is-full-or-filling\n" in capsys.readouterr().out

@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from loggos.files.store.transfer_protocol import DataNodeStatus
 from loggos.fleet.api.views import Difference, Finding, Listing, Status
+from loggos.operations.problems.kinds import problem
+from loggos.ui.area import Hint
 from loggos.ui.cache import Reading
 from loggos.ui.files.storage import Storage, Store
 from loggos.ui.history import Charts
@@ -69,3 +71,9 @@ def test_a_job_that_has_failed_before_its_first_entry_is_listed():
     request = reading(JobList([], []), listing(replace(FAILED_TASK, is_temporary=True)))
     view = job_pages.list_jobs(request)
     assert "Exit code 1." in render(view.template, request=request, **view.variables)
+
+
+def test_a_problem_names_its_section_of_the_manual_and_a_hint_has_none():
+    card = TEMPLATES.get_template("templates/components.html").module.problem
+    assert "docs/troubleshooting.md#the-disk-is-full-or-filling" in card(problem("disk_full", 1, "what", "cause", "remedy"))
+    assert "Manual" not in card(Hint("what", "cause", "remedy", "/"))
