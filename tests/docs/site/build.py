@@ -1,6 +1,7 @@
 """Builds the site with Zensical. A link to a missing page or heading fails the build."""
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,8 @@ from tests.docs.site.pages import files_of, navigation, site_path, with_site_lin
 from tests.docs.site.scripts import copy_scripts
 
 HERE = Path(__file__).parent
+# Zensical ends a strict build with an exception after it has named the bad links. Any other traceback is shown.
+STRICT_ABORT = re.compile(r"Traceback \(most recent call last\):\n(?: .*\n)+RuntimeError: Aborted because --strict.*\n")
 
 
 def build(root: Path, directory: Path) -> Path:
@@ -29,6 +32,9 @@ def build(root: Path, directory: Path) -> Path:
             shutil.copy(root / file, copy)
     settings = (HERE / "settings.yml").read_text("utf-8")
     (directory / "mkdocs.yml").write_text(f"{settings}nav: {json.dumps(navigation(root))}\n", "utf-8")
-    if subprocess.call([sys.executable, "-m", "zensical", "build", "--strict"], cwd=directory):
+    command = [sys.executable, "-m", "zensical", "build", "--strict"]
+    done = subprocess.run(command, cwd=directory, stderr=subprocess.PIPE, encoding="utf-8", check=False)
+    sys.stderr.write(STRICT_ABORT.sub("", done.stderr))
+    if done.returncode:
         raise SystemExit("Cannot build the manual's site. Correct the pages that the messages above name.")
     return directory / "site" / "index.html"

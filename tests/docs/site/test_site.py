@@ -63,4 +63,6 @@ def test_a_broken_link_fails_the_build(tmp_path, capfd, target):
     (tmp_path / "docs/other.md").write_text("# Other\n")
     with pytest.raises(SystemExit, match="Cannot build"):
         build(tmp_path, tmp_path / "build")
-    assert "does not exist" in "".join(capfd.readouterr())
+    output = "".join(capfd.readouterr())
+    assert "does not exist" in output and ".md:3:" in output
+    assert "Traceback" not in output
