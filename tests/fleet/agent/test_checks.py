@@ -7,7 +7,7 @@ import pytest
 
 from loggos.fleet.agent.probes import Check, NetworkProbe, checks_of
 from loggos.fleet.agent.trial import Tally
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.rules.trials import Sample, is_doubtful, traffic_failure
 from loggos.fleet.specs.workloads import ProxyTls
 from loggos.protocols.service_watch import Outcomes

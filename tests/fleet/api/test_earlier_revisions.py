@@ -1,6 +1,6 @@
 """Which of a workload's stored revisions the API goes back to."""
 
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import SecretRef
 from loggos.fleet.state.commands import SetSecret, Stop
 from tests.fleet.api.test_lent_rights import call, submitter

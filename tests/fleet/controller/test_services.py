@@ -12,7 +12,7 @@ from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.bounds import BACKOFF_MAX_MS
 from loggos.fleet.specs.workloads import Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
 from loggos.fleet.state.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop

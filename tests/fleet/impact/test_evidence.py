@@ -7,7 +7,7 @@ from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.engine import answer, what_if
 from loggos.fleet.impact.inputs import NodeSize, Scenario, Use
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import Autoscale, Kind, LabelConstraint, Signal, VolumeSpec
 from loggos.fleet.state.table_rows import Revision, Task, TaskState
 from loggos.operations.capacity.state import state_of

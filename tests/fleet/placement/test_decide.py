@@ -5,9 +5,9 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.node_loss import NodeLoss, fit_without_each_node
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.specs.workloads import Kind, LabelConstraint, QueueSpec
 from loggos.fleet.state.commands import Evict, Place
 from loggos.fleet.state.table_rows import TaskState

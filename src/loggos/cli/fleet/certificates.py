@@ -16,7 +16,7 @@ from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.managed.registry import proxy_among
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.operations.certificates.state import ALL_HOSTS, Reason
 from loggos.operations.certificates.views import Accepted, CertificateList, CertificateView

@@ -28,7 +28,7 @@ from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Details, Listing, Status, Submission
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 

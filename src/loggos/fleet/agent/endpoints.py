@@ -26,8 +26,8 @@ from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.agent.serving_revisions import asset_keys, serving_revisions
 from loggos.fleet.agent.shifts import Shifts
 from loggos.fleet.choices.listings import page_listings
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import built_in
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.rules.buckets import bucket_listings
 from loggos.fleet.rules.route_owners import claims, site_of, site_owners
 from loggos.fleet.specs.bounds import WORKLOADS_MAX

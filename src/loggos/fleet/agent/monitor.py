@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.runner.interface import RunnerStatus, RunnerUnavailableError
 from loggos.fleet.state.commands import AGENT, CONDITIONS_LEVEL, Offer, Withhold
 from loggos.fleet.state.table_rows import Condition, NodeOffer

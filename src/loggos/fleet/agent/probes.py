@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from loggos.base.addresses import join_address
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.uses import split_check
 from loggos.fleet.specs.workloads import READY_TCP
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE

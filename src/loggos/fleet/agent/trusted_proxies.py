@@ -12,8 +12,9 @@ from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.timeouts import with_timeout
-from loggos.fleet.proxy.service import trusted_balancers
+from loggos.fleet.managed.names import PROXY, PROXY_VARIABLES
 from loggos.fleet.runner.interface import ALLOWED_PROXIES, ALLOWED_PROXIES_OF_UVICORN, DEFAULTS_VARIABLE
+from loggos.fleet.state.tables import FleetTables
 from loggos.node.config import parse_ip
 from loggos.protocols.routes import split_route
 
@@ -92,3 +93,9 @@ class TrustedProxies:
                 )
             self._resolved[host] = now_s, addresses
         return addresses
+
+
+def trusted_balancers(tables: FleetTables) -> list[str]:
+    """Return the networks of the proxy's `trusted_proxies`."""
+    row = tables.workloads.get(PROXY)
+    return dict(tables.spec_of(row).environment).get(PROXY_VARIABLES["trusted_proxies"], "").split() if row else []

@@ -10,9 +10,8 @@ import msgspec
 
 from loggos.fleet.agent.calls import FleetRight, Routes, allows, require
 from loggos.fleet.impact.inputs import ClusterState, Member
-from loggos.fleet.managed.registry import BUILT_IN, built_in
+from loggos.fleet.managed.registry import BUILT_IN, built_in, proxy_among
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.rules.releases import declared_replicas
 from loggos.fleet.rules.validation import queue_problem, spec_problem

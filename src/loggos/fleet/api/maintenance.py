@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.views import ApplicationView, MaintenanceView
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.objectives.probes import is_maintenance_page, proxy_of, response_head
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.rules.route_owners import claims
 from loggos.fleet.state.table_rows import Task
 from loggos.protocols.routes import split_route

@@ -32,8 +32,8 @@ from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, Place
 from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
 from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.machine.handlers.workloads import RejectedKeyError
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import BUILT_IN
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.rules.buckets import public_changes
 from loggos.fleet.rules.projects import is_same_project, merged

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from loggos.base.plurals import counted
 from loggos.fleet.impact.results import FATES, Effect, Fate, Loss
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.placement.node_loss import replacement_ms
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, VolumeState
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
@@ -36,3 +37,8 @@ def built_in(name: str) -> Managed:
 def is_database(spec: WorkloadSpec) -> bool:
     """Return whether a workload is a managed service that keeps an application's data."""
     return managed_of(spec).is_database
+
+
+def proxy_among(specs: Iterable[WorkloadSpec]) -> WorkloadSpec | None:
+    """Return the proxy's specification, if it is one of these."""
+    return next(filter(PROXY_SERVICE.describes, specs), None)

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.measure.gauges import MeasurementError, Visits
 from loggos.fleet.measure.limits import own_limit, shared_by_cpu
 from loggos.fleet.measure.procedure import LOOK_S, REQUESTS_MIN, Procedure, limit_with
 from loggos.fleet.measure.queue_model import BANDS, Step
 from loggos.fleet.measure.search import SETTLE_S, STEP_S, Search, part_of_cap
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.state.headroom import rate
 from loggos.protocols.routes import STICKY_POLICIES
 from loggos.protocols.service_watch import Shift

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.fleet.choices.rules import is_in_maintenance
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.objectives.burn import HISTORY_S, Step, Verdict, judge
 from loggos.fleet.objectives.evidence import Probed
 from loggos.fleet.objectives.standing import Counts
-from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.specs.goal import Goal, goal_of, probed_route
 from loggos.fleet.specs.workloads import ProxyTls, WorkloadSpec
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE

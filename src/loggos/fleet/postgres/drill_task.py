@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.fleet.managed.interface import Managed
-from loggos.fleet.postgres.names import ARCHIVE_PREFIX
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.specs.workloads import Postgres
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.rotation import ENFORCE, ENFORCE_S
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.postgres import names
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.sessions import complete_session
@@ -75,7 +76,7 @@ class DatabaseStep:
         from loggos.fleet.postgres.credentials import SEED_BYTES, Credentials
 
         agent = self._agent
-        secret = names.SEED_PREFIX + name
+        secret = SEED_PREFIX + name
         if not agent.machine.secret_version(secret):
             random = agent.env.entropy.token
             await agent.propose(SeedDatabase(name, seal(secret, random(SEED_BYTES), self._keys(), random(NONCE_BYTES))))

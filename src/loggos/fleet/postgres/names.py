@@ -4,6 +4,7 @@ import hashlib
 import re
 from typing import Final
 
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.specs.workloads import BUCKET_NAME
 
 DATABASE: Final = "app"  # the same everywhere, like the roles, so that a restored copy may have any name
@@ -14,8 +15,6 @@ KEEPER: Final = "loggos"  # a second superuser, which can sign in only through a
 API_USER: Final = "patroni"
 API_PORT: Final = "patroni"
 VOLUME: Final = "data"
-ARCHIVE_PREFIX: Final = "postgres."
-SEED_PREFIX: Final = ".postgres."  # before a database's name. No user can set such a secret, and no application owns it
 # Znodes below a database's namespace.
 VERSION_ZNODE: Final = "version"  # the major version of its data
 WARNINGS_ZNODE: Final = "warnings"  # a JSON list with a sentence for each module that its primary runs without

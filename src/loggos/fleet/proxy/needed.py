@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import proxy_among
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.specs.workloads import SecretRef, WorkloadSpec
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
-from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
+from loggos.fleet.managed.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
-    from loggos.fleet.state.tables import FleetTables
 
 
 class _Proxy(Managed):
@@ -27,21 +25,10 @@ class _Proxy(Managed):
 PROXY_SERVICE: Final = _Proxy()
 
 
-def proxy_among(specs: Iterable[WorkloadSpec]) -> WorkloadSpec | None:
-    """Return the proxy's specification, if it is one of these."""
-    return next(filter(PROXY_SERVICE.describes, specs), None)
-
-
 def proxy_options(spec: WorkloadSpec) -> dict[str, str]:
     """Return the values of the proxy's PROXY_VARIABLES, by key."""
     variables = dict(spec.environment if spec.name == PROXY else ())
     return {key: variables[name] for key, name in PROXY_VARIABLES.items() if name in variables}
-
-
-def trusted_balancers(tables: FleetTables) -> list[str]:
-    """Return the networks of the proxy's `trusted_proxies`."""
-    row = tables.workloads.get(PROXY)
-    return proxy_options(tables.spec_of(row)).get("trusted_proxies", "").split() if row else []
 
 
 def node_defaults(spec: WorkloadSpec, all_interfaces: bool) -> dict[str, str]:

@@ -13,7 +13,7 @@ from loggos.fleet.fleet_file.keys import PLACEMENT_KEYS, RESOURCE_KEYS, SERVICE_
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_disk, parse_flag, parse_network, parse_text, parse_timeout, parse_word, shown
 from loggos.fleet.fleet_file.workload import default_spec, read_table
-from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
+from loggos.fleet.managed.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
 from loggos.fleet.proxy.service import proxy_options
 from loggos.fleet.specs.levels import SPEC_LEVEL
 from loggos.fleet.specs.workloads import READY_TCP, Acme, Pairs, ProxyTls, SecretRef, WorkloadSpec

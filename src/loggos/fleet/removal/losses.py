@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.postgres.names import SEED_PREFIX
 from loggos.fleet.state.applications import sets_retention
 
 if TYPE_CHECKING:

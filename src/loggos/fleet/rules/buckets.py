@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.postgres.names import ARCHIVE_PREFIX
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.rules.route_owners import bucket_claims
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.fleet.specs.workloads import BUCKET_NAME, WorkloadSpec

@@ -11,7 +11,7 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.calls import FleetRight, allows, commit, require, require_submit
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.api.admission import require_rights_to_run
-from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.rules.secret_variables import as_variable, is_reserved
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.runner.interface import Launch

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
-from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.state.applications import RevertApplication, prefix_of
 from loggos.protocols.routes import split_route
 

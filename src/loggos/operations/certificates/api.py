@@ -14,7 +14,7 @@ from loggos.base.addresses import join_address
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.calls import FleetRight, allows, require
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.bounds import WORKLOADS_MAX
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route

@@ -21,7 +21,7 @@ import msgspec
 from loggos.base.errors import ConfigError, LoggosError, NotReadyError
 from loggos.base.state_machine import Command, CommandRejectedError, Outcome
 from loggos.fleet.agent.agent import OUTCOME_TIMEOUT_S
-from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND
+from loggos.fleet.managed.names import PROXY, PROXY_COMMAND
 from loggos.fleet.proxy.service import PROXY_SERVICE
 from loggos.node.api import ApiError
 from loggos.node.log_listeners import BaseLogListener

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import Acme, WorkloadSpec
 from loggos.operations.settings import ROWS_PER_KIND_MAX
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, KEY_VARIABLE, covering_names

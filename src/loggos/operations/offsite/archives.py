@@ -11,7 +11,8 @@ import msgspec
 
 from loggos.files.namespace.inodes import Directory, File
 from loggos.files.namespace.tree import InodeTree
-from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
+from loggos.fleet.postgres.names import archive_bucket
 from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository

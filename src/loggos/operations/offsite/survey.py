@@ -14,9 +14,10 @@ from loggos.coordination.commands import MACHINE_ID
 from loggos.files.ids import ROOT
 from loggos.files.namespace.inodes import Directory
 from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.postgres.archive import SEGMENT_BYTES
-from loggos.fleet.postgres.names import ARCHIVE_PREFIX, namespace_of
+from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.state.commands import FLEET
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule import row_name

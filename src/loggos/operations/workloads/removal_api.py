@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from loggos.fleet.agent.calls import FleetRight, Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_bucket
 from loggos.fleet.api.choices import OfApplication
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.postgres.names import SEED_PREFIX, archive_bucket
+from loggos.fleet.postgres.names import archive_bucket
 from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.state.applications import prefix_of, scope_of

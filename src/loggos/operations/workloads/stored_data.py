@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.machine.volume_copies import COPIES_FOLDER
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.registry import DATABASES
-from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
+from loggos.fleet.postgres.names import archive_bucket
 from loggos.fleet.removal.views import Item
 from loggos.fleet.rules.buckets import CREATOR, bucket_problem, is_preview_bucket
 from loggos.fleet.state.applications import prefix_of

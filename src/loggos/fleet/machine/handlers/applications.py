@@ -16,8 +16,8 @@ from loggos.fleet.machine.handlers.artifacts import trim_artifacts
 from loggos.fleet.machine.handlers.choices import ChoiceHandlers
 from loggos.fleet.machine.handlers.secrets import SecretHandlers
 from loggos.fleet.machine.handlers.workloads import RejectedKeyError
-from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import proxy_among
 from loggos.fleet.rules.releases import implied_secret, owned_names, owners_term, specs_of
 from loggos.fleet.specs.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
 from loggos.fleet.specs.levels import RELEASES_LEVEL

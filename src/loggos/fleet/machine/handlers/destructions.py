@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.machine.handlers.applications import ApplicationHandlers
-from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.rules.validation import is_name
 from loggos.fleet.specs.bounds import APPLICATIONS_MAX, clipped
 from loggos.fleet.specs.levels import RELEASES_LEVEL

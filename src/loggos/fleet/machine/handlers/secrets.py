@@ -11,8 +11,8 @@ from loggos.base.events import TaskAdmitted
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.machine.handlers.releases import ReleaseHandlers
+from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.postgres.names import SEED_PREFIX
 from loggos.fleet.rules.buckets import is_preview_bucket
 from loggos.fleet.rules.releases import intended_release, listed_secrets, specs_of, with_current_secrets
 from loggos.fleet.rules.validation import NAME_RULE, is_name

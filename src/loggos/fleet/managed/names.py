@@ -1,4 +1,4 @@
-"""The names by which the rest of the fleet finds the proxy, and by which its options reach it."""
+"""The names of workloads, variables, buckets and secrets that the whole fleet reserves for managed services."""
 
 from typing import Final
 
@@ -12,3 +12,7 @@ PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `log
     "upload_disk": "LOGGOS_PROXY_UPLOAD_DISK",
     "access_log": "LOGGOS_PROXY_ACCESS_LOG",
 }
+
+
+ARCHIVE_PREFIX: Final = "postgres."  # of the bucket with a database's archive
+SEED_PREFIX: Final = ".postgres."  # before a database's name. No user can set such a secret, and no application owns it
