@@ -26,6 +26,7 @@ from loggos.fleet.agent.config import API, fleet_section
 from loggos.fleet.agent.endpoints import Endpoints
 from loggos.fleet.agent.launch import LaunchStep
 from loggos.fleet.agent.managed_launch import complete_launch
+from loggos.fleet.agent.managed_parts import Host
 from loggos.fleet.agent.monitor import NodeMonitor
 from loggos.fleet.agent.offer import Capacity, disk_shortage, disk_size_mib, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.placer import Placer
@@ -42,7 +43,6 @@ from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.machine.state_machine import FleetStateMachine
-from loggos.fleet.managed.interface import Host
 from loggos.fleet.measure.api import MeasureApi
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.redis.delivery import keep_instances_informed

@@ -12,13 +12,14 @@ from loggos.fleet.api.settings import minor_settings_of, settings_of
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, inherited
 from loggos.fleet.fleet_file.levels import LATER_FIELDS, needed_level
+from loggos.fleet.fleet_file.managed_parts import table_part
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.managed.registry import WITH_TABLES
 from loggos.fleet.specs.levels import LEVEL_5_FIELDS
 from loggos.fleet.specs.workloads import Session, WorkloadSpec
 
-KEYS = [*COMMON_KEYS, *(key for each in WITH_TABLES for key in each.table_part().KEYS.values())]
+KEYS = [*COMMON_KEYS, *(key for each in WITH_TABLES for key in table_part(each).KEYS.values())]
 INTERNAL = {"name", "kind", "inherits_secrets", "postgres.restore_from", "postgres.restore_ms"}  # which no key sets
 # What feature level 6 decodes besides LEVEL_5_FIELDS. This list never grows.
 LEVEL_6 = """resources.disk_mib timing.healthy_ms image.reference image.platform image.ports image.size_bytes secrets.variable
@@ -84,7 +85,7 @@ def test_a_key_of_level_7_needs_that_level_and_is_hidden_from_older_clients(text
 def test_every_label_of_every_key_has_a_place():
     databases = parse_fleet_file("[postgres.a]\n[redis.b]", Path("fleet.toml")).specs
     for spec in (*EVERY_KEY, *databases):
-        own = [key for each in WITH_TABLES if each.describes(spec) for key in each.table_part().KEYS.values()]
+        own = [key for each in WITH_TABLES if each.describes(spec) for key in table_part(each).KEYS.values()]
         declared = {label for key in (*COMMON_KEYS, *own) for label, _ in key.lines(spec)}
         assert sorted(label for label, _ in (*settings_of(spec), *minor_settings_of(spec))) == sorted({*declared, "next run"})
 

@@ -1,14 +1,23 @@
-"""Each managed service has the parts that its traits promise. mypy checks their types, through managed/conformance.py."""
+"""Each managed service has the parts that its traits promise. mypy checks their types, through fleet/conformance.py."""
 
 import inspect
+from importlib import import_module
+from pathlib import Path
 from typing import get_type_hints
 
 import pytest
 
-from loggos.fleet.managed import conformance
+from loggos.fleet import conformance
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.managed.registry import MANAGED, WITH_TABLES
 
+CALLERS = [path.parent.name for path in Path(conformance.__file__).parent.glob("*/managed_parts.py")]
+LOADERS = {
+    name: function
+    for package in CALLERS
+    for name, function in vars(import_module(f"loggos.fleet.{package}.managed_parts")).items()
+    if name.endswith("_part")
+}
 NEEDS = {
     "table": lambda managed: managed in WITH_TABLES,
     "differences": lambda managed: managed in WITH_TABLES,
@@ -26,15 +35,15 @@ def shape(function, skipped=0):
 
 
 def test_every_kind_of_part_is_checked():
-    assert {name for name in vars(Managed) if name.endswith("_part")} == {"_part", *(f"{part}_part" for part in NEEDS)}
+    assert set(LOADERS) == {f"{part}_part" for part in NEEDS}
 
 
 @pytest.mark.parametrize("part", NEEDS)
 def test_each_part_fits_its_protocol(part):
-    load = getattr(Managed, f"{part}_part")
-    protocol = get_type_hints(load)["return"]
+    load = LOADERS[f"{part}_part"]
+    protocol = get_type_hints(load, localns={"Managed": Managed})["return"]
     modules = [load(managed) for managed in MANAGED if NEEDS[part](managed)]
-    assert set(modules) == set(getattr(conformance, part.upper())), "list the module in fleet/managed/conformance.py"
+    assert set(modules) == set(getattr(conformance, part.upper())), "list the module in fleet/conformance.py"
     for module in modules:
         for name in (name for name in dir(protocol) if not name.startswith("_")):
             wanted, found = getattr(protocol, name), getattr(module, name)

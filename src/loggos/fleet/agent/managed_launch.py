@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from loggos.fleet.agent.managed_parts import launch_part
 from loggos.fleet.managed.registry import DATABASES, managed_of
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.state.table_rows import Task
@@ -20,5 +21,5 @@ async def complete_launch(host: Host, task: Task, spec: WorkloadSpec, launch: La
     concerned = set(map(managed_of, (spec, *used)))
     for each in DATABASES:
         if each in concerned:
-            launch = await each.launch_part().complete(host, task, spec, launch)
+            launch = await launch_part(each).complete(host, task, spec, launch)
     return launch

@@ -14,6 +14,7 @@ import msgspec
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.agent.managed_parts import rotation_part
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.machine.handlers.rotations import former_holders
 from loggos.fleet.managed.registry import managed_of
@@ -25,7 +26,7 @@ from loggos.node.api import Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
 
 ENFORCE: Final = "credentials.enforce"  # the request to an agent, with the id of one of its tasks
 ENFORCE_S: Final = 20.0
@@ -128,7 +129,7 @@ class Rotations:
         while (task := machine.tasks.get(number)) and task.holds_room:
             inputs = task.is_primary, task.is_ready, machine.workloads[task.workload].revision, machine.rotation_of(task.workload)
             if inputs != seen or loop.time() >= due_s:
-                part = managed_of(machine.spec_of(task)).rotation_part()
+                part = rotation_part(managed_of(machine.spec_of(task)))
                 written = await part.written(self._host, task) if inputs == seen else None
                 seen = inputs
                 try:
@@ -153,7 +154,7 @@ class Rotations:
                 raise NotReadyError("its agent does not reach the leader")
             task = agent.machine.tasks.get(number)
             if task is not None and task.holds_room and task.node == agent.config.id:
-                await managed_of(agent.machine.spec_of(task)).rotation_part().enforce(self._host, task)
+                await rotation_part(managed_of(agent.machine.spec_of(task))).enforce(self._host, task)
 
     # --- on the scheduling agent ------------------------------------------------------------------------------------------------
 
@@ -180,7 +181,7 @@ class Rotations:
             return
         caveat = ""
         if is_switched:
-            caveat = await managed.rotation_part().why_internal_stays(self._host, rotation.name)
+            caveat = await rotation_part(managed).why_internal_stays(self._host, rotation.name)
         else:
             await self._confirm(rotation.name)
         await commit(agent, AdvanceRotation(rotation.name, rotation.round, rotation.stage, caveat))

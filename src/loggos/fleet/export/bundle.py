@@ -13,6 +13,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.export.dialect import object_name, workload_name
 from loggos.fleet.export.differences import Difference, differences
 from loggos.fleet.export.dockerfile import dockerfile, dockerignore
+from loggos.fleet.export.managed_parts import export_part
 from loggos.fleet.export.manifests import manifests
 from loggos.fleet.export.pods import pod_template, seconds
 from loggos.fleet.export.yaml_text import to_yaml
@@ -86,7 +87,7 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
         template = pod_template(spec, images[source], is_built=source.image is None, used=used)
         objects = manifests(spec, template, has_tls=has_tls, is_used=any(spec.name in each.uses for each in file.specs))
         (release if is_release_command(spec) else documents).extend(map(to_yaml, objects))
-    if databases := [each for spec in filter(is_database, file.specs) for each in managed_of(spec).export_part().manifests(spec)]:
+    if databases := [each for spec in filter(is_database, file.specs) for each in export_part(managed_of(spec)).manifests(spec)]:
         files[DATABASES_NAME] = "---\n".join(map(to_yaml, databases))
         commands.append(shlex.join(["kubectl", "apply", "-f", str(folder / DATABASES_NAME)]))
     elif not documents:

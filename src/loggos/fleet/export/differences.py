@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
+from loggos.fleet.export.managed_parts import differences_part, export_part
 from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.key import Key, in_order
@@ -80,7 +81,7 @@ def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str
     if (name := dialect.workload_name(spec)) != spec.name.replace(".", "-"):
         yield "", f"Kubernetes does not accept this name, so it is called {name}"
     if (managed := managed_of(spec)) is not UNMANAGED:
-        yield from managed.differences_part().differences(spec)
+        yield from differences_part(managed).differences(spec)
         yield from _not_exported(own_keys(spec), file.sections[spec.name])
         return
     yield from _of_state(file, spec)
@@ -119,7 +120,7 @@ def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     if spec.uses and any(REFERENCE.search(value.rpartition("@")[0]) for _, value in spec.environment):
         yield "env", "a password that is put into a URL is not percent-encoded: use only letters and digits"
     for database in (each for each in file.specs if is_database(each) and each.name in spec.uses):
-        yield from managed_of(database).export_part().client_differences(variable_prefix(spec, database.name), spec)
+        yield from export_part(managed_of(database)).client_differences(variable_prefix(spec, database.name), spec)
 
 
 def _of_traffic(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

@@ -8,6 +8,7 @@ from typing import Final
 
 from loggos.fleet.agent.trusted_proxies import needs_list
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
+from loggos.fleet.export.managed_parts import export_part
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.arguments import expand
@@ -162,11 +163,11 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
     variables = []
     for each in (each for each in used if is_database(each) and each.name not in dict(spec.used_roles)):
         is_only = kinds.count(managed_of(each)) == 1
-        variables += managed_of(each).export_part().login_references(variable_prefix(spec, each.name), each, is_only=is_only)
+        variables += export_part(managed_of(each)).login_references(variable_prefix(spec, each.name), each, is_only=is_only)
     for each in used:
         host, ports = workload_name(each), service_ports(each)
         if is_database(each):
-            host, port = managed_of(each).export_part().address(each)
+            host, port = export_part(managed_of(each)).address(each)
             ports = {"": port}
         values = address_variables(variable_prefix(spec, each.name), host, ports)
         variables += [{"name": name, "value": value} for name, value in values.items()]

@@ -15,6 +15,7 @@ from loggos.fleet.fleet_file.autoscale import autoscale_words, read_autoscale
 from loggos.fleet.fleet_file.environment import read_environment, read_secrets
 from loggos.fleet.fleet_file.key import Heir, Key, key_table, pick, seconds
 from loggos.fleet.fleet_file.logs import retention_words
+from loggos.fleet.fleet_file.managed_parts import table_part
 from loggos.fleet.fleet_file.objective import read_objective
 from loggos.fleet.fleet_file.rate_limit import rate_words, read_rate
 from loggos.fleet.fleet_file.section import Section
@@ -305,7 +306,7 @@ COMMON_KEYS: Final = tuple(dict.fromkeys(key for table in _TABLES for key in tab
 def own_keys(spec: WorkloadSpec) -> list[Key]:
     """Return the keys that only the table of this managed service has."""
     managed = managed_of(spec)
-    keys = managed.table_part().KEYS.values() if managed in WITH_TABLES else ()
+    keys = table_part(managed).KEYS.values() if managed in WITH_TABLES else ()
     return [key for key in keys if key not in COMMON_KEYS]
 
 

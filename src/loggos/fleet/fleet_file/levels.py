@@ -8,11 +8,12 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, own_keys
+from loggos.fleet.fleet_file.managed_parts import table_part
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.specs.levels import LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
 
-_KEYS: Final = (*COMMON_KEYS, *(key for each in WITH_TABLES for key in each.table_part().KEYS.values()))
+_KEYS: Final = (*COMMON_KEYS, *(key for each in WITH_TABLES for key in table_part(each).KEYS.values()))
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
 LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
     **{field: level for key in _KEYS for field, level in key.fields.items() if level},

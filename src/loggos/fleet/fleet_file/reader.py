@@ -15,6 +15,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.code.requirements import Packaging, is_loggos
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
+from loggos.fleet.fleet_file.managed_parts import table_part
 from loggos.fleet.fleet_file.overrides import Choice, environment_names, read_variant
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.separation import separated
@@ -128,7 +129,7 @@ def parse_fleet_file(text: str, path: Path, policies: Collection[str] = (), choi
 
 def _read_tables(root: Section, path: Path, policies: Collection[str], renamed: str = "") -> FleetFile:
     readers = {"service": workload.read_service, "task": workload.read_task}
-    readers |= {each.table: each.table_part().expand for each in DATABASES}
+    readers |= {each.table: table_part(each).expand for each in DATABASES}
     root.check_keys((*readers, "queue", *BUILT_IN, "defaults", "application", "env"))
     defaults = root.table("defaults")
     workload.check_defaults(defaults)
@@ -159,7 +160,7 @@ def _read_tables(root: Section, path: Path, policies: Collection[str], renamed: 
     for name in (name for name in BUILT_IN if name in root):
         sections[name] = root.table(name)
         sources[name] = Source()
-        specs.append(BUILT_IN[name].table_part().expand(name, sections[name]))
+        specs.append(table_part(BUILT_IN[name]).expand(name, sections[name]))
     queues = _read_queues(_named_tables(root.table("queue"), None))
     if not specs and not queues:
         raise InputError(f"{path} describes nothing: add a [service.NAME] or a [task.NAME] with a command")

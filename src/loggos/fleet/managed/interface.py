@@ -1,129 +1,18 @@
-"""All that the rest of Loggos may ask about a managed service (docs/decisions/fleet.md).
+"""The traits of a managed service (docs/decisions/fleet.md).
 
 A managed service is a package. Its `service.py` has a subclass of `Managed`, which is pure, because the state machine uses it.
-The modules that need the machine are its *parts*. Each is loaded by the process that needs it, and fits the protocol of its name.
+The modules that need the machine are its *parts*. Each is loaded by the process that needs it, and fits a protocol in the
+`managed_parts.py` of agent/, export/, fleet_file/ or rules/.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
-    from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.export.dialect import Manifest
-    from loggos.fleet.fleet_file.key import Key
-    from loggos.fleet.fleet_file.section import Section
-    from loggos.fleet.managed.views import DatabaseView
-    from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.specs.workloads import Code, WorkloadSpec
-    from loggos.fleet.state.table_rows import Task, Workload
-    from loggos.fleet.state.tables import FleetTables
-
-
-class Host(NamedTuple):
-    """What an agent lends to a managed service. `read_znode` returns b"" for one that is absent, and raises ApiError."""
-
-    agent: Agent
-    keys: Callable[[], Sequence[bytes]]  # the node's sealing keys, or none without security
-    directory: Path  # private to the agent
-    read_znode: Callable[[str], Awaitable[bytes]]
-
-
-class Znodes(Protocol):
-    """A control process's copy of the coordination tree."""
-
-    @property
-    def nodes(self) -> Mapping[bytes, Any]:
-        """The znodes by path, each with its `data` and `children`."""
-
-
-class Trouble(NamedTuple):
-    """A problem of one of the kinds in docs/reference/problems.md. An outage of its nodes may explain one that `is_outage`."""
-
-    kind: str
-    what: str
-    cause: str
-    remedy: str
-    is_outage: bool = False
-
-
-class TablePart(Protocol):
-    """The module `table`."""
-
-    @property
-    def KEYS(self) -> Mapping[str, Key]:
-        """All keys of its table."""
-
-    def expand(self, name: str, section: Section) -> WorkloadSpec:
-        """Return the specification of the table with this full name. Raises InputError."""
-
-
-class LaunchPart(Protocol):
-    """The module `launch`."""
-
-    async def complete(self, host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-        """Return the launch of any task, with what it needs as an instance or as a client. Raises LaunchError."""
-
-
-class EnvironmentPart(Protocol):
-    """The module `environment`, for a service that runs Python programs which Loggos does not import."""
-
-    @property
-    def LOCK_PREFIXES(self) -> tuple[str, ...]:
-        """The beginnings of the digests of the locks whose environments a node must keep."""
-
-    def provide_code(self, downloads: Path) -> Code:
-        """Put an archive with the programs' lock among a node's downloads. Raises LaunchError or OSError."""
-
-
-class StatusPart(Protocol):
-    """The module `status`."""
-
-    def view(self, fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
-        """Return what the replicated state says about it at the time `wall_ms`. This must not block."""
-
-    def troubles(self, view: DatabaseView) -> Iterator[Trouble]:
-        """Yield its problems, apart from those that any service can have."""
-
-
-class RotationPart(Protocol):
-    """The module `rotation`, for a service that `rotates`. The fleet's `rotation_of` says which credentials are wanted."""
-
-    async def enforce(self, host: Host, task: Task) -> None:
-        """Make one of this node's instances accept those, and no others. Raises LoggosError or OSError until it does."""
-
-    async def written(self, host: Host, task: Task) -> int | None:
-        """Return a number that changes whenever anyone changes an instance's logins, or None if that is not known."""
-
-    async def why_internal_stays(self, host: Host, name: str) -> str:
-        """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
-
-
-class DifferencesPart(Protocol):
-    """The module `export`."""
-
-    def differences(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield what behaves differently on Kubernetes, each with the key that causes it."""
-
-
-class ExportPart(DifferencesPart, Protocol):
-    """The module `export` of a database."""
-
-    def manifests(self, spec: WorkloadSpec) -> list[Manifest]:
-        """Return its objects on Kubernetes."""
-
-    def address(self, spec: WorkloadSpec) -> tuple[str, int]:
-        """Return the host and the port at which pods reach its primary."""
-
-    def login_references(self, prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
-        """Return a client's variables, apart from the address. `is_only` is true if it uses no other of this kind."""
-
-    def client_differences(self, prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield the differences of a workload that uses it."""
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 
 class Managed:
@@ -201,33 +90,6 @@ class Managed:
         """Return the share of any further memory that it would take for its cache."""
         return self.cache_share
 
-    def table_part(self) -> TablePart:
-        """Return the module that expands and validates its table."""
-        return cast(TablePart, self._part("table"))
-
-    def launch_part(self) -> LaunchPart:
-        """Return the module that completes the launches of its instances and its clients."""
-        return cast(LaunchPart, self._part("launch"))
-
-    def environment_part(self) -> EnvironmentPart:
-        """Return the module with its Python programs, if it `has_environment`."""
-        return cast(EnvironmentPart, self._part("environment"))
-
-    def status_part(self) -> StatusPart:
-        """Return the module that judges a database."""
-        return cast(StatusPart, self._part("status"))
-
-    def rotation_part(self) -> RotationPart:
-        """Return the module that gives running instances their credentials, if it `rotates`."""
-        return cast(RotationPart, self._part("rotation"))
-
-    def differences_part(self) -> DifferencesPart:
-        """Return the module that lists what an export changes about it."""
-        return cast(DifferencesPart, self._part("export"))
-
-    def export_part(self) -> ExportPart:
-        """Return the module that translates a database for Kubernetes."""
-        return cast(ExportPart, self._part("export"))
-
-    def _part(self, name: str) -> object:
+    def load_part(self, name: str) -> object:
+        """Import and return a module of its package. The functions in each `managed_parts.py` give it a type."""
         return import_module(f"loggos.fleet.{self.table}.{name}")

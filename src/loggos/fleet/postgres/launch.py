@@ -27,7 +27,7 @@ from loggos.node.api import ApiError
 from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.postgres.server import Server
     from loggos.fleet.runner.interface import Launch

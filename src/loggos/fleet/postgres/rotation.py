@@ -21,7 +21,7 @@ from loggos.fleet.postgres.server import wal_position
 from loggos.fleet.state.table_rows import RotationStage
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.postgres.server import Server
     from loggos.fleet.state.table_rows import Task
 

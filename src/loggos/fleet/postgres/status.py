@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
-from loggos.fleet.managed.interface import Trouble, Znodes
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
 from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
 from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
+from loggos.fleet.rules.managed_parts import Trouble, Znodes
 from loggos.fleet.rules.volumes import why_waiting
 from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
 

@@ -12,7 +12,7 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.redis.names import INSTANCE_FILE
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
 
 PAUSE_S: Final = 0.2
 

@@ -23,7 +23,7 @@ from loggos.fleet.specs.uses import variable_prefix
 from loggos.fleet.state.table_rows import VolumeState
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.specs.workloads import WorkloadSpec

@@ -10,7 +10,7 @@ from loggos.fleet.redis.election import LEASE_S
 from loggos.fleet.redis.launch import instance_of, launcher_of
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.state.table_rows import Task
 
 

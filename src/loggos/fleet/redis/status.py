@@ -11,10 +11,10 @@ from msgspec.structs import astuple, replace
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.archive_status import ArchiveStatus
-from loggos.fleet.managed.interface import Trouble, Znodes
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, Activity, DatabaseView, Finding, InstanceView
 from loggos.fleet.redis.election import Report
 from loggos.fleet.redis.names import namespace_of
+from loggos.fleet.rules.managed_parts import Trouble, Znodes
 from loggos.fleet.rules.volumes import why_waiting
 from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, Workload
 

@@ -14,6 +14,7 @@ from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from loggos.fleet.agent.managed_parts import environment_part
 from loggos.fleet.agent.serving_revisions import asset_options
 from loggos.fleet.code.request import CACHES, CODE_VARIABLE, ENVIRONMENT, REQUEST_VARIABLE, Request
 from loggos.fleet.code.toolchains import registry_settings
@@ -69,7 +70,7 @@ class CodeStep:
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the launch with its `prepare` command. Raises LaunchError."""
         managed = managed_of(spec)
-        code = managed.environment_part().provide_code(self._layout.downloads) if managed.has_environment else spec.code
+        code = environment_part(managed).provide_code(self._layout.downloads) if managed.has_environment else spec.code
         if code is None:
             return launch
         archive = await self._store.fetch(code.archive)
@@ -124,7 +125,7 @@ class CodeStep:
         needed = {revision.spec.code.lock[:LOCK_CHARS] for revision in self._machine.revisions if revision.spec.code} - {""}
         for managed in MANAGED:
             if managed.has_environment and any(managed.describes(revision.spec) for revision in self._machine.revisions):
-                needed.update(managed.environment_part().LOCK_PREFIXES)
+                needed.update(environment_part(managed).LOCK_PREFIXES)
         environments = Environments(self._environments)
         environment = environments.path(lock)
         pinned = "".join(pin.sha256 for pin in (spec.code.pinned if spec.code else ()) if pin.kind == ENVIRONMENT)

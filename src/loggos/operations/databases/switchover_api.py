@@ -15,7 +15,7 @@ from loggos.fleet.postgres.names import member_name
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
-    from loggos.fleet.managed.interface import Host
+    from loggos.fleet.agent.managed_parts import Host
 
 TIMEOUT_S: Final = 25.0  # Patroni waits 20 s for the result, and a client 30 s for the agent
 

@@ -15,6 +15,7 @@ from loggos.files.context import paced, resolve_future
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.managed.views import DatabaseList, DatabaseView
+from loggos.fleet.rules.managed_parts import status_part
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
@@ -107,7 +108,7 @@ class ProblemChecks:
         managed = managed_of(self._fleet.spec_of(workload))
         if not managed.is_database:
             return None
-        view = managed.status_part().view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
+        view = status_part(managed).view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
         is_rotating = bool(self._fleet.rotation_of(workload.name).stage)
         return replace(view, has_archive=bool(managed.archive(workload.name)), is_rotating=is_rotating)
 

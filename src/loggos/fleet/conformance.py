@@ -1,6 +1,8 @@
 """Lets mypy check each part of each managed service against its protocol. The parts are otherwise loaded by name."""
 
-from loggos.fleet.managed import interface
+from loggos.fleet.agent.managed_parts import EnvironmentPart, LaunchPart, RotationPart
+from loggos.fleet.export.managed_parts import DifferencesPart, ExportPart
+from loggos.fleet.fleet_file.managed_parts import TablePart
 from loggos.fleet.postgres import environment as postgres_environment
 from loggos.fleet.postgres import export as postgres_export
 from loggos.fleet.postgres import launch as postgres_launch
@@ -14,11 +16,12 @@ from loggos.fleet.redis import launch as redis_launch
 from loggos.fleet.redis import rotation as redis_rotation
 from loggos.fleet.redis import status as redis_status
 from loggos.fleet.redis import table as redis_table
+from loggos.fleet.rules.managed_parts import StatusPart
 
-TABLE: list[interface.TablePart] = [postgres_table, redis_table, proxy_table]
-LAUNCH: list[interface.LaunchPart] = [postgres_launch, redis_launch]
-STATUS: list[interface.StatusPart] = [postgres_status, redis_status]
-ROTATION: list[interface.RotationPart] = [postgres_rotation, redis_rotation]
-ENVIRONMENT: list[interface.EnvironmentPart] = [postgres_environment]
-DIFFERENCES: list[interface.DifferencesPart] = [postgres_export, redis_export, proxy_export]
-EXPORT: list[interface.ExportPart] = [postgres_export, redis_export]
+TABLE: list[TablePart] = [postgres_table, redis_table, proxy_table]
+LAUNCH: list[LaunchPart] = [postgres_launch, redis_launch]
+STATUS: list[StatusPart] = [postgres_status, redis_status]
+ROTATION: list[RotationPart] = [postgres_rotation, redis_rotation]
+ENVIRONMENT: list[EnvironmentPart] = [postgres_environment]
+DIFFERENCES: list[DifferencesPart] = [postgres_export, redis_export, proxy_export]
+EXPORT: list[ExportPart] = [postgres_export, redis_export]

@@ -1,0 +1,70 @@
+"""The parts of a managed service that an agent calls, and what the agent lends to them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.managed.interface import Managed
+    from loggos.fleet.runner.interface import Launch
+    from loggos.fleet.specs.workloads import Code, WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
+
+
+class Host(NamedTuple):
+    """What an agent lends to a managed service. `read_znode` returns b"" for one that is absent, and raises ApiError."""
+
+    agent: Agent
+    keys: Callable[[], Sequence[bytes]]  # the node's sealing keys, or none without security
+    directory: Path  # private to the agent
+    read_znode: Callable[[str], Awaitable[bytes]]
+
+
+class LaunchPart(Protocol):
+    """The module `launch`."""
+
+    async def complete(self, host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+        """Return the launch of any task, with what it needs as an instance or as a client. Raises LaunchError."""
+
+
+class EnvironmentPart(Protocol):
+    """The module `environment`, for a service that runs Python programs which Loggos does not import."""
+
+    @property
+    def LOCK_PREFIXES(self) -> tuple[str, ...]:
+        """The beginnings of the digests of the locks whose environments a node must keep."""
+
+    def provide_code(self, downloads: Path) -> Code:
+        """Put an archive with the programs' lock among a node's downloads. Raises LaunchError or OSError."""
+
+
+class RotationPart(Protocol):
+    """The module `rotation`, for a service that `rotates`. The fleet's `rotation_of` says which credentials are wanted."""
+
+    async def enforce(self, host: Host, task: Task) -> None:
+        """Make one of this node's instances accept those, and no others. Raises LoggosError or OSError until it does."""
+
+    async def written(self, host: Host, task: Task) -> int | None:
+        """Return a number that changes whenever anyone changes an instance's logins, or None if that is not known."""
+
+    async def why_internal_stays(self, host: Host, name: str) -> str:
+        """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
+
+
+def launch_part(managed: Managed) -> LaunchPart:
+    """Return the module that completes the launches of a service's instances and its clients."""
+    return cast(LaunchPart, managed.load_part("launch"))
+
+
+def environment_part(managed: Managed) -> EnvironmentPart:
+    """Return the module with a service's Python programs, if it `has_environment`."""
+    return cast(EnvironmentPart, managed.load_part("environment"))
+
+
+def rotation_part(managed: Managed) -> RotationPart:
+    """Return the module that gives running instances their credentials, if the service `rotates`."""
+    return cast(RotationPart, managed.load_part("rotation"))

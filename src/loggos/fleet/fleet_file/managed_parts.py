@@ -1,0 +1,28 @@
+"""The part of a managed service that reads its table in a fleet file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Protocol, cast
+
+if TYPE_CHECKING:
+    from loggos.fleet.fleet_file.key import Key
+    from loggos.fleet.fleet_file.section import Section
+    from loggos.fleet.managed.interface import Managed
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+
+class TablePart(Protocol):
+    """The module `table`."""
+
+    @property
+    def KEYS(self) -> Mapping[str, Key]:
+        """All keys of its table."""
+
+    def expand(self, name: str, section: Section) -> WorkloadSpec:
+        """Return the specification of the table with this full name. Raises InputError."""
+
+
+def table_part(managed: Managed) -> TablePart:
+    """Return the module that expands and validates a service's table."""
+    return cast(TablePart, managed.load_part("table"))
