@@ -48,8 +48,8 @@ def wait_for_drain(
 def wait_for_maintenance(api: AdminClient, member: Member, report: Callable[[str], None]) -> Progress:
     """Wait until a node in maintenance has handed over its work, passing its progress to `report`. Return the last one.
 
-    Raises OperationError if the maintenance is cancelled, or if leaderships do not move for STALLED_AFTER_S. The wait for tasks is
-    bounded by their own timeouts.
+    Raises OperationError if the maintenance is cancelled, or if leaderships do not move for STALLED_AFTER_S. The wait for tasks
+    is bounded by their own timeouts.
     """
     node = member["node"]
     continues = f"the maintenance continues; `loggos members maintain {node} --cancel` ends it"
