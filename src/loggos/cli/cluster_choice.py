@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.cli.environment import exported
 from loggos.cli.exit_codes import ExitCode, situation_of
 from loggos.client.files.credentials import PROFILE_VARIABLE
 from loggos.client.resolver.target import CLUSTER_VARIABLE, DEFAULT_CLUSTER, Source, Target, node_target, resolve
@@ -139,7 +140,7 @@ def cluster_of_command(context: Any, profile_path: str) -> Iterator[None]:
     is_opened_by_fsspec = "loggos://" in str(values.get("url")) or "::loggos://" in urls  # a store of backups, or a chained URL
     needs_variables = "runs_jobs" in rules or is_opened_by_fsspec or "LOGGOS_TASK" in os.environ
     with (
-        exported(choice) if needs_variables else nullcontext(),
+        exported(choice.variables) if needs_variables else nullcontext(),
         choice.explaining_errors() if choice.hosts and not has_other_server else nullcontext(choice) as passed,
     ):
         values["cluster"] = passed
@@ -172,24 +173,6 @@ def _target_of_job(job: str | None, target: Target) -> Target:
     if not set(hosts.split(",")).isdisjoint(target.hosts.split(",")):
         return target._replace(hosts=target.hosts.partition("/")[0] + slash + chroot)
     return Target() if used and target.source is Source.NODE else target  # without a cluster, the command looks it up
-
-
-@contextmanager
-def exported(choice: ClusterChoice) -> Iterator[None]:
-    """Within the block, put the choice into the environment, for code in this process that cannot be given an argument.
-
-    That is a user's job, which may call `loggos.connect()` here and in its workers, and fsspec when it opens a loggos:// URL.
-    In a task, `rejection_in_task` also reads there whether a rejected profile is the task's own.
-    """
-    names = (CLUSTER_VARIABLE, PROFILE_VARIABLE)
-    former = {name: os.environ[name] for name in names if name in os.environ}
-    os.environ.update(choice.variables)
-    try:
-        yield
-    finally:
-        for name in names:
-            os.environ.pop(name, None)
-        os.environ.update(former)
 
 
 def node_credentials(secrets: Path | str | None, directory: Path | str | None = None) -> Profile | None:

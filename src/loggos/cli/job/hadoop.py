@@ -18,7 +18,8 @@ import typer
 
 from loggos import __version__
 from loggos.base.errors import ConfigError
-from loggos.cli.cluster_choice import ClusterChoice, exported
+from loggos.cli.cluster_choice import ClusterChoice
+from loggos.cli.environment import exported
 from loggos.cli.framework import PASS_THROUGH, command_group
 from loggos.client.resolver.target import resolve
 
@@ -55,7 +56,7 @@ def _log_progress(entry: LedgerEntry, state: JobState) -> None:
 def _run_streaming(words: list[str]) -> int:
     has_address = any(re.search(r"(loggos|kafka)://[^/]", word) for word in words)
     choice = ClusterChoice.of(resolve(None, None, may_imply=not has_address))
-    with exported(choice), nullcontext() if has_address else choice.explaining_errors():
+    with exported(choice.variables), nullcontext() if has_address else choice.explaining_errors():
         return _run_job(words)
 
 

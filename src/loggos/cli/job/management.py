@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -16,13 +15,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from loggos.base.plurals import counted
+from loggos.cli.environment import export_job_cluster, export_jobs_directory
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.job.preflight import check_ledger_cluster
 from loggos.cli.job.progress import print_counters
 from loggos.cli.probe import require_sign_in
 from loggos.cli.tables import show
-from loggos.client.resolver.target import CLUSTER_VARIABLE
 from loggos.jobs.coordinator import clean_up, describe_failure, kill
 from loggos.jobs.ledger.cluster import ClusterBackend
 from loggos.jobs.ledger.entries import JobStatus
@@ -52,7 +51,7 @@ def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator
             error = Situation.NOT_FOUND.error(kind="job", name=job, command="loggos job ls")
             raise CommandError(error.situation, f"{error}; it was looked for {where}")
         if backend.cluster and ledger.state.spec.work.startswith("loggos:///"):  # a submitted job's URLs name no address
-            os.environ[CLUSTER_VARIABLE] = backend.cluster
+            export_job_cluster(backend.cluster)
         try:
             yield ledger
         except OSError as cause:
@@ -80,7 +79,7 @@ def locate(job: str, cluster: str) -> Whereabouts:
 
 def enter_directory(spec: JobSpec) -> None:
     """Change to the directory where the job was started, so that its imports and relative paths keep their meaning."""
-    os.environ["LOGGOS_JOBS"] = str(jobs_directory())  # made absolute before the working directory changes
+    export_jobs_directory(jobs_directory())
     enter_job_environment(spec.directory, spec.import_paths)
 
 
@@ -210,7 +209,7 @@ def prune_jobs(cluster: str, age_ms: int, *, all_users: bool, is_dry_run: bool, 
         found = []
         if cluster := cluster or next(reversed(remembered.values()), ""):
             require_sign_in(cluster, find_profile())
-            os.environ[CLUSTER_VARIABLE] = cluster  # a submitted job's URLs name no address
+            export_job_cluster(cluster)
             with closing(ClusterBackend(cluster)) as backend:
                 for each in prune_in(backend):
                     found.append(each)
