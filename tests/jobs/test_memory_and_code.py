@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import loggos
+from loggos.cli.cluster_choice import NO_CHOICE
 from loggos.cli.job.management import show_job
 from loggos.jobs.attempt import Attempt
 from loggos.jobs.ledger.entries import TaskCommitted
@@ -130,7 +131,7 @@ def test_each_line_has_its_own_mapper_whose_stderr_is_kept(capsys):
     assert text("out") == "0\tone\n5\ttwo\n"
     logs = [log for entry in entries if isinstance(entry, TaskCommitted) for log in entry.done.logs]
     assert logs == [("1-m-00000", "odd\n"), ("1-m-00001", "odd\n")]
-    show_job("raw", "", as_json=False)
+    show_job("raw", NO_CHOICE, as_json=False)
     assert "log of task 1-m-00001:\nodd" in capsys.readouterr().out
 
 

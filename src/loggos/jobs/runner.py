@@ -58,11 +58,11 @@ def check_id(job: str) -> None:
         raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
 
 
-def backend_for(job: str, cluster: str) -> LedgerBackend:
+def backend_for(job: str, cluster: str, profile_path: str = "") -> LedgerBackend:
     """Open the store that holds, or will hold, a job's progress log: the local SQLite file or a cluster.
 
     A job that already has a local log stays local. Otherwise `cluster` is used, or else the cluster on which this machine last
-    ran the job. If there is neither, the job is local.
+    ran the job. If there is neither, the job is local. Without `profile_path`, $LOGGOS_PROFILE applies.
     """
     check_id(job)
     local = LocalBackend()
@@ -71,7 +71,7 @@ def backend_for(job: str, cluster: str) -> LedgerBackend:
     from loggos.jobs.ledger.cluster import ClusterBackend
 
     local.close()
-    return ClusterBackend(cluster)
+    return ClusterBackend(cluster, profile=profile_path)
 
 
 def cluster_of(urls: Sequence[str]) -> str:

@@ -210,17 +210,19 @@ def retry(
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.loader import load_job
 
-    if (found := locate(id, cluster.hosts)).is_submitted or not found.has_started:
+    if (found := locate(id, cluster)).is_submitted or not found.has_started:
         from loggos.cli.job import submission
 
-        if found.is_submitted or submission.find_unstarted(id, found.cluster):
+        if found.is_submitted or submission.find_unstarted(id, cluster.at(found.cluster)):
             if engine != "local" or workers:
                 raise typer.BadParameter(f"job {id} runs on the cluster: change its workers with `loggos job submit … --id {id}`")
             options = submission.run_options(
                 attempts=attempts, skip=skip, timeout=timeout, memory_mb=memory_mb, encoding=encoding
             )
-            raise typer.Exit(submission.retry(id, found.cluster, options + submission.run_options(json=as_json or None)))
-    with open_ledger(id, cluster.hosts, is_trusted=True) as ledger:
+            raise typer.Exit(
+                submission.retry(id, cluster.at(found.cluster), options + submission.run_options(json=as_json or None))
+            )
+    with open_ledger(id, cluster, is_trusted=True) as ledger:
         spec = ledger.state.spec
         hosts = ledger.backend.cluster
     enter_directory(spec)
@@ -243,11 +245,11 @@ def replay(
     """
     from loggos.cli.job import management
 
-    raise typer.Exit(management.replay(id, cluster.hosts, task, pdb))
+    raise typer.Exit(management.replay(id, cluster, task, pdb))
 
 
 @job_app.command()
-@cluster_rules("runs_jobs", "finds_jobs")
+@cluster_rules("finds_jobs")
 def ls(cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """List the jobs whose state is on this machine, or in the given or last used cluster.
 
@@ -255,11 +257,11 @@ def ls(cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """
     from loggos.cli.job import management
 
-    management.list_jobs(cluster.hosts, as_json)
+    management.list_jobs(cluster, as_json)
 
 
 @job_app.command()
-@cluster_rules("runs_jobs", "finds_jobs")
+@cluster_rules("finds_jobs")
 def show(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """Show a job's steps, failures, skipped records and task logs.
 
@@ -267,11 +269,11 @@ def show(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False
     """
     from loggos.cli.job import management
 
-    management.show_job(id, cluster.hosts, as_json)
+    management.show_job(id, cluster, as_json)
 
 
 @job_app.command()
-@cluster_rules("runs_jobs", "finds_jobs")
+@cluster_rules("finds_jobs")
 def counters(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = False) -> None:
     """Show the counters of a job's committed tasks.
 
@@ -279,7 +281,7 @@ def counters(id: Id, cluster: ClusterOption = NO_CHOICE, as_json: JsonOption = F
     """
     from loggos.cli.job import management
 
-    management.show_counters(id, cluster.hosts, as_json)
+    management.show_counters(id, cluster, as_json)
 
 
 @job_app.command()
@@ -291,7 +293,7 @@ def kill(id: Id, cluster: ClusterOption = NO_CHOICE) -> None:
     """
     from loggos.cli.job import management
 
-    management.kill_job(id, cluster.hosts)
+    management.kill_job(id, cluster)
 
 
 @job_app.command()
@@ -303,7 +305,7 @@ def rm(id: Id, cluster: ClusterOption = NO_CHOICE) -> None:
     """
     from loggos.cli.job import management
 
-    management.remove_job(id, cluster.hosts)
+    management.remove_job(id, cluster)
 
 
 @job_app.command()
@@ -321,7 +323,7 @@ def prune(
     """
     from loggos.cli.job.management import prune_jobs
 
-    prune_jobs(cluster.hosts, older_than, all_users=all_users, is_dry_run=dry_run, as_json=as_json)
+    prune_jobs(cluster, older_than, all_users=all_users, is_dry_run=dry_run, as_json=as_json)
 
 
 job_app.command("status", hidden=True)(show)  # the words of Slurm and Ray for the same commands

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from loggos.base.plurals import counted
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.environment import export_job_cluster, export_jobs_directory
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
@@ -33,31 +34,35 @@ from loggos.jobs.replay import replay_task
 from loggos.jobs.runner import backend_for
 from loggos.jobs.shipping import enter_job_environment
 from loggos.jobs.submitted import WORKLOAD_NOTE
-from loggos.security.profile import find_profile
 
 _FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped records
 
 
 @contextmanager
-def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator[Ledger]:
+def open_ledger(job: str, cluster: ClusterChoice, *, is_trusted: bool = False) -> Iterator[Ledger]:
     """Yield a job's ledger (its stored log of events). Raises CommandError if the job or its cluster cannot be found.
 
     Pass `is_trusted` if the caller will run code or delete paths that the ledger names; it must then be this user's own.
     """
-    check_ledger_cluster(job, cluster)
-    with closing(backend_for(job, cluster)) as backend:
+    check_ledger_cluster(job, cluster.hosts, cluster.profile_path)
+    with closing(backend_for(job, cluster.hosts, cluster.profile_path)) as backend:
         if not (ledger := Ledger(backend, job, is_trusted=is_trusted)).length:
             where = f"in the cluster at {backend.cluster}" if backend.cluster else "on this machine"
             error = Situation.NOT_FOUND.error(kind="job", name=job, command="loggos job ls")
             raise CommandError(error.situation, f"{error}; it was looked for {where}")
-        if backend.cluster and ledger.state.spec.work.startswith("loggos:///"):  # a submitted job's URLs name no address
-            export_job_cluster(backend.cluster)
+        if is_trusted:
+            _export_cluster_if_submitted(ledger)
         try:
             yield ledger
         except OSError as cause:
             if cause.filename is None and cause.errno in (errno.EPIPE, errno.ENOSPC):
                 raise  # writing the output failed
             raise JobError(f"cannot use the work directory of job {job}: {cause}") from None
+
+
+def _export_cluster_if_submitted(ledger: Ledger) -> None:
+    if ledger.backend.cluster and ledger.state.spec.work.startswith("loggos:///"):
+        export_job_cluster(ledger.backend.cluster)
 
 
 class Whereabouts(NamedTuple):
@@ -68,10 +73,10 @@ class Whereabouts(NamedTuple):
     is_submitted: bool = False
 
 
-def locate(job: str, cluster: str) -> Whereabouts:
+def locate(job: str, cluster: ClusterChoice) -> Whereabouts:
     """Find out whether the fleet must be asked about a job: it was submitted, or it has no state and may wait to be placed."""
-    check_ledger_cluster(job, cluster)
-    with closing(backend_for(job, cluster)) as backend:
+    check_ledger_cluster(job, cluster.hosts, cluster.profile_path)
+    with closing(backend_for(job, cluster.hosts, cluster.profile_path)) as backend:
         if not isinstance(backend, ClusterBackend):
             return Whereabouts()
         return Whereabouts(backend.cluster, backend.has_entries(job), bool(backend.read_note(job, WORKLOAD_NOTE)))
@@ -101,17 +106,17 @@ def _summaries(backend: LedgerBackend) -> list[dict[str, Any]]:
         return [_summary(ledger) for job in backend.jobs() if (ledger := Ledger(backend, job, is_trusted=False)).length]
 
 
-def list_jobs(cluster: str, as_json: bool) -> None:
+def list_jobs(cluster: ClusterChoice, as_json: bool) -> None:
     """Print the jobs whose state is stored on this machine, and those in the given cluster or else in the one used last."""
     local = LocalBackend()
     used_clusters = list(local.cluster_jobs().values())
     jobs = _summaries(local)
-    if cluster:
-        require_sign_in(cluster, find_profile())
-        jobs += _summaries(ClusterBackend(cluster))
+    if cluster.hosts:
+        require_sign_in(cluster.hosts, cluster.profile)
+        jobs += _summaries(ClusterBackend(cluster.hosts, profile=cluster.profile))
     elif used_clusters:
         try:
-            jobs += _summaries(ClusterBackend(used_clusters[-1], connect_s=1))
+            jobs += _summaries(ClusterBackend(used_clusters[-1], connect_s=1, profile=cluster.profile))
         except JobError as error:
             print(f"only this machine's jobs are shown: {error}", file=sys.stderr)
     jobs.sort(key=lambda job: job["began"])
@@ -122,12 +127,12 @@ def list_jobs(cluster: str, as_json: bool) -> None:
         show("jobs", columns, [[job[name] for name in columns] for job in jobs])
 
 
-def show_job(job: str, cluster: str, as_json: bool) -> None:
+def show_job(job: str, cluster: ClusterChoice, as_json: bool) -> None:
     """Print a job's state, its latest failures and skipped records, and the logs of its tasks."""
     if not (found := locate(job, cluster)).has_started:
         from loggos.cli.job import submission
 
-        if submission.show_unstarted(job, found.cluster, as_json):
+        if submission.show_unstarted(job, cluster.at(found.cluster), as_json):
             return
     with open_ledger(job, cluster) as ledger:
         summary, state = _summary(ledger), ledger.state
@@ -151,7 +156,7 @@ def show_job(job: str, cluster: str, as_json: bool) -> None:
         print(escape_controls(f"\nlog of task {task}:\n{log.rstrip()}"))
 
 
-def show_counters(job: str, cluster: str, as_json: bool) -> None:
+def show_counters(job: str, cluster: ClusterChoice, as_json: bool) -> None:
     """Print the counters of a job's committed tasks."""
     with open_ledger(job, cluster) as ledger:
         counters = ledger.state.counters()
@@ -161,14 +166,15 @@ def show_counters(job: str, cluster: str, as_json: bool) -> None:
         print_counters(counters)
 
 
-def kill_job(job: str, cluster: str) -> None:
+def kill_job(job: str, cluster: ClusterChoice) -> None:
     """Kill a job. Its work directory is removed only if this user started the job, since another user could name any path."""
     if not (found := locate(job, cluster)).has_started:
         from loggos.cli.job import submission
 
-        if submission.kill_unstarted(job, found.cluster):
+        if submission.kill_unstarted(job, cluster.at(found.cluster)):
             return
     with open_ledger(job, cluster) as ledger:
+        _export_cluster_if_submitted(ledger)
         kill(ledger)
         try:
             clean_up(Ledger(ledger.backend, job).state.spec)
@@ -177,7 +183,7 @@ def kill_job(job: str, cluster: str) -> None:
     print(f"killed job {job}")
 
 
-def remove_job(job: str, cluster: str) -> None:
+def remove_job(job: str, cluster: ClusterChoice) -> None:
     """Delete the stored state and the work directory of a job. Raises JobError if the job is running."""
     with open_ledger(job, cluster, is_trusted=True) as ledger, closing(LocalBackend()) as local:
         if ledger.backend.has_coordinator(job):
@@ -189,7 +195,7 @@ def remove_job(job: str, cluster: str) -> None:
         local.delete(job)
 
 
-def replay(job: str, cluster: str, task: str, use_pdb: bool) -> int:
+def replay(job: str, cluster: ClusterChoice, task: str, use_pdb: bool) -> int:
     """Run one task of a job again in this process, for debugging. Return 1 if it fails, and otherwise 0."""
     with open_ledger(job, cluster, is_trusted=True) as ledger:
         enter_directory(ledger.state.spec)
@@ -201,19 +207,19 @@ def replay(job: str, cluster: str, task: str, use_pdb: bool) -> int:
     return 1
 
 
-def prune_jobs(cluster: str, age_ms: int, *, all_users: bool, is_dry_run: bool, as_json: bool) -> None:
+def prune_jobs(cluster: ClusterChoice, age_ms: int, *, all_users: bool, is_dry_run: bool, as_json: bool) -> None:
     """Prune the jobs that `job ls` shows: this machine's, and those in the given cluster or else in the one used last."""
     prune_in = partial(prune, before_ms=int(time.time() * 1000) - age_ms, all_users=all_users, is_dry_run=is_dry_run)
     with closing(LocalBackend()) as local:
         remembered = local.cluster_jobs()
         found = []
-        if cluster := cluster or next(reversed(remembered.values()), ""):
-            require_sign_in(cluster, find_profile())
-            export_job_cluster(cluster)
-            with closing(ClusterBackend(cluster)) as backend:
+        if hosts := cluster.hosts or next(reversed(remembered.values()), ""):
+            require_sign_in(hosts, cluster.profile)
+            export_job_cluster(hosts)
+            with closing(ClusterBackend(hosts, profile=cluster.profile)) as backend:
                 for each in prune_in(backend):
                     found.append(each)
-                    if each.outcome is Outcome.DELETED and not is_dry_run and remembered.get(each.job) == cluster:
+                    if each.outcome is Outcome.DELETED and not is_dry_run and remembered.get(each.job) == hosts:
                         local.delete(each.job)
         found += prune_in(local)
     jobs = {outcome: [each.job for each in found if each.outcome is outcome] for outcome in Outcome}

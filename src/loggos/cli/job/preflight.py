@@ -11,7 +11,7 @@ from loggos.jobs.ledger.local import LocalBackend
 from loggos.jobs.runner import cluster_of
 
 
-def check_ledger_cluster(job: str, cluster: str) -> None:
+def check_ledger_cluster(job: str, cluster: str, profile_path: str = "") -> None:
     """Raise UnreachableError if the cluster that stores a job's state does not respond. `job` is its id, or "" without one."""
     if job:
         with closing(LocalBackend()) as local:
@@ -19,7 +19,7 @@ def check_ledger_cluster(job: str, cluster: str) -> None:
     if cluster:
         from loggos.security.profile import find_profile
 
-        require_sign_in(cluster, find_profile())
+        require_sign_in(cluster, find_profile(profile_path))
 
 
 def check_run_cluster(inputs: Sequence[str], output: str, settings: Mapping[str, Any]) -> None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError, LoggosError
 from loggos.base.users import hadoop_user
+from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import ExitCode, warn
 from loggos.cli.fleet.output import OUTAGE_S
@@ -41,7 +42,6 @@ from loggos.operations.workloads.job_workloads import (
     start_workloads,
     workload_name,
 )
-from loggos.security.profile import find_profile
 
 OVERHEAD_MIB: Final = 192  # of a task's memory, for the coordinator or the Dask worker; the attempts share the rest
 ATTEMPT_MIB_MIN: Final = 128  # a worker process needs about half of this before it has read any input
@@ -188,12 +188,12 @@ def submit(api: FleetClient, job: str, specs: Sequence[WorkloadSpec], folder: Pa
         raise
 
 
-def retry(job: str, cluster: str, options: Sequence[str]) -> int:
+def retry(job: str, cluster: ClusterChoice, options: Sequence[str]) -> int:
     """Run a submitted job again with the code that it was submitted with, and return the exit code.
 
     `options` are for `loggos job run`, and override those that it had.
     """
-    with FleetClient(cluster, find_profile()) as api:
+    with FleetClient(cluster.hosts, cluster.profile) as api:
         restart_job(api, job, options, OUTAGE_S)
         return follow(api, job)
 
@@ -211,14 +211,14 @@ def follow(api: FleetClient, job: str, *, is_detached: bool = False, as_json: bo
         return ExitCode.INTERRUPTED
 
 
-def find_unstarted(job: str, cluster: str) -> Details | None:
+def find_unstarted(job: str, cluster: ClusterChoice) -> Details | None:
     """Return the workload of a job that has no ledger, or None if it was not submitted, or the cluster serves no fleet."""
-    with suppress(LoggosError), FleetClient(cluster, find_profile()) as api:
+    with suppress(LoggosError), FleetClient(cluster.hosts, cluster.profile) as api:
         return find_workload(api, workload_name(job))
     return None
 
 
-def show_unstarted(job: str, cluster: str, as_json: bool) -> bool:
+def show_unstarted(job: str, cluster: ClusterChoice, as_json: bool) -> bool:
     """Print why a submitted job has not started. Return False if there is no such job."""
     if (details := find_unstarted(job, cluster)) is None:
         return False
@@ -233,11 +233,11 @@ def show_unstarted(job: str, cluster: str, as_json: bool) -> bool:
     return True
 
 
-def kill_unstarted(job: str, cluster: str) -> bool:
+def kill_unstarted(job: str, cluster: ClusterChoice) -> bool:
     """Stop a submitted job that has not started. Return False if there is no such job."""
     if (details := find_unstarted(job, cluster)) is None:
         return False
-    with FleetClient(cluster, find_profile()) as api:
+    with FleetClient(cluster.hosts, cluster.profile) as api:
         api.call("fleet.stop", retry_s=OUTAGE_S, name=details.spec.name)
     print(f"killed job {job} before it started")
     return True
