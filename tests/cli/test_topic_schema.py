@@ -1,6 +1,7 @@
 """A topic's stored schema, its commands, and decoding in `loggos topic tail`."""
 
 import json
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -14,7 +15,8 @@ from loggos.protocols.kafka.errors import KafkaError
 from loggos.protocols.kafka.topic_config import SCHEMA
 from loggos.streams.kafka.configs import require_schema_level
 from loggos.testing import start_cluster
-from tests.cli.kit import invoke, on_terminal
+from tests.analytics.decoding.formats.encoding import framed, serving
+from tests.cli.kit import invoke, loggos, on_terminal, variables
 
 STORED = '{"columns":"id bigint"}'
 AVRO = {"type": "record", "name": "Town", "fields": [{"name": "id", "type": "long"}, {"name": "name", "type": "string"}]}
@@ -126,3 +128,27 @@ def test_a_cut_object_gives_only_its_complete_fields():
     whole = dict(readable.fields(text))
     assert whole == {"a.b": "1.10", "a.c": "{}", "d": '["x"]', "e": "12.5e3"}
     assert all(dict(readable.fields(text[:end])).items() <= whole.items() for end in range(len(text)))
+
+
+@pytest.mark.process
+def test_every_reader_sends_the_credentials_to_the_registry_of_its_option_and_sets_no_variable():
+    authorization = "Basic YTpzZWNyZXQ="
+    with (
+        start_cluster(kafka=True, files=True) as cluster,
+        serving({"/schemas/ids/1": {"schema": json.dumps(AVRO)}}, authorization) as (url, received),
+        variables(LOGGOS_SCHEMA_REGISTRY=None, LOGGOS_SCHEMA_REGISTRY_AUTH="a:secret"),
+    ):
+        run(cluster.kafka, "send towns", stdin=framed(1, TOWN))
+        loggos("table", "sink", "towns", "--table=undecoded", "--once", "--cluster", cluster.hosts)
+        for command in (
+            ["topic", "tail", "towns", "--from=earliest", "--quiet=0"],
+            ["topic", "schema", "set", "towns", "--dry-run"],
+            ["sql", "select * from topics.towns"],
+            ["table", "sink", "towns", "--once"],
+            ["table", "rebuild", "undecoded"],
+        ):
+            received.clear()
+            loggos(*command, "--registry", url, "--cluster", cluster.hosts)
+            assert set(received) == {authorization}, command
+        schema_options(None, url)
+        assert "LOGGOS_SCHEMA_REGISTRY" not in os.environ

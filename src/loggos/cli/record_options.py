@@ -39,22 +39,14 @@ def schema_options(files: list[str] | None, registry: str | None) -> SchemaOptio
         if topic in schemas:
             raise ConfigError(f"--schema is given twice for {topic or 'all topics'}: write TOPIC=FILE, once for each topic")
         schemas[topic] = read_schema(Path(path))
-    return SchemaOptions(schemas=schemas, registry=use_registry(registry))
+    return SchemaOptions(schemas=schemas, registry=checked_registry(registry))
 
 
-def use_registry(urls: str | None) -> str | None:
-    """Check and return the value of --registry. It gets the environment's credentials, unless those name another registry."""
-    from loggos.analytics.decoding.formats.settings import URL_VARIABLE
-
-    if urls is not None:
-        _check_registry(urls)
-        os.environ.setdefault(URL_VARIABLE, urls)
-    return urls
-
-
-def _check_registry(urls: str) -> None:
-    if not all(re.fullmatch(r"https?://[^\s/]\S*", url.strip()) for url in urls.split(",")):
+def checked_registry(urls: str | None) -> str | None:
+    """Return the comma-separated URLs of a schema registry. Raises ConfigError if one is not an HTTP URL."""
+    if urls is not None and not all(re.fullmatch(r"https?://[^\s/]\S*", url.strip()) for url in urls.split(",")):
         raise ConfigError("the schema registry is not an HTTP URL: write it like http://127.0.0.1:8081")
+    return urls
 
 
 def read_schema(path: Path, message: str | None = None, include: Sequence[Path] = (), part: str = "value") -> TopicSchema:
@@ -83,7 +75,7 @@ def read_schema(path: Path, message: str | None = None, include: Sequence[Path] 
     if schema.columns:
         parse_columns(schema.columns)
     if schema.registry:
-        _check_registry(schema.registry)
+        checked_registry(schema.registry)
     return schema
 
 

@@ -65,10 +65,14 @@ def sql(
     if text is None and output is not None:
         raise ConfigError("--output needs a query: give it as an argument, or with --file")
 
+    from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.sql.session import SqlSession
 
     sources = _sources(brokers, schema_options(schema, registry))
-    with SqlSession(sources, since, warn, allow_misfits=allow_misfits) as session, interruptible(session.interrupt) as settle:
+    with (
+        SqlSession(sources, since, warn, allow_misfits=allow_misfits, registry=RegistrySettings.for_option(registry)) as session,
+        interruptible(session.interrupt) as settle,
+    ):
         if text is None:
             from loggos.cli.sql_prompt import Prompt
 

@@ -126,6 +126,7 @@ def rebuild_table(
     """
     _require_extra("rebuilding a table")
     from loggos.analytics.decoding.columns import parse_columns
+    from loggos.analytics.decoding.formats import RegistrySettings
     from loggos.analytics.tables.rewrite import rebuild
     from loggos.analytics.tables.sink import store_of
 
@@ -135,7 +136,8 @@ def rebuild_table(
     with _connected(cluster) as client:
         pointers = Pointers(client)
         topic = describe(pointers, pointers.get(name))["topic"]
-        rebuilt = rebuild(store_of(client, name), declared, _topic_schema(client, topic, options) if topic else None)
+        topic_schema = _topic_schema(client, topic, options) if topic else None
+        rebuilt = rebuild(store_of(client, name), declared, topic_schema, registry=RegistrySettings.for_option(registry))
         table = describe(pointers, pointers.get(name))
     if as_json:
         print(json.dumps({"table": name, **rebuilt._asdict()}))

@@ -18,7 +18,7 @@ from loggos.cli.brokers import BrokerOptions, TopicName
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import JsonOption, choice_option, command_group
-from loggos.cli.record_options import read_schema, use_registry
+from loggos.cli.record_options import checked_registry, read_schema
 from loggos.client import kafka_admin
 from loggos.client.streams.records import TopicError
 from loggos.protocols.kafka.client import Kafka
@@ -61,13 +61,13 @@ def set_schema(
     schema = TopicSchema(
         value=_with_format(base.value, format, framed),
         key=_with_format(key, key_format, framed),
-        registry=use_registry(registry) or base.registry,
+        registry=checked_registry(registry) or base.registry,
         columns=base.columns if columns is None else columns or None,
     )
     _validate(schema)
     with brokers.admin(topic=name) as admin:
         former = "" if dry_run else _stored_text(admin, name)
-        checked, warnings = (0, []) if no_check else _check(name, schema, brokers)
+        checked, warnings = (0, []) if no_check else _check(name, schema, brokers, registry)
         if not dry_run:
             _store(admin, name, schema)
     fields = schema_fields(schema)
@@ -135,14 +135,14 @@ def _validate(schema: TopicSchema) -> None:
         parse_columns(schema.columns)
 
 
-def _check(name: str, schema: TopicSchema, brokers: BrokerOptions) -> tuple[int, list[str]]:
+def _check(name: str, schema: TopicSchema, brokers: BrokerOptions, registry: str | None) -> tuple[int, list[str]]:
     if not all(map(find_spec, ("pyarrow", "numpy", "confluent_kafka"))):
         return 0, ["the schema is not checked against records, which needs `pip install 'loggos[sql]'`"]
-    from loggos.analytics.decoding.formats import FormatError
+    from loggos.analytics.decoding.formats import FormatError, RegistrySettings
     from loggos.analytics.decoding.schema_check import check_schema
 
     try:
-        return check_schema(name, schema, brokers.servers, brokers.settings)
+        return check_schema(name, schema, brokers.servers, brokers.settings, RegistrySettings.for_option(registry))
     except (FormatError, TopicError) as error:
         raise CommandError(Situation.REJECTED, f"cannot check the schema: {error}. --no-check skips the check") from None
 

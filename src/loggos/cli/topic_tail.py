@@ -42,7 +42,7 @@ def tail(
 
     Example: loggos topic tail orders --from earliest --quiet 2
     """
-    from loggos.analytics.decoding.formats import FormatError, RecordDecoder
+    from loggos.analytics.decoding.formats import FormatError, RecordDecoder, RegistrySettings
     from loggos.analytics.decoding.schema_store import load_schema
 
     if group == "":  # librdkafka would abort the process
@@ -53,7 +53,10 @@ def tail(
     timeout_s = parse_timeout(quiet)
     located = BrokerOptions(brokers.cluster, brokers.servers, brokers.kafka_config)
     try:
-        decoder = RecordDecoder(name, load_schema(name, brokers.servers, brokers.settings, options)) if decode else None
+        decoder = None
+        if decode:
+            topic_schema = load_schema(name, brokers.servers, brokers.settings, options)
+            decoder = RecordDecoder(name, topic_schema, RegistrySettings.for_option(registry))
         with located.topic(name) as topic, closing(topic._reader(group, start)) as reader:
             while (record := reader.next(timeout_s)) is not None:
                 if decoder is None:

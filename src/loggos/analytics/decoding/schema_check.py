@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from loggos.analytics.decoding.checks import ColumnChecks
 from loggos.analytics.decoding.columns import parse_columns
-from loggos.analytics.decoding.formats import RecordDecoder
+from loggos.analytics.decoding.formats import RecordDecoder, RegistrySettings
 from loggos.analytics.decoding.schema import TopicSchema
 from loggos.analytics.decoding.values import Records
 from loggos.client.streams.arrow_batches import BatchReader
@@ -19,9 +19,11 @@ from loggos.client.streams.arrow_batches import BatchReader
 CHECKED_RECORDS: Final = 1_000  # shared among the partitions; enough to find a wrong name or unit
 
 
-def check_schema(topic: str, schema: TopicSchema, servers: str, settings: Mapping[str, Any]) -> tuple[int, list[str]]:
+def check_schema(
+    topic: str, schema: TopicSchema, servers: str, settings: Mapping[str, Any], registry: RegistrySettings
+) -> tuple[int, list[str]]:
     """Return how many records were checked, and the warnings. Raises TopicError, or FormatError if the registry fails."""
-    check = _Check(topic, schema)
+    check = _Check(topic, schema, registry)
     with BatchReader(servers, settings) as reader:
         filled = [one for one in reader.ranges(topic) if one.start < one.end]
         share = max(CHECKED_RECORDS // max(len(filled), 1), 2)  # The last offset may be a transaction's marker.
@@ -33,9 +35,9 @@ def check_schema(topic: str, schema: TopicSchema, servers: str, settings: Mappin
 
 
 class _Check:
-    def __init__(self, topic: str, schema: TopicSchema) -> None:
+    def __init__(self, topic: str, schema: TopicSchema, registry: RegistrySettings) -> None:
         self.count = 0
-        self._decoder = RecordDecoder(topic, schema)
+        self._decoder = RecordDecoder(topic, schema, registry)
         self._columns = parse_columns(schema.columns) if schema.columns else []
         self._expects_json = bool(self._columns) or schema.value.format != "auto"
         self._checks = ColumnChecks()

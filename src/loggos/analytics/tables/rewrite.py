@@ -18,6 +18,7 @@ from pyiceberg.manifest import DataFile
 from pyiceberg.schema import Schema
 
 from loggos.analytics.decoding.columns import Column
+from loggos.analytics.decoding.formats import RegistrySettings
 from loggos.analytics.decoding.schema import TopicSchema
 from loggos.analytics.tables.columns import columns_of
 from loggos.analytics.tables.data_files import read_data_files, write_data_file
@@ -72,13 +73,15 @@ def rebuild(
     columns: Sequence[Column] = (),
     schema: TopicSchema | None = None,
     now_ms: Callable[[], int] = wall_clock_ms,
+    registry: RegistrySettings | None = None,
 ) -> Rebuilt:
     """Give a table these columns, and repair its error rows with the formats of `schema`. Raises TableError or FormatError."""
     version = _load(store)
     with suppress(VersionChanged, FileNotFoundError):  # Then a sink is running, and does this.
         Upkeep(store, now_ms).sweep(Commit(store, version).publish(now_ms()))
     properties = version.metadata.properties
-    decoder = Decoder(properties[TOPIC_PROPERTY], schema or TopicSchema(), is_legacy=Layout.from_properties(properties).is_legacy)
+    is_legacy = Layout.from_properties(properties).is_legacy
+    decoder = Decoder(properties[TOPIC_PROPERTY], schema or TopicSchema(), registry, is_legacy=is_legacy)
     return Rewrite(store, version, now_ms, declared=columns, decoder=decoder).run()
 
 

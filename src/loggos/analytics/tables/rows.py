@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from loggos.analytics.decoding.conversion import Converted, convert, sparse_array
-from loggos.analytics.decoding.formats import Hints, RecordDecoder
+from loggos.analytics.decoding.formats import Hints, RecordDecoder, RegistrySettings
 from loggos.analytics.decoding.schema import Encoding, TopicSchema
 from loggos.analytics.decoding.types import JSON, printable
 from loggos.analytics.decoding.values import Records
@@ -43,9 +43,9 @@ class DecodedKeys(NamedTuple):
 class Decoder:
     """Decodes a topic's records for a table. The methods raise FormatError if the schema registry cannot be used."""
 
-    def __init__(self, topic: str, schema: TopicSchema, *, is_legacy: bool) -> None:
+    def __init__(self, topic: str, schema: TopicSchema, registry: RegistrySettings | None = None, *, is_legacy: bool) -> None:
         # The earlier rows of a legacy table have the payloads of Kafka Connect unconverted, and the later ones must agree.
-        self._formats = RecordDecoder(topic, schema, envelopes=not is_legacy)
+        self._formats = RecordDecoder(topic, schema, registry, envelopes=not is_legacy)
         self.schema = schema
         self.needs_headers = self._formats.needs_headers
 

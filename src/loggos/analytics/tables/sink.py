@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from pyiceberg.schema import Schema
 
 from loggos.analytics.decoding.columns import Column, parse_columns
-from loggos.analytics.decoding.formats import FormatError
+from loggos.analytics.decoding.formats import FormatError, RegistrySettings
 from loggos.analytics.decoding.schema import Encoding, TopicSchema
 from loggos.analytics.decoding.schema_store import SchemaOptions
 from loggos.analytics.tables.columns import RECORD_SCHEMA
@@ -269,7 +269,9 @@ class Sink:
         now_ms = self._now_ms()
         key = (schema, columns.layout.is_legacy)
         if key not in self._decoders:
-            self._decoders = {key: Decoder(self._source.topic, schema, is_legacy=columns.layout.is_legacy)}
+            given = self._options.schemas
+            registry = RegistrySettings.for_option(given.registry if given else None)
+            self._decoders = {key: Decoder(self._source.topic, schema, registry, is_legacy=columns.layout.is_legacy)}
         builder = RowBuilder(columns, self._decoders[key], now_ms)
         offsets = dict(start.offsets)
         with closing(self._rows(builder, offsets, available)) as rows:

@@ -39,6 +39,11 @@ class RegistrySettings:
         options = {option: environment[name] for name, option in _OPTIONS.items() if environment.get(name)}
         return cls(environment.get(URL_VARIABLE) or None, options, follow_stored)
 
+    @classmethod
+    def for_option(cls, url: str | None) -> RegistrySettings:
+        """Return the settings for `--registry`. Its URL gets the environment's credentials, unless those name another one."""
+        return cls.from_environment({URL_VARIABLE: url or "", **os.environ})
+
     def client_config(self, stored_url: str | None) -> dict[str, Any]:
         """Return the client's configuration for a topic. Raises `FormatError` if its registry must not be contacted."""
         if not stored_url or set(public_urls(stored_url)) & set(public_urls(self.url or "")):
