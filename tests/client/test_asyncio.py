@@ -79,7 +79,7 @@ async def test_no_server_is_an_error_and_leaves_nothing_running() -> None:
 
 
 @in_loop
-async def test_the_end_of_the_cluster_ends_what_follows(hosts: str, path: str) -> None:
+async def test_closing_the_client_ends_a_configs_changes(hosts: str, path: str) -> None:
     cluster = await connect_async(hosts)
     settings = await cluster.config(path)
     received: list[object] = []

@@ -225,7 +225,7 @@ def test_a_callback_that_fails_stops_nobody(connect: Connect, path: str) -> None
     wait_for(lambda: bool(received) and received[-1] == {"a": 2})
 
 
-def test_the_end_of_the_cluster_ends_what_follows(connect: Connect, path: str) -> None:
+def test_closing_the_client_ends_a_configs_changes_and_makes_it_unusable(connect: Connect, path: str) -> None:
     cluster = connect()
     settings = cluster.config(path)
     assert cluster.config(path) is settings

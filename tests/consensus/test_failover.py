@@ -54,7 +54,7 @@ def test_a_raft_candidate_that_learns_of_its_demotion_does_not_lead() -> None:
     script[1].pump()
     script.flush()
     assert script[1].engine.role is Role.LEARNER
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 def test_raft_elects_a_leader_after_an_interrupted_promotion() -> None:
@@ -63,4 +63,4 @@ def test_raft_elects_a_leader_after_an_interrupted_promotion() -> None:
     assert script.campaign(3, term=2, asking=[2])
     script.replicate(3, to=[4])
     script.crash(3)
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []

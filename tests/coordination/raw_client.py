@@ -123,7 +123,7 @@ class RawClient:
     def send(self, data: bytes) -> None:
         self.connection.data_received(data)
 
-    def lose(self) -> None:
+    def drop_connection(self) -> None:
         """Drop the connection without closing the session."""
         self.transport.closing = True
         self.connection.connection_lost(None)
@@ -157,21 +157,21 @@ class RawClient:
 
     # --- connecting -------------------------------------------------------------------------
 
-    def hello(self, *, last_zxid: int = 0, timeout_ms: int = 10_000, read_only: bool | None = False) -> bytes:
+    def connect_request(self, *, last_zxid: int = 0, timeout_ms: int = 10_000, read_only: bool | None = False) -> bytes:
         payload = struct.pack(">iqiqi16s", 0, last_zxid, timeout_ms, self.session, 16, self.password)
         if read_only is not None:
             payload += b"\1" if read_only else b"\0"
         return INT32.pack(len(payload)) + payload
 
-    def greeting(self) -> Connected:
+    def connect_response(self) -> Connected:
         (frame,) = self.frames()
         _, timeout_ms, session, _, password = struct.unpack_from(">iiqi16s", frame)
         return Connected(timeout_ms, session, password, frame[36:])
 
     async def connect(self, **options: Any) -> RawClient:
-        self.send(self.hello(**options))
+        self.send(self.connect_request(**options))
         await settle()
-        greeting = self.greeting()
+        greeting = self.connect_response()
         self.session, self.password = greeting.session, greeting.password
         return self
 

@@ -206,12 +206,12 @@ def container(client: RawClient, path: bytes) -> bytes:
     return client.request(codec.OP_CREATE_CONTAINER, encode_buffer(path) + encode_buffer(b"") + OPEN + INT32.pack(4))
 
 
-async def left_empty(client: RawClient, path: bytes) -> None:
+async def create_emptied_container(client: RawClient, path: bytes) -> None:
     await client.do(container(client, path), client.create(path + b"/x"), client.delete(path + b"/x"))
 
 
-def keep(cluster: FakeCluster, seconds: float) -> None:
-    """Let time pass, but for sessions, which nothing here is about."""
+def advance_reapers(cluster: FakeCluster, seconds: float) -> None:
+    """Advance the clock and run each node's container reaper. No session expires."""
     cluster.clock.now_s += seconds
     for service in cluster.services.values():
         service.container_reaper.tick(int(cluster.clock.now_s * 1000), service.session_tracker.leading)
@@ -221,14 +221,14 @@ def keep(cluster: FakeCluster, seconds: float) -> None:
 async def test_the_leader_deletes_an_empty_container_at_the_second_check_and_watches_fire() -> None:
     cluster = FakeCluster(2).start()
     client, watcher = await RawClient(cluster, 1).connect(), await RawClient(cluster, 2).connect()
-    keep(cluster, 0)  # it looks as soon as it leads
-    await left_empty(client, b"/c")
+    advance_reapers(cluster, 0)  # a leader makes its first check at once
+    await create_emptied_container(client, b"/c")
     await watcher.do(watcher.exists(b"/c", watch=True), watcher.children(b"/", watch=True))
-    keep(cluster, CHECK_S)
-    keep(cluster, CHECK_S - 0.001)
+    advance_reapers(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S - 0.001)
     await settle()
     assert b"/c" in cluster.logs[NodeId(1)].machine.tree.nodes and watcher.received() == []
-    keep(cluster, 0.001)
+    advance_reapers(cluster, 0.001)
     await settle()
     assert all(b"/c" not in log.machine.tree.nodes for log in cluster.logs.values())
     events = [(event.kind, event.path) for event in watcher.received() if isinstance(event, Event)]
@@ -241,13 +241,13 @@ async def test_the_leader_deletes_an_empty_container_at_the_second_check_and_wat
 async def test_using_a_container_between_checks_postpones_its_deletion() -> None:
     cluster = FakeCluster(1).start()
     client = await RawClient(cluster).connect()
-    await left_empty(client, b"/c")
-    keep(cluster, 0)
+    await create_emptied_container(client, b"/c")
+    advance_reapers(cluster, 0)
     await client.do(client.create(b"/c/y"), client.delete(b"/c/y"))
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     await settle()
     assert b"/c" in cluster.logs[NodeId(1)].machine.tree.nodes
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     await settle()
     assert b"/c" not in cluster.logs[NodeId(1)].machine.tree.nodes
 
@@ -257,17 +257,17 @@ async def test_a_child_that_comes_before_the_proposal_is_applied_saves_it() -> N
     cluster = FakeCluster(1, auto=False).start()
     log = cluster.logs[NodeId(1)]
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     log.step()
-    client.greeting()
+    client.connect_response()
     for frame in (container(client, b"/c"), client.create(b"/c/x"), client.delete(b"/c/x")):
         await client.do(frame)
         log.step()
     client.received()
-    keep(cluster, 0)
+    advance_reapers(cluster, 0)
     await client.do(client.create(b"/c/again"))
     entries = len(cluster.entries)
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     assert len(cluster.entries) == entries + 1, "proposed: the child is not applied yet"
     log.step()
     assert b"/c/again" in log.machine.tree.nodes and log.machine.tree.nodes[b"/c"].children == {b"/c/again": None}
@@ -277,17 +277,17 @@ async def test_a_child_that_comes_before_the_proposal_is_applied_saves_it() -> N
 async def test_a_follower_and_a_new_leader_delete_nothing_that_they_have_not_seen_empty_twice() -> None:
     cluster = FakeCluster(2).start()
     client = await RawClient(cluster, 1).connect()
-    await left_empty(client, b"/c")
-    keep(cluster, 0)
+    await create_emptied_container(client, b"/c")
+    advance_reapers(cluster, 0)
     entries = len(cluster.entries)
     cluster.lead(NodeId(2))
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     cluster.lead(NOBODY_LEADS)
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     cluster.lead(NodeId(1))
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     assert len(cluster.entries) == entries
-    keep(cluster, CHECK_S)
+    advance_reapers(cluster, CHECK_S)
     assert len(cluster.entries) == entries + 1
 
 
@@ -295,7 +295,7 @@ async def test_a_follower_and_a_new_leader_delete_nothing_that_they_have_not_see
 async def test_the_container_check_interval_is_configurable() -> None:
     cluster = FakeCluster(1, options=ServiceOptions(container_check_ms=200)).start()
     client = await RawClient(cluster).connect()
-    await left_empty(client, b"/c")
+    await create_emptied_container(client, b"/c")
     cluster.advance(0.5)
     await settle()
     assert b"/c" not in cluster.logs[NodeId(1)].machine.tree.nodes

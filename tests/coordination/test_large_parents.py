@@ -84,7 +84,7 @@ async def test_a_listing_longer_than_a_frame_is_sent_whole() -> None:
 async def test_long_listings_that_waited_for_a_write_are_not_made_all_at_once() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     cluster.logs[NodeId(1)].step()
     client.frames()
     fill(cluster)

@@ -133,7 +133,7 @@ async def test_half_requests_of_many_clients_are_bounded_together_and_ordinary_c
     assert sum(client.transport.aborted for client in bad) >= 60 - 8
     assert service.budget.evictions == sum(client.transport.aborted for client in bad)
     for client in bad:
-        client.lose()
+        client.drop_connection()
     assert service.budget.total_bytes == 0
 
 
@@ -148,8 +148,8 @@ async def test_a_client_that_holds_most_is_not_read_from_until_the_others_gave_b
     assert len(held_back) == 4 and not any(client.closed for client in bad)
     for client in bad:
         if client not in held_back:
-            client.lose()
-    held_back[0].lose()
+            client.drop_connection()
+    held_back[0].drop_connection()
     cluster.advance(CLIENTS_HELD_CHECK_MS / 1000 + 0.1)
     assert not any(client.transport.paused for client in held_back[1:])
 

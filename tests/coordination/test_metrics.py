@@ -93,8 +93,8 @@ def test_rejections_and_forced_disconnects_are_logged_but_normal_closes_are_not(
         clients = [await RawClient(cluster, address=f"10.0.0.{number}").connect() for number in range(5)]
         stranger, future = RawClient(cluster), RawClient(cluster)
         stranger.session = 77
-        stranger.send(stranger.hello())
-        future.send(future.hello(last_zxid=999))
+        stranger.send(stranger.connect_request())
+        future.send(future.connect_request(last_zxid=999))
         RawClient(cluster)
         await settle()
         clients[0].send(INT32.pack(-1))
@@ -129,7 +129,7 @@ def test_sessions_that_end_are_distinguished(caplog: pytest.LogCaptureFixture) -
         gone = RawClient(cluster)
         gone.send(b"ruok")
         for client in (expiring, elsewhere):
-            client.lose()
+            client.drop_connection()
         cluster.advance(5)
         await settle()
         unknown = encode_expire([ExpireItem(SessionId(4711), cluster.services[1].index)])

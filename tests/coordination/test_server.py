@@ -23,10 +23,10 @@ from tests.coordination.raw_client import Event, RawClient, Reply, in_loop, sett
 async def test_a_new_session_gets_id_password_and_a_clamped_timeout() -> None:
     cluster = FakeCluster().start()
     client = RawClient(cluster)
-    client.send(client.hello(timeout_ms=1))
+    client.send(client.connect_request(timeout_ms=1))
     assert client.take() == b"", "the reply waits for the log"
     await settle()
-    greeting = client.greeting()
+    greeting = client.connect_response()
     assert greeting.session > 0 and greeting.password != bytes(16) and greeting.timeout_ms == 4_000
     assert greeting.read_only == b"\0"
     assert (await RawClient(cluster).connect(timeout_ms=10**9)).connection.timeout_ms == 40_000
@@ -36,16 +36,16 @@ async def test_a_new_session_gets_id_password_and_a_clamped_timeout() -> None:
 async def test_an_old_client_gets_no_read_only_byte() -> None:
     cluster = FakeCluster().start()
     client = RawClient(cluster)
-    client.send(client.hello(read_only=None))
+    client.send(client.connect_request(read_only=None))
     await settle()
-    assert client.greeting().read_only == b""
+    assert client.connect_response().read_only == b""
 
 
 @in_loop
 async def test_a_connect_request_may_come_in_single_bytes_with_requests_behind_it() -> None:
     cluster = FakeCluster().start()
     client = RawClient(cluster)
-    stream = client.hello() + client.create(b"/a") + client.get(b"/a")
+    stream = client.connect_request() + client.create(b"/a") + client.get(b"/a")
     for byte in stream:
         client.send(bytes([byte]))
     await settle()
@@ -59,7 +59,7 @@ async def test_reconnecting_resumes_the_session_with_its_ephemerals() -> None:
     cluster = FakeCluster(2).start()
     client = await RawClient(cluster, 1).connect()
     await client.do(client.create(b"/e", flags=1))
-    client.lose()
+    client.drop_connection()
     again = RawClient(cluster, 2)
     again.session, again.password = client.session, client.password
     await again.connect(last_zxid=2)
@@ -75,9 +75,9 @@ async def test_a_wrong_password_and_an_unknown_session_are_rejected_and_closed()
     for session, password in ((client.session, b"wrong-password!!"), (12345, client.password), (-5, client.password)):
         other = RawClient(cluster)
         other.session, other.password = session, password
-        other.send(other.hello())
+        other.send(other.connect_request())
         await settle()
-        assert other.greeting() == (0, 0, bytes(16), b"\0") and other.closed
+        assert other.connect_response() == (0, 0, bytes(16), b"\0") and other.closed
     assert not client.closed, "the rightful client is unharmed"
 
 
@@ -96,13 +96,13 @@ async def test_a_later_attach_elsewhere_closes_the_older_connection() -> None:
 async def test_a_write_of_the_older_connection_after_the_move_is_refused() -> None:
     cluster = FakeCluster(2, auto=False).start()
     old = RawClient(cluster, 1)
-    old.send(old.hello())
+    old.send(old.connect_request())
     for log in cluster.logs.values():
         log.step()
-    greeting = old.greeting()
+    greeting = old.connect_response()
     new = RawClient(cluster, 2)
     new.session, new.password = greeting.session, greeting.password
-    new.send(new.hello())
+    new.send(new.connect_request())
     old.send(old.create(b"/late"))  # node 1 has not applied the new attach yet
     await settle()
     cluster.logs[1].step()
@@ -115,8 +115,8 @@ async def test_a_write_of_the_older_connection_after_the_move_is_refused() -> No
 async def test_leaving_before_the_attach_is_applied_harms_nothing() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello())
-    client.lose()
+    client.send(client.connect_request())
+    client.drop_connection()
     cluster.logs[1].step()
     assert not cluster.services[1].clients and len(cluster.logs[1].machine.sessions) == 1
 
@@ -153,7 +153,7 @@ async def test_a_read_waits_for_its_own_session_only() -> None:
     cluster = FakeCluster(auto=False).start()
     one, two = RawClient(cluster), RawClient(cluster)
     for client in (one, two):
-        client.send(client.hello())
+        client.send(client.connect_request())
         cluster.logs[1].step()
         client.frames()
     one.send(one.create(b"/a") + one.exists(b"/a") + one.ping())
@@ -217,7 +217,7 @@ async def test_the_last_request_before_a_disconnect_is_still_proposed() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     client.send(client.end())
-    client.lose()
+    client.drop_connection()
     await settle()
     assert not cluster.logs[1].machine.sessions
 
@@ -274,7 +274,7 @@ def test_a_session_sees_its_own_order_whatever_the_timing(script: list[str], cut
         cluster = FakeCluster(auto=False).start()
         log = cluster.logs[NodeId(1)]
         client = RawClient(cluster)
-        client.send(client.hello())
+        client.send(client.connect_request())
         log.step()
         client.send(client.create(b"/v", b"0"))
         await settle()
@@ -304,12 +304,12 @@ async def test_an_interruption_closes_exactly_those_whose_outcome_is_unknown() -
     cluster = FakeCluster(auto=False).start()
     clients = [RawClient(cluster) for _ in range(3)]
     for client in clients:
-        client.send(client.hello())
+        client.send(client.connect_request())
     cluster.logs[1].step()
     writing, idle, attaching = clients[0], clients[1], RawClient(cluster)
     writing.send(writing.create(b"/a"))
     await settle()
-    attaching.send(attaching.hello())
+    attaching.send(attaching.connect_request())
     clients[2].send(clients[2].create(b"/not-proposed-yet") + clients[2].ping())  # not alone: gathered until the turn's end
     entries = len(cluster.entries)
     cluster.logs[1].interrupt()
@@ -340,7 +340,7 @@ async def test_connecting_to_a_full_log_is_refused() -> None:
     cluster = FakeCluster().start()
     cluster.logs[1].full = True
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     assert client.closed
 
 
@@ -355,7 +355,7 @@ async def test_without_a_leader_for_long_clients_are_sent_away_and_new_ones_refu
     assert client.closed
     await settle()
     other = RawClient(cluster)
-    other.send(other.hello())
+    other.send(other.connect_request())
     assert other.closed and other.take() == b""
     cluster.lead(1)
     await RawClient(cluster).connect()
@@ -368,11 +368,11 @@ async def test_without_a_leader_new_clients_are_sent_on_sooner_than_old_ones() -
     cluster.lead(0)
     cluster.logs[1].held = True
     waiting = RawClient(cluster)
-    waiting.send(waiting.hello())
+    waiting.send(waiting.connect_request())
     assert not waiting.closed, "an election may be over in a moment"
     cluster.advance((LEADERLESS_REFUSE_MS + 100) / 1000)
     late = RawClient(cluster)
-    late.send(late.hello())
+    late.send(late.connect_request())
     assert waiting.closed and late.closed and late.take() == b"" and not old.closed
     cluster.logs[1].held = False
     cluster.lead(1)
@@ -383,15 +383,15 @@ async def test_without_a_leader_new_clients_are_sent_on_sooner_than_old_ones() -
 async def test_a_connect_request_that_met_no_leader_is_not_proposed_after_its_client_left() -> None:
     cluster = FakeCluster(2).start()
     client = await RawClient(cluster, 1).connect()
-    client.lose()
+    client.drop_connection()
     cluster.lead(0)
     again, other = RawClient(cluster, 1), RawClient(cluster, 2)
     for each in (again, other):
         each.session, each.password = client.session, client.password
-    again.send(again.hello())
+    again.send(again.connect_request())
     await settle()
     assert not again.closed and len(cluster.entries) == 1
-    again.lose()
+    again.drop_connection()
     cluster.lead(2)
     await other.connect()
     session = cluster.logs[1].machine.sessions[client.session]
@@ -408,7 +408,7 @@ async def test_requests_queued_without_a_leader_survive_the_interruption_of_earl
     cluster.lead(0)
     waiting.send(waiting.create(b"/kept"))
     late = RawClient(cluster)
-    late.send(late.hello())
+    late.send(late.connect_request())
     await settle()
     cluster.logs[1].interrupt()
     assert unlucky.closed and not waiting.closed and not late.closed
@@ -417,7 +417,7 @@ async def test_requests_queued_without_a_leader_survive_the_interruption_of_earl
     await settle()
     (reply,) = waiting.received()
     assert isinstance(reply, Reply) and reply.error == 0
-    assert b"/kept" in cluster.logs[1].machine.tree.nodes and late.greeting().session
+    assert b"/kept" in cluster.logs[1].machine.tree.nodes and late.connect_response().session
 
 
 @in_loop
@@ -427,7 +427,7 @@ async def test_a_cluster_of_one_node_has_nowhere_to_send_new_clients_to() -> Non
     cluster.logs[1].held = True
     cluster.advance((LEADERLESS_REFUSE_MS + 100) / 1000)
     waiting = RawClient(cluster)
-    waiting.send(waiting.hello())
+    waiting.send(waiting.connect_request())
     assert not waiting.closed
 
 
@@ -513,13 +513,13 @@ async def test_an_unknown_scheme_fails_in_its_turn_and_closes() -> None:
 
 
 @in_loop
-async def test_the_next_attach_clears_what_was_proved() -> None:
+async def test_a_session_that_reconnects_loses_its_authentication() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     await client.do(client.auth(b"digest", b"u:p"))
     (before,) = await client.do(client.request(codec.OP_WHO_AM_I))
     assert isinstance(before, Reply) and b"digest" in before.body and b"u" in before.body
-    client.lose()
+    client.drop_connection()
     again = RawClient(cluster)
     again.session, again.password = client.session, client.password
     await again.connect()

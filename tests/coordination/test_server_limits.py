@@ -32,7 +32,7 @@ from tests.coordination.raw_client import RawClient, Reply, in_loop, settle
 async def test_a_deep_pipeline_stops_reading_until_half_is_answered() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     cluster.logs[1].step()
     client.send(client.set(b"/none") * (CLIENT_PIPELINE_MAX + 1))
     await settle()
@@ -48,7 +48,7 @@ async def test_a_deep_pipeline_stops_reading_until_half_is_answered() -> None:
 async def test_many_large_writes_stop_reading_by_their_bytes() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     cluster.logs[1].step()
     frame = client.set(b"/none", bytes(900_000))
     for _ in range(CLIENT_PIPELINE_BYTES_MAX // len(frame) + 2):
@@ -64,7 +64,7 @@ async def test_many_large_writes_stop_reading_by_their_bytes() -> None:
 async def test_reads_behind_a_write_are_bounded_in_number() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     cluster.logs[1].step()
     client.frames()
     count = CLIENT_WAITING_READS_MAX * 3
@@ -104,7 +104,7 @@ async def test_half_a_frame_for_ever_and_silence_are_closed_at_the_deadline() ->
     cluster = FakeCluster().start()
     served = await RawClient(cluster).connect()
     silent, half = RawClient(cluster), RawClient(cluster)
-    half.send(half.hello()[:20])
+    half.send(half.connect_request()[:20])
     cluster.advance(CONNECT_DEADLINE_MS / 1000 - 1, step_s=0.5)
     served.send(served.ping())
     assert not silent.closed and not half.closed
@@ -142,7 +142,7 @@ async def test_connection_limits_in_all_and_by_address() -> None:
     assert [client.closed for client in (*clients, *refused)] == [False, False, False, True, True]
     assert cluster.listeners[1].service.counters.connections_refused == 2
     await settle()
-    clients[0].lose()
+    clients[0].drop_connection()
     assert not RawClient(cluster, address="10.0.0.1").closed
 
 
@@ -176,7 +176,7 @@ async def test_a_client_that_waits_for_its_session_does_not_give_way() -> None:
     """Else many who come at once would drive each other out."""
     cluster = FakeCluster(options=ServiceOptions(connections_max=1), auto=False).start()
     waiting = RawClient(cluster)
-    waiting.send(waiting.hello())
+    waiting.send(waiting.connect_request())
     assert RawClient(cluster).closed and not waiting.closed
 
 
@@ -184,7 +184,7 @@ async def test_a_client_that_waits_for_its_session_does_not_give_way() -> None:
 async def test_a_client_that_waits_for_its_session_does_not_shield_the_silent_behind_it() -> None:
     cluster = FakeCluster(options=ServiceOptions(connections_max=2), auto=False).start()
     waiting = RawClient(cluster)
-    waiting.send(waiting.hello())
+    waiting.send(waiting.connect_request())
     silent = RawClient(cluster)
     newcomer = RawClient(cluster)
     assert silent.closed and not waiting.closed and not newcomer.closed
@@ -279,7 +279,7 @@ async def test_a_client_that_is_being_attached_is_read_from_so_that_its_end_is_s
     cluster.logs[1].held = True
     client = RawClient(cluster)
     pings = client.request(codec.OP_PING, xid=codec.XID_PING) * 100
-    client.send(client.hello() + pings)
+    client.send(client.connect_request() + pings)
     await settle()
     assert not client.transport.paused
     sent = 1

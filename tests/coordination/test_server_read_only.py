@@ -37,7 +37,7 @@ async def test_they_read_and_are_refused_every_write() -> None:
     cluster, _ = await alone()
     entries = len(cluster.entries)
     reader = RawClient(cluster)
-    reader.send(reader.hello(read_only=True) + reader.get(b"/v"))  # it need not wait for the greeting
+    reader.send(reader.connect_request(read_only=True) + reader.get(b"/v"))  # it need not wait for the greeting
     greeting, value = reader.frames()
     assert greeting[36:] == b"\1" and value[20:25] == b"value"
     assert struct.unpack_from(">q", greeting, 12)[0] < 0, "no session of the log has such an id"
@@ -56,13 +56,13 @@ async def test_a_session_that_the_node_knows_keeps_its_rights_and_its_name() -> 
     cluster, client = await alone()
     again = RawClient(cluster)
     again.session, again.password = client.session, client.password
-    again.send(again.hello(read_only=True, last_zxid=cluster.logs[NodeId(1)].index))
-    assert again.greeting().session == client.session
+    again.send(again.connect_request(read_only=True, last_zxid=cluster.logs[NodeId(1)].index))
+    assert again.connect_response().session == client.session
     assert errors(await again.do(again.auth(b"digest", b"u:p"), again.get(MINE))) == [0, 0]
     thief = RawClient(cluster)
     thief.session = client.session
-    thief.send(thief.hello(read_only=True))
-    assert thief.greeting().session not in (0, client.session)
+    thief.send(thief.connect_request(read_only=True))
+    assert thief.connect_response().session not in (0, client.session)
     assert errors(await thief.do(thief.get(MINE))) == [NO_AUTH]
 
 
@@ -84,7 +84,7 @@ async def test_a_client_that_does_not_ask_for_it_or_has_seen_more_finds_another_
     cluster, _ = await alone()
     for hello in ({}, {"read_only": True, "last_zxid": 5_000}):
         client = RawClient(cluster)
-        client.send(client.hello(**hello))  # type: ignore[arg-type]
+        client.send(client.connect_request(**hello))  # type: ignore[arg-type]
         assert client.closed and client.take() == b""
 
 

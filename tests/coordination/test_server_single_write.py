@@ -32,7 +32,7 @@ def held_cluster() -> tuple[FakeCluster, RawClient]:
 
 def joined(cluster: FakeCluster, node: int = 1) -> RawClient:
     client = RawClient(cluster, node)
-    client.send(client.hello())
+    client.send(client.connect_request())
     for log in cluster.logs.values():
         log.step()
     client.frames()
@@ -288,7 +288,7 @@ async def test_a_client_that_vanishes_while_the_log_is_full_takes_its_write_with
     cluster.logs[1].full = True
     client.send(client.set(b"/v", b"1"))
     await settle()
-    client.lose()
+    client.drop_connection()
     cluster.logs[1].full = False
     cluster.advance(0.2)
     await settle()
@@ -412,12 +412,12 @@ async def test_a_node_with_clients_is_attended_and_one_with_watches_needs_all() 
     service = cluster.services[1]
     assert not service.has_waiters() and not service.needs_every_command()
     client = RawClient(cluster)
-    client.send(client.hello())
+    client.send(client.connect_request())
     assert service.has_waiters(), "its connect request is under way"
     cluster.logs[1].step()
     client.frames()
     assert service.has_waiters() and not service.needs_every_command()
     client.send(client.exists(b"/none", watch=True))
     assert service.needs_every_command()
-    client.lose()
+    client.drop_connection()
     assert not service.has_waiters() and not service.needs_every_command()

@@ -122,7 +122,7 @@ async def test_a_new_leader_gives_everyone_a_full_lease() -> None:
     client = await RawClient(cluster, 1).connect(timeout_ms=4_000)
     cluster.advance(3.5)
     cluster.lead(2)
-    client.lose()
+    client.drop_connection()
     cluster.advance(3.5)
     await settle()
     assert client.session in cluster.logs[1].machine.sessions, "seven seconds of silence, but two leaders"
@@ -180,9 +180,9 @@ async def test_a_leader_that_stood_still_does_not_hold_it_against_its_sessions()
 async def test_a_session_that_acted_after_the_expiry_was_proposed_lives() -> None:
     cluster = FakeCluster(auto=False).start()
     client = RawClient(cluster)
-    client.send(client.hello(timeout_ms=4_000))
+    client.send(client.connect_request(timeout_ms=4_000))
     cluster.logs[1].step()
-    session = client.greeting().session
+    session = client.connect_response().session
     client.send(client.create(b"/a"))
     await settle()
     cluster.advance(4.5)  # the write is in the log before the EXPIRE, but was not applied when it was proposed

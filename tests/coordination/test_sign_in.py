@@ -80,7 +80,7 @@ def test_watches_are_restored_whether_they_come_before_or_after_the_credentials(
         await first.do(first.create_with(b"/alice", OWN))
         again = cluster.client(resumes=first)
         watches = again.request(codec.OP_SET_WATCHES2, set_watches_body(data=[b"/alice"], recursive=[b"/alice"]), xid=-8)
-        again.send(again.hello() + b"".join([again.sign_in("alice"), watches][::step]))
+        again.send(again.connect_request() + b"".join([again.sign_in("alice"), watches][::step]))
         await settle()
         assert [codec.INT32.unpack_from(frame)[0] for frame in again.frames()[1:]] == [-4, -1, -8]
         assert [type(each) for each in await again.do(again.set(b"/alice"))] == [Event, Reply]
@@ -118,9 +118,9 @@ async def test_strangers_open_a_bounded_number_of_sessions_and_lock_no_session_o
     for address, expected in (("10.0.0.1", 3), ("10.0.0.2", 5)):
         for _ in range(10):
             stranger = cluster.client(address=address)
-            stranger.send(stranger.hello())
+            stranger.send(stranger.connect_request())
             await settle()
-            stranger.lose()
+            stranger.drop_connection()
         assert len(cluster.entries) == entries + expected
     assert (await cluster.signed_in("alice", resumes=users[0])).session == users[0].session
     cluster.clock.now_s += 41
@@ -207,7 +207,7 @@ async def test_a_storm_of_sign_ins_delays_no_heartbeat():
     alice = await cluster.signed_in("alice")
     guessers = [cluster.client(address="10.0.0.66") for _ in range(200)]
     for guesser in guessers:
-        guesser.send(guesser.hello())
+        guesser.send(guesser.connect_request())
     await settle()
     entries = len(cluster.entries)
     for guesser in guessers:

@@ -74,7 +74,7 @@ async def test_a_client_that_goes_meanwhile_is_not_answered_and_does_not_hold_up
     await grow(client, b"/many", CENSUS_SLICE_NODES + 10)
     gone.send(count_request(gone, b"/many"))
     client.send(count_request(client, b"/many"))
-    gone.lose()
+    gone.drop_connection()
     (counted,) = await until_answered(client, 1)
     assert counted.body == INT32.pack(CENSUS_SLICE_NODES + 10) and not gone.connection.output.frames
 

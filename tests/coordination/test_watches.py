@@ -126,7 +126,7 @@ async def test_the_registering_reply_comes_before_its_event_even_within_one_turn
     cluster = FakeCluster(auto=False).start()
     one, two = RawClient(cluster), RawClient(cluster)
     for client in (one, two):
-        client.send(client.hello())
+        client.send(client.connect_request())
         cluster.logs[1].step()
         client.frames()
     one.send(one.create(b"/x") + one.exists(b"/a", watch=True))
@@ -350,7 +350,7 @@ async def test_watches_die_with_their_connection() -> None:
     cluster = FakeCluster().start()
     client = await RawClient(cluster).connect()
     await client.do(client.exists(b"/a", watch=True), client.add_watch(b"/", 1))
-    client.lose()
+    client.drop_connection()
     assert len(cluster.services[1].watches) == 0 and cluster.services[1].watches.summary().connections == 0
 
 

@@ -23,7 +23,7 @@ from loggos.host.journal_thread import JOURNAL_HOLD_BYTES_MAX
 joined = pytest.mark.skipif(not SystemCalls.has_write_sync, reason="no RWF_DSYNC on this system")
 
 
-class Calls(SystemCalls):
+class RecordedSystemCalls(SystemCalls):
     """Notes what is called. `takes`: how many bytes the next joined call takes. Hangs while `may_continue` is not set."""
 
     def __init__(self) -> None:
@@ -61,7 +61,9 @@ class Calls(SystemCalls):
         super().drop(descriptor, start, end)
 
 
-def on_a_disk(root: Path, calls: Calls, program: Callable[[HostDisk], Awaitable[None]], close_timeout_s: float = 5.0) -> None:
+def on_a_disk(
+    root: Path, calls: RecordedSystemCalls, program: Callable[[HostDisk], Awaitable[None]], close_timeout_s: float = 5.0
+) -> None:
     async def main() -> None:
         disk = HostDisk(root, asyncio.get_running_loop(), calls, close_timeout_s)
         try:
@@ -74,7 +76,7 @@ def on_a_disk(root: Path, calls: Calls, program: Callable[[HostDisk], Awaitable[
 
 @joined
 def test_a_lone_write_is_one_call_once_nothing_older_can_be_unsynced(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -92,7 +94,7 @@ def test_a_lone_write_is_one_call_once_nothing_older_can_be_unsynced(tmp_path: P
 
 @joined
 def test_what_an_earlier_handle_left_unsynced_is_synced_with_the_first_write(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         await (await disk.open("log", create=True)).write(0, [b"left behind"])
@@ -104,7 +106,7 @@ def test_what_an_earlier_handle_left_unsynced_is_synced_with_the_first_write(tmp
 
 @joined
 def test_a_joined_call_that_took_only_a_part_is_made_whole_and_synced(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -119,7 +121,7 @@ def test_a_joined_call_that_took_only_a_part_is_made_whole_and_synced(tmp_path: 
 
 @joined
 def test_a_joined_call_that_fails_spoils_the_file(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -140,7 +142,7 @@ def test_a_full_disk_spoils_nothing_and_what_is_written_again_is_synced_as_a_who
     tmp_path: Path, number: int, reported: str
 ) -> None:
     """btrfs and ZFS need room for bytes that take the place of others."""
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -166,11 +168,11 @@ def test_small_and_large_writes_keep_their_order(tmp_path: Path) -> None:
         assert await file.read(0, 3) == b"\4\3\3"
         assert all(asyncio.ensure_future(one).done() for one in pending)
 
-    on_a_disk(tmp_path, Calls(), program)
+    on_a_disk(tmp_path, RecordedSystemCalls(), program)
 
 
 def test_closing_waits_for_a_write_whose_caller_has_given_up(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -193,7 +195,7 @@ def test_a_closed_disk_leaves_no_file_open(tmp_path: Path) -> None:
         await file.close()
         assert len(disk.files) == 2
 
-    on_a_disk(tmp_path, Calls(), program)
+    on_a_disk(tmp_path, RecordedSystemCalls(), program)
     assert not disks[0].files
 
 
@@ -212,23 +214,23 @@ def test_a_closed_disk_and_a_closed_file_refuse(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_hung_sync_holds_up_no_turn_and_the_directory_stays_locked(tmp_path: Path) -> None:
-    calls, turns = Calls(), [0]
+def test_closing_during_a_hung_sync_keeps_the_loop_running_and_the_directory_locked(tmp_path: Path) -> None:
+    calls, ticks = RecordedSystemCalls(), [0]
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
         disk = HostDisk(tmp_path, loop, calls, close_timeout_s=1.0)
         file = await disk.open("log", create=True)
-        calls.may_continue.clear()
+        calls.may_continue.clear()  # so the next write hangs
         write = asyncio.ensure_future(file.write_sync(0, [b"x"]))
 
-        def turn() -> None:
-            turns[0] += 1
-            loop.call_later(0.005, turn)
+        def tick() -> None:
+            ticks[0] += 1
+            loop.call_later(0.005, tick)
 
-        turn()
+        tick()
         await disk.finish()
-        assert write.cancelled() and turns[0] > 2
+        assert write.cancelled() and ticks[0] > 2
         with pytest.raises(ConfigError, match="in use"):
             HostDisk(tmp_path, loop)
 
@@ -245,7 +247,7 @@ def whole_sectors(count: int, fill: int) -> list[Buffer]:
 
 @joined
 def test_whole_sectors_go_past_the_page_cache_where_the_file_system_takes_them(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -269,7 +271,7 @@ def test_whole_sectors_go_past_the_page_cache_where_the_file_system_takes_them(t
 
 @joined
 def test_what_nobody_reads_leaves_the_page_cache_once_it_is_durable(tmp_path: Path) -> None:
-    calls, piece = Calls(), bytes(range(250)) * 400
+    calls, piece = RecordedSystemCalls(), bytes(range(250)) * 400
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)
@@ -290,7 +292,7 @@ def test_what_nobody_reads_leaves_the_page_cache_once_it_is_durable(tmp_path: Pa
 
 @joined
 def test_a_file_that_refuses_direct_writes_is_written_the_usual_way(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
     calls.refusal = OSError(errno.EINVAL, "sectors of 4,096 bytes")
 
     async def program(disk: HostDisk) -> None:
@@ -307,7 +309,7 @@ def test_a_file_that_refuses_direct_writes_is_written_the_usual_way(tmp_path: Pa
 
 @joined
 def test_a_failed_direct_write_is_an_error_for_good(tmp_path: Path) -> None:
-    calls = Calls()
+    calls = RecordedSystemCalls()
 
     async def program(disk: HostDisk) -> None:
         file = await disk.open("log", create=True)

@@ -60,10 +60,10 @@ class Unruly(Engine):
 
 
 class Trial:
-    """One job whose step number `at` is struck. It is its own book."""
+    """One job with a fault at its step number `at`. The trial is also the backend of the job's ledger."""
 
-    def __init__(self, at, strike, scheme, coordinator, state):
-        self.entries, self.written, self.steps, self.at, self.strike = [], [], 0, at, strike
+    def __init__(self, at, fault, scheme, coordinator, state):
+        self.entries, self.written, self.steps, self.at, self.fault = [], [], 0, at, fault
         self.is_killed, trial, top = False, self, Path.cwd()
         self.spec = JobSpec("j", "", (), (f"{top}/in/a",), f"{scheme}{top}/out{at}", f"{top}/work{at}", JobSettings(**SETTINGS))
 
@@ -83,7 +83,7 @@ class Trial:
     def step(self):
         self.steps += 1
         if self.steps == self.at:
-            self.strike(self)
+            self.fault(self)
 
     def read(self, job, first):
         return self.entries[first:]
@@ -127,16 +127,17 @@ def kill_whole(trial):
         clean_up(trial.spec)
 
 
-def spoil(trial):
+def damage_map_output(trial):
     """Of the mappers' files, every other is gone and the rest are damaged."""
     for number, file in enumerate(sorted(Path(trial.spec.work).glob("*.runs"))):
         file.unlink() if number % 2 else file.write_bytes(file.read_bytes()[:-1])
 
 
-def faults(strike, scheme="", coordinator=JobCoordinator, state=JobState):
+def violations_at_any_step(fault, scheme="", coordinator=JobCoordinator, state=JobState):
+    """Run a job once for each of its steps, inject `fault` at that step, resume the job, and yield what is wrong."""
     expected = outcome(two_steps, "plain", "in/a", **SETTINGS)
     for at in count(2):
-        trial = Trial(at, strike, scheme, coordinator, state)
+        trial = Trial(at, fault, scheme, coordinator, state)
         trial.run()
         trial.run()
         committed = set()
@@ -157,15 +158,15 @@ def faults(strike, scheme="", coordinator=JobCoordinator, state=JobState):
 
 
 @pytest.mark.parametrize(
-    "strike", [die, kill_whole, *[pytest.param(each, marks=pytest.mark.full) for each in (take_over, kill_and_die)]]
+    "fault", [die, kill_whole, *[pytest.param(each, marks=pytest.mark.full) for each in (take_over, kill_and_die)]]
 )
 @pytest.mark.parametrize("scheme", ["", "memory://"], ids=["by one rename", "file by file"])
-def test_at_every_step(strike, scheme):
-    assert list(faults(strike, scheme)) == []
+def test_at_every_step(fault, scheme):
+    assert list(violations_at_any_step(fault, scheme)) == []
 
 
-def test_what_mappers_wrote_is_lost_at_every_step():
-    assert list(faults(spoil)) == []
+def test_a_job_gives_the_same_result_whenever_its_map_output_is_lost():
+    assert list(violations_at_any_step(damage_map_output)) == []
 
 
 def test_a_mapper_that_draws_lots_and_runs_again_gives_each_record_once():
@@ -210,12 +211,12 @@ class CountsInItsMemory(JobState):
 
 
 @pytest.mark.parametrize(
-    ("strike", "broken", "found"),
+    ("fault", "broken", "found"),
     [
         (kill_and_die, {"coordinator": PublishesThoughKilled}, "a killed job has an output"),
         (die, {"coordinator": ForgetsCommits}, "a committed task is done again"),
         (die, {"state": CountsInItsMemory}, "output or counters differ"),
     ],
 )
-def test_planted_bugs_are_found(strike, broken, found):
-    assert found in faults(strike, **broken)
+def test_planted_bugs_are_found(fault, broken, found):
+    assert found in violations_at_any_step(fault, **broken)

@@ -108,7 +108,7 @@ class Side:
         service.start()
         side.clients = [RawClient(side) for _ in range(3)]  # type: ignore[arg-type]  # it needs `listeners` only
         for client in side.clients:
-            client.send(client.hello())
+            client.send(client.connect_request())
             log.apply()
             client.frames()
         for nonce in (7, 8):
@@ -193,7 +193,7 @@ async def play(registry: type[StateMachineRegistry], script: list[tuple[str, int
         elif what == "apply":
             side.log.apply()
         elif who == 2 and not client.closed:
-            client.lose()
+            client.drop_connection()
         seen.append((side.state(), [bytes(each.transport.written) for each in side.clients]))
     return side, seen
 

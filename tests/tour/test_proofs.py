@@ -171,5 +171,5 @@ def test_a_planted_wrong_is_found(spoil: Spoil, proof: int, says: str) -> None:
     assert found.look_at
 
 
-def test_an_empty_story_proves_nothing() -> None:
+def test_an_empty_history_proves_nothing() -> None:
     assert not any(proof.holds for proof in run_checks(LockHistory(total=10, workers=2)))

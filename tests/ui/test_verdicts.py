@@ -30,7 +30,7 @@ from loggos.ui.rendering import TEMPLATES
 from loggos.ui.request import Request
 from loggos.ui.responses import show_page
 from loggos.ui.routes import PAGES
-from tests.fleet.machine.test_volumes import running, store
+from tests.fleet.machine.test_volumes import running, volume_service
 from tests.fleet.running import service
 from tests.operations.capacity.months import tables
 from tests.ui.consoles import Clock
@@ -203,7 +203,7 @@ def test_the_form_reaches_the_engine():
 
 
 def test_the_loss_of_the_only_copy_is_red():
-    state = Tables.of(running(store(count=1))[0].machine)
+    state = Tables.of(running(volume_service(count=1))[0].machine)
     (node,) = {task.node for task in state.tasks}
     outcomes = [each for each in badges(page_of("/capacity", cluster(state))) if each[0] in ("survives", "fails")]
     assert outcomes == [("fails", "bad") if each == node else ("survives", "good") for each in (1, 2, 3)]

@@ -53,7 +53,7 @@ class CheckingPolicy(Policy):
         self.probe_answers.append((name, report))
 
     @property
-    def balanced(self) -> bool:
+    def all_finished(self) -> bool:
         """Nothing is open, and everything that started finished."""
         return not any(self.open.values()) and len(self.finishes) == self.started_count
 

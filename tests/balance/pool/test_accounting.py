@@ -1,4 +1,4 @@
-"""Exactly once: whatever happens to leases, members and checks, and in whatever order, the books are right after every step."""
+"""Exactly once: whatever happens to leases, members and checks, and in whatever order, the counts are right after every step."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ class Accounting(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.clock = Clock()
-        self.books = CheckingPolicy()
-        self.pool = Pool(NAMES, self.books, clock=self.clock, breakers=Breakers(), slow_start=SlowStart(20.0))
+        self.checker = CheckingPolicy()
+        self.pool = Pool(NAMES, self.checker, clock=self.clock, breakers=Breakers(), slow_start=SlowStart(20.0))
         self.out: dict[Lease, str] = {}
         self.ended = 0
         self.closed = False
@@ -88,15 +88,15 @@ class Accounting(RuleBasedStateMachine):
     @invariant()
     def the_books_are_right(self) -> None:
         still = {name: list(self.out.values()).count(name) for name in NAMES}
-        assert {name: count for name, count in self.books.open.items() if count} == {n: c for n, c in still.items() if c}
-        assert len(self.books.finishes) == self.ended
+        assert {name: count for name, count in self.checker.open.items() if count} == {n: c for n, c in still.items() if c}
+        assert len(self.checker.finishes) == self.ended
         for status in self.pool.status():
             assert 0 <= status.in_flight <= still[status.endpoint.name], "leases from before it left are not its own"
 
     def teardown(self) -> None:
         for lease in list(self.out):
             lease.close()
-        assert self.books.balanced
+        assert self.checker.all_finished
 
 
 TestAccounting = Accounting.TestCase
@@ -133,8 +133,8 @@ def test_every_policy_keeps_count_while_members_come_and_go() -> None:
 
 
 def test_threads_hammer_one_pool() -> None:
-    books = CheckingPolicy(spin=1_000)
-    pool = Pool(NAMES, books)
+    checker = CheckingPolicy(spin=1_000)
+    pool = Pool(NAMES, checker)
     mistakes: list[BaseException] = []
     gate = threading.Barrier(9)
 
@@ -168,5 +168,5 @@ def test_threads_hammer_one_pool() -> None:
             thread.join(30)
     finally:
         sys.setswitchinterval(usual_s)
-    assert not mistakes and books.balanced and books.started_count == 8 * 200
+    assert not mistakes and checker.all_finished and checker.started_count == 8 * 200
     assert all(status.in_flight == 0 for status in pool.status())

@@ -49,8 +49,8 @@ OUTCOMES: list[tuple[str, Callable[[Lease], None], tuple[int, int, int]]] = [
 @pytest.mark.parametrize(("what", "act", "counts"), OUTCOMES, ids=[what for what, _, _ in OUTCOMES])
 @pytest.mark.parametrize("in_loop", [True, False])
 def test_every_end_counts_once(what: str, act: Callable[[Lease], None], counts: tuple[int, int, int], in_loop: bool) -> None:
-    books = CheckingPolicy()
-    pool = Pool(["a:1"], books)
+    checker = CheckingPolicy()
+    pool = Pool(["a:1"], checker)
 
     async def scenario() -> None:
         lease = pool.lease()
@@ -69,7 +69,7 @@ def test_every_end_counts_once(what: str, act: Callable[[Lease], None], counts: 
         pass
     status = pool.status()[0]
     assert (status.succeeded, status.failed, status.given_up) == counts and status.in_flight == 0
-    assert books.balanced
+    assert checker.all_finished
 
 
 def test_an_explicit_word_outweighs_the_error() -> None:
@@ -91,13 +91,13 @@ def test_an_excuse_outweighs_the_error() -> None:
 
 
 def test_reports_and_keys_reach_the_policy() -> None:
-    books = CheckingPolicy()
-    pool = Pool(["a:1"], books)
+    checker = CheckingPolicy()
+    pool = Pool(["a:1"], checker)
     lease = pool.lease(key=b"k")
     with lease:
         lease.report(REPORT)
         lease.report(None)
-    assert books.finishes == [("a:1", True, REPORT)] and books.keys == [b"k"]
+    assert checker.finishes == [("a:1", True, REPORT)] and checker.keys == [b"k"]
 
 
 def test_a_lease_is_used_once_and_has_no_end_point_before() -> None:
@@ -113,14 +113,14 @@ def test_a_lease_is_used_once_and_has_no_end_point_before() -> None:
 
 
 def test_a_lease_that_is_dropped_is_given_back_without_a_verdict() -> None:
-    books = CheckingPolicy()
-    pool = Pool(["a:1"], books)
+    checker = CheckingPolicy()
+    pool = Pool(["a:1"], checker)
     pool.lease().__enter__()
     gc.collect()
     with pool.lease():
         pass
     status = pool.status()[0]
-    assert (status.given_up, status.succeeded, status.in_flight) == (1, 1, 0) and books.balanced
+    assert (status.given_up, status.succeeded, status.in_flight) == (1, 1, 0) and checker.all_finished
 
 
 def test_avoid_is_kept_if_there_is_any_other() -> None:

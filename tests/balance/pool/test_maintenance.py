@@ -265,12 +265,12 @@ def test_probes_that_the_policy_wants_are_sent_and_answered() -> None:
                 raise LookupError("in trouble")
             return None if endpoint.name == "c:3" else Report(4, 0.5)
 
-        books = CheckingPolicy()
-        books.wants = ["a:1", "b:2", "c:3", "gone:4"]
-        async with pool_of("a:1", "b:2", "c:3", policy=books, probe=probe) as pool:
+        checker = CheckingPolicy()
+        checker.wants = ["a:1", "b:2", "c:3", "gone:4"]
+        async with pool_of("a:1", "b:2", "c:3", policy=checker, probe=probe) as pool:
             async with pool.lease():
                 await asyncio.sleep(0.2)
-            assert books.probe_answers == [("a:1", Report(4, 0.5))]
+            assert checker.probe_answers == [("a:1", Report(4, 0.5))]
 
     virtual(scenario)
 
@@ -285,9 +285,9 @@ def test_probes_that_hang_do_not_gather() -> None:
             await asyncio.Event().wait()
             return None
 
-        books = CheckingPolicy()
-        books.wants = ["a:1"]
-        async with pool_of("a:1", policy=books, probe=probe) as pool:
+        checker = CheckingPolicy()
+        checker.wants = ["a:1"]
+        async with pool_of("a:1", policy=checker, probe=probe) as pool:
             for _ in range(200):
                 async with pool.lease():
                     await asyncio.sleep(0)
@@ -307,8 +307,8 @@ def test_threads_probe_in_the_background() -> None:
     async def probe(endpoint: Endpoint) -> Report | None:
         return Report(1, 0.5)
 
-    books = RecordingPolicy()
-    books.wants = ["a:1"]
-    with Pool(["a:1"], books, probe=probe) as pool, pool.lease():
+    checker = RecordingPolicy()
+    checker.wants = ["a:1"]
+    with Pool(["a:1"], checker, probe=probe) as pool, pool.lease():
         assert answered.wait(60)
-    assert books.probe_answers == [("a:1", Report(1, 0.5))]
+    assert checker.probe_answers == [("a:1", Report(1, 0.5))]

@@ -112,7 +112,7 @@ class Script(World):
         self.held.pop(NodeId(node), None)
         self.start(node)
 
-    def outcome(self) -> list[bytes]:
+    def heal_and_read_log(self) -> list[bytes]:
         """End all faults, check that the cluster takes another write, and return the batches that all applied before it."""
         self.held.clear()
         self.cut.clear()

@@ -20,7 +20,7 @@ def test_one_survivor_has_the_later_term_and_the_other_the_longer_log() -> None:
     script.replicate(1, to=[2])
     assert not script.campaign(3, term=9, asking=[])
     script.crash(1)
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
     assert script.leader() is script[2]
 
 
@@ -38,7 +38,7 @@ def test_a_demoted_voter_with_a_later_term_causes_only_one_election() -> None:
     assert not script.campaign(4, term=9, asking=[])
     assert script.change(1, [1, 2, 3])
     script.replicate(1, to=[2, 3])
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
     assert script[4].engine.role is Role.LEARNER
     assert list(script.raft_rules.leaders) == [1, 10]
 
@@ -49,7 +49,7 @@ def test_a_learner_with_an_uncommitted_configuration_does_not_campaign() -> None
     assert script.change(1, [1, 2])
     script.replicate(1, to=[4])
     script.crash(1)
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
     assert not any(isinstance(message, RequestVote) for _, message in script[4].sent)
 
 
@@ -76,7 +76,7 @@ def test_a_successor_does_not_count_the_voter_whose_removal_it_has_not_applied()
     script.cut[2, 1] = True
     script.flush()
     assert script[2].engine.term == 2 and not script[2].engine.is_leading()
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 def test_a_successor_need_not_have_applied_its_promotion() -> None:
@@ -90,12 +90,12 @@ def test_a_successor_need_not_have_applied_its_promotion() -> None:
 
 
 def test_the_last_voter_leads_without_learning_that_the_removal_was_committed() -> None:
-    """tikv/tikv#10595: it waited for the vote of the leader that had removed itself."""
+    """tikv/tikv#10595: the last voter waited for the vote of the leader that had removed itself."""
     script = Script(voters=2)
     assert script.change(1, [2])
     script.commit_unannounced(1, 2)
     script.crash(1)
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 # --- reads ----------------------------------------------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ def test_a_follower_with_a_later_term_gets_its_snapshot() -> None:
     script.replicate(1, to=[2])
     script[1].compact()
     script[2].compact()
-    assert script.outcome() == [b"compacted"]
+    assert script.heal_and_read_log() == [b"compacted"]
     assert script[3].disk.snapshot.state == [b"compacted"]
 
 
@@ -163,7 +163,7 @@ def test_proposals_send_nothing_more_to_a_follower_that_is_catching_up() -> None
     script[1].sent.clear()
     script.write(1, b"third", b"fourth")
     assert {to for to, message in script[1].sent if has_entries(message)} == {2}
-    assert script.outcome() == [b"first", b"second", b"third", b"fourth"]
+    assert script.heal_and_read_log() == [b"first", b"second", b"third", b"fourth"]
 
 
 def test_a_follower_compacts_entries_whose_acknowledgement_was_lost() -> None:
@@ -176,5 +176,5 @@ def test_a_follower_compacts_entries_whose_acknowledgement_was_lost() -> None:
     script[3].compact()
     script.crash(2)
     script.deliver(repeated)
-    assert script.outcome() == [b"compacted"]
+    assert script.heal_and_read_log() == [b"compacted"]
     assert script[1].engine.term == 1

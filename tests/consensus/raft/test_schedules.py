@@ -49,7 +49,7 @@ def voter_crashes_while_writing_its_vote(engine: type[Raft]) -> None:
 def candidate_has_a_longer_but_older_log(engine: type[Raft]) -> None:
     script = diverged(engine)
     assert not script.campaign(1, term=3, asking=[2, 3])
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
 
 
 @finds("leader completeness", planted.FollowsStaleLeader)
@@ -60,7 +60,7 @@ def old_leader_reaches_a_voter_after_its_vote(engine: type[Raft]) -> None:
     script.replicate(1, to=[3])
     script.deliver(vote)
     assert not script[1].engine.is_leading()
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 # --- committing -----------------------------------------------------------------------------------------------------------------
@@ -83,7 +83,7 @@ def figure_3_7_c(engine: type[Raft]) -> Script:
 def figure_3_7_entry_on_a_majority_is_overwritten(engine: type[Raft]) -> None:
     script = figure_3_7_c(engine)
     assert script.campaign(5, term=4, asking=[2, 3, 4])
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 @finds("leader completeness", planted.NoElectionRestriction)
@@ -91,7 +91,7 @@ def figure_3_7_entry_is_committed_with_one_of_the_current_term(engine: type[Raft
     script = figure_3_7_c(engine)
     script.replicate(1, to=[2, 3])
     assert not script.campaign(5, term=4, asking=[2, 3, 4])
-    assert script.outcome() == [b"contested"]
+    assert script.heal_and_read_log() == [b"contested"]
 
 
 @finds("counting", planted.AppendedBeforeDisk, planted.LeaderCountsItselfBeforeDisk)
@@ -102,7 +102,7 @@ def two_of_three_disks_stall(engine: type[Raft]) -> None:
     script.write(1, b"slow")
     script.replicate(1, to=[2, 3])
     assert script[1].state == []
-    assert script.outcome() == [b"slow"]
+    assert script.heal_and_read_log() == [b"slow"]
 
 
 # --- truncation -----------------------------------------------------------------------------------------------------------------
@@ -123,7 +123,7 @@ def old_entries_arrive_again(engine: type[Raft]) -> None:
     script.commit_unannounced(1, 2)
     script.deliver(duplicate)
     assert script.campaign(2, term=2, asking=[3])
-    assert script.outcome() == [b"first", b"second"]
+    assert script.heal_and_read_log() == [b"first", b"second"]
 
 
 @finds("counting", planted.StaleWriteCounted)
@@ -136,7 +136,7 @@ def write_completes_after_its_entry_was_truncated(engine: type[Raft]) -> None:
     script[1].persist(1)
     script.replicate(2, to=[1])
     assert script.terms(1) == [1, 2] and script[2].slot == 1
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 @finds("log matching", planted.RestoresTruncatedEntries)
@@ -146,7 +146,7 @@ def restart_after_truncation(engine: type[Raft]) -> None:
     assert [entry.origin for entry in script[1].disk.entries.values()] == [1, 2, 2, 1]
     script.restart(1)
     assert script.terms(1) == [1, 2, 2]
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
 
 
 @finds("agreement", planted.SavesCommitAheadOfEntries)
@@ -158,7 +158,7 @@ def write_that_replaces_entries_is_torn(engine: type[Raft]) -> None:
         script[1].disk.persist_torn(list(script[1].unpersisted), kept)
         script.restart(1)
         assert script.terms(1) == terms
-        assert script.outcome() == [b"kept"]
+        assert script.heal_and_read_log() == [b"kept"]
 
 
 # --- members --------------------------------------------------------------------------------------------------------------------
@@ -175,7 +175,7 @@ def competing_changes(engine: type[Raft], first: list[int], second: list[int]) -
     script.replicate(2, to=[3, 6])
     assert script.campaign(1, term=3, asking=[4, 5])
     assert not is_appended
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
     assert all(list(node.engine.membership.voters) == first for node in script.nodes.values())
 
 
@@ -215,7 +215,7 @@ def removals_are_truncated(engine: type[Raft]) -> None:
     script.replicate(3, to=[1, 2, 4])
     wins = [script.campaign(1, term=4, asking=[4]), script.campaign(2, term=4, asking=[3])]
     assert wins == [False, False]
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 @finds("leader completeness", planted.NoVacantSeat)
@@ -233,7 +233,7 @@ def vote_of_a_wiped_voter_is_in_transit(engine: type[Raft]) -> None:
     assert script[3].engine.configuration.voters[3].incarnation == 77
     script.deliver(vote)
     assert script[2].engine.is_leading()
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
     assert script[3].engine.membership.voters[3].incarnation == 77
 
 
@@ -279,7 +279,7 @@ def two_of_five_have_an_entry(engine: type[Raft]) -> None:
     script.write(1, b"lost")
     script.replicate(1, to=[2])
     assert script.campaign(3, term=2, asking=[4, 5])
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
 
 
 @finds("leader completeness", planted.WipedFollowerCounts)

@@ -21,7 +21,7 @@ def test_a_snapshot_discards_a_conflicting_log_beyond_its_own_end(restarts: bool
     if restarts:
         script.restart(1)
     assert script[1].state == [b"kept"] and script.terms(1) == []
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -37,7 +37,7 @@ def test_a_snapshot_keeps_the_acknowledged_entries_that_follow_it(restarts: bool
     if restarts:
         script.restart(2)
     assert not script.campaign(3, term=2, asking=[2])
-    assert script.outcome() == [b"covered", b"later"]
+    assert script.heal_and_read_log() == [b"covered", b"later"]
 
 
 def test_a_snapshot_discards_a_conflicting_configuration() -> None:
@@ -62,7 +62,7 @@ def test_writes_of_a_discarded_log_do_not_count_for_the_entries_after_the_snapsh
     script.write(2, b"kept")
     script.replicate(2, to=[1])
     assert script.terms(1) == [2] and script[2].state == []
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
 
 
 def test_a_snapshot_may_reach_the_disk_before_its_entries_and_its_term() -> None:
@@ -72,7 +72,7 @@ def test_a_snapshot_may_reach_the_disk_before_its_entries_and_its_term() -> None
     script[1].compact()
     script.restart(1)
     assert script[1].engine.term == 2 and script.terms(1) == []
-    assert script.outcome() == [b"kept"]
+    assert script.heal_and_read_log() == [b"kept"]
 
 
 def test_a_follower_is_sent_one_snapshot_at_a_time_and_another_after_a_failure() -> None:

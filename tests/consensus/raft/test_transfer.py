@@ -92,5 +92,5 @@ def test_a_removed_leader_is_elected_again_if_only_it_has_the_removal() -> None:
     assert script.change(1, [2])
     script.network.clear()
     script.restart(1)
-    assert script.outcome() == []
+    assert script.heal_and_read_log() == []
     assert script.leader() is script[2] and list(script[2].engine.membership.voters) == [2]

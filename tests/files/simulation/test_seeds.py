@@ -11,8 +11,11 @@ SEEDS, CHUNK = 3 * SCALE, 3
 
 
 def test_nothing_is_lost_and_a_seed_decides_everything():
-    found = list(verdicts(Run, (0, 1, 2, 0)))
-    assert [each.found for each in found] == [[]] * 4 and found[0] == found[-1]
+    seeds = (0, 1, 2, 0)
+    runs = list(verdicts(Run, seeds))
+    violations = [run.found for run in runs]
+    assert violations == [[]] * len(seeds)
+    assert runs[0] == runs[-1], "the same seed gives the same trace"
 
 
 @pytest.mark.slow

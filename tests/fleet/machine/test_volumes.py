@@ -22,7 +22,7 @@ from tests.fleet.machine.world import ENDINGS, OFFER, Host, World, service
 from tests.scale import SCALE
 
 
-def store(command="serve", count=3, size_mib=0, name="api", **fields):
+def volume_service(command="serve", count=3, size_mib=0, name="api", **fields):
     return service(name, command, count, volumes=(VolumeSpec("data", size_mib),), **fields)
 
 
@@ -57,7 +57,7 @@ class VolumeWorld(World):
 
 def running(spec=None, nodes=3):
     world = VolumeWorld(nodes)
-    world.apply(spec or store(), ticks=4)
+    world.apply(spec or volume_service(), ticks=4)
     return world, world.places()
 
 
@@ -65,7 +65,7 @@ def test_an_update_stops_one_replica_at_a_time_and_keeps_its_volume():
     world, places = running()
     assert sorted(node for node, _ in places.values()) == [1, 2, 3]
     world.serving_min = 2
-    world.apply(store("serve 2"), ticks=20)
+    world.apply(volume_service("serve 2"), ticks=20)
     assert [(task.number, task.revision) for task in world.serving()] == [(2, 2), (1, 2), (0, 2)]
     assert world.workload().rollout is RolloutState.DONE
     world.do(Restart(("api",)))
@@ -75,9 +75,9 @@ def test_an_update_stops_one_replica_at_a_time_and_keeps_its_volume():
 
 
 def test_a_replica_gets_no_task_until_its_last_one_has_ended():
-    world, _ = running(store(count=1))
+    world, _ = running(volume_service(count=1))
     world.busy.add(1)
-    world.apply(store("serve 2", 1), ticks=60)
+    world.apply(volume_service("serve 2", 1), ticks=60)
     assert [task.id for task in world.open()] == [1]
     assert "two tasks on one volume" in world.propose(CreateTasks("api", world.workload().term, (NewTask(),))).reason
 
@@ -86,7 +86,7 @@ def test_a_replica_gets_no_task_until_its_last_one_has_ended():
 def test_a_broken_revision_reaches_only_one_replica(command):
     world, places = running()
     world.serving_min = 2
-    world.apply(store(command), ticks=40)
+    world.apply(volume_service(command), ticks=40)
     assert (world.workload().rollout, world.workload().revision) == (RolloutState.FAILED, 1)
     assert world.places() == places
 
@@ -94,7 +94,7 @@ def test_a_broken_revision_reaches_only_one_replica(command):
 def test_a_revision_that_does_not_fit_stops_nothing():
     world, _ = running()
     world.serving_min = 3
-    world.apply(store(cpu=2_000), ticks=30)
+    world.apply(volume_service(cpu=2_000), ticks=30)
     assert "replica 2 could not start again on node" in world.workload().failure
 
 
@@ -103,7 +103,7 @@ def test_a_replica_waits_for_its_dead_node_and_an_update_takes_no_second_one_dow
     task = world.on(2)
     world.silence(2)
     world.serving_min = 2
-    world.apply(store("serve 2"), ticks=100)
+    world.apply(volume_service("serve 2"), ticks=100)
     assert "waits for node 2, which has its volume and is down" in why_waiting(world.machine, world.workload())[0]
     assert world.workload().rollout is RolloutState.FAILED
     assert "waits for node 2" in world.workload().failure
@@ -114,12 +114,13 @@ def test_a_replica_waits_for_its_dead_node_and_an_update_takes_no_second_one_dow
     assert (world.on(2).id, world.places()) == (task.id, places)
 
 
-def test_a_late_stop_is_rejected_once_another_replica_is_down():
+def test_a_rollouts_planned_stop_is_rejected_if_another_replica_has_gone_down_since():
     world, _ = running()
-    world.apply(store("serve 2"))
-    (retire,) = world.plan()
-    world.silence(world.open()[0].node)
-    assert "another replica is down" in world.propose(retire).reason
+    world.apply(volume_service(command="serve 2"))
+    (planned_stop,) = world.plan()
+    other_replica = world.open()[0]
+    world.silence(other_replica.node)
+    assert "another replica is down" in world.propose(planned_stop).reason
 
 
 @pytest.mark.parametrize("event", [None, NodeRemoved, NodeReplaced])
@@ -150,14 +151,14 @@ def test_volumes_outlive_their_replicas(command):
     world.do(command) if command else world.apply(service())
     world.run(20)
     assert len(world.open()) <= 1
-    world.apply(store(), ticks=20)
+    world.apply(volume_service(), ticks=20)
     assert world.places() == places
 
 
 def test_a_drain_leaves_a_replica_and_maintenance_stops_it():
     world, places = running(nodes=4)
     world.event(NodeDrainChanged(1, True))
-    world.apply(store("serve 2"), ticks=20)
+    world.apply(volume_service("serve 2"), ticks=20)
     assert (world.on(1).revision, world.places()) == (2, places)
     world.event(NodeMaintenanceChanged(2, True))
     world.run(5)
@@ -168,19 +169,19 @@ def test_a_drain_leaves_a_replica_and_maintenance_stops_it():
 
 
 def test_a_replica_returns_to_a_node_that_is_short_of_disk():
-    world, places = running(store(count=1), nodes=1)
+    world, places = running(volume_service(count=1), nodes=1)
     world.report(1, Condition.STOPPING)
     world.run(5)
     assert not world.serving()
     world.report(1, Condition.LOW_DISK)
-    world.apply(store(count=1, name="other"), ticks=30)
+    world.apply(volume_service(count=1, name="other"), ticks=30)
     assert world.places() == places and len(world.machine.volumes) == 1
     world.serving_min = 1
-    world.apply(store("serve 2", 1), ticks=10)
+    world.apply(volume_service("serve 2", 1), ticks=10)
 
 
 def test_no_other_task_takes_the_room_of_a_replica():
-    world, places = running(store(count=1, cpu=600), nodes=1)
+    world, places = running(volume_service(count=1, cpu=600), nodes=1)
     world.apply(service("urgent", cpu=600, priority=100), ticks=5)
     world.hosts[1].failure = ENDINGS["missing"]  # so that it has no task during a backoff
     world.do(Restart(("api",)))
@@ -195,16 +196,16 @@ def test_replicas_never_share_a_node_and_one_without_a_node_holds_up_no_update()
     world, places = running(nodes=2)
     assert "another replica has its volume there" in world.on(0).reason
     world.run(30)
-    world.apply(store("serve 2"), ticks=40)
+    world.apply(volume_service("serve 2"), ticks=40)
     assert (world.workload().stable, world.places()) == (2, places)
 
 
 def test_sizes_are_reserved_on_the_disk_until_the_volume_is_deleted():
     world = VolumeWorld(1)
     world.join(1, replace(OFFER, disk_mib=1_000))
-    world.apply(store(count=1, size_mib=700, name="old"), ticks=3)
+    world.apply(volume_service(count=1, size_mib=700, name="old"), ticks=3)
     world.do(Stop("old", is_removed=True))
-    world.apply(store(count=1, size_mib=700), ticks=5)
+    world.apply(volume_service(count=1, size_mib=700), ticks=5)
     assert "need 700 MiB of disk, and only 300 MiB" in world.on(0).reason
     world.do(DeleteVolumes(tuple(world.machine.volumes.keys())))
     world.run(3)
@@ -214,19 +215,19 @@ def test_sizes_are_reserved_on_the_disk_until_the_volume_is_deleted():
 def test_a_replica_that_has_never_run_may_try_another_node():
     world = VolumeWorld(2)
     world.hosts[1].failure = ENDINGS["missing"]
-    world.apply(store(count=1), ticks=6)
+    world.apply(volume_service(count=1), ticks=6)
     assert [volume.node for volume in world.machine.volumes] == [world.serving()[0].node] == [2]
 
 
 def test_the_primary_is_updated_last():
     world, _ = running()
     world.machine.tasks.put(replace(world.open()[2], is_primary=True))
-    world.apply(store("serve 2"))
+    world.apply(volume_service("serve 2"))
     assert [command.task for command in world.plan()] == [world.open()[1].id]
 
 
 def test_a_service_with_a_primary_shrinks_only_once_the_remaining_replicas_are_ready():
-    world, _ = running(store(primary="/primary"))
+    world, _ = running(volume_service(primary="/primary"))
     world.hung.add(world.open()[0].id)
     world.run(1)
     world.do(Scale("api", 1))
@@ -274,7 +275,7 @@ def test_after_a_restore_a_replica_starts_only_from_a_copy():
     world.run(5)
     world.machine.lose_volumes()
     copy = world.machine.refill_volume(world.machine.volumes_of("api")[0], "copy")
-    world.apply(store(), ticks=60)
+    world.apply(volume_service(), ticks=60)
     assert [task.volumes for task in world.serving()] == [(copy.id,)]
     assert "was not in the backup" in world.on(0).reason
 
@@ -311,7 +312,7 @@ def test_a_copy_is_kept_while_a_volume_may_be_restored_from_it():
         world.run(60)
     [restored] = [world.machine.volumes[task.volumes[0]] for task in world.serving()]
     assert restored.node != lost.node and needed_copies(world.machine) == {restored.source} == {copy_path(lost)}
-    world.apply(store(count=1), ticks=20)
+    world.apply(volume_service(count=1), ticks=20)
     assert needed_copies(world.machine) == set()
 
 
@@ -367,6 +368,6 @@ def test_random_changes_and_replaced_machines_lose_no_volume_unasked(seed):
         world.event(NodeMaintenanceChanged(node, False))
     delete([each for each in machine.volumes if each.state is VolumeState.LOST])
     world.run(35)
-    world.apply(store("serve last"), ticks=40)
+    world.apply(volume_service("serve last"), ticks=40)
     assert (world.workload().rollout, len(world.serving()), len(world.open())) == (RolloutState.DONE, 3, 3)
     assert all(each.state is not VolumeState.DELETING for each in machine.volumes)

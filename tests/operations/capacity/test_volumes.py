@@ -9,13 +9,13 @@ from loggos.fleet.placement.tables import Tables
 from loggos.operations.capacity.needs import Need, fit_of
 from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.report import answer, report
-from tests.fleet.machine.test_volumes import running, store
+from tests.fleet.machine.test_volumes import running, volume_service
 from tests.operations.capacity.months import usage
 
 
 @pytest.fixture
 def tables():
-    return Tables.of(running(store(size_mib=100))[0].machine)
+    return Tables.of(running(volume_service(size_mib=100))[0].machine)
 
 
 def test_a_replica_waits_for_its_node_and_needs_no_room_elsewhere(tables):
@@ -28,7 +28,9 @@ def test_a_replica_waits_for_its_node_and_needs_no_room_elsewhere(tables):
     assert all(loss.fits for loss in fit_of(tables, {"api": Need(3, 200, 200)}))
 
 
-@pytest.mark.parametrize(("spec", "fits"), [(store("other"), True), (store(name="fresh"), True), (store(count=4), False)])
+@pytest.mark.parametrize(
+    ("spec", "fits"), [(volume_service("other"), True), (volume_service(name="fresh"), True), (volume_service(count=4), False)]
+)
 def test_a_dry_run_wants_a_node_for_each_replica_and_no_extra_one(tables, spec, fits):
     fit = release_fit(ClusterState(tables), [spec], [], {spec.name})
     assert (fit.fits, fit.survives_node_loss, fit.rollout) == (fits, fits, None)
