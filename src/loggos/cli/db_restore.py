@@ -18,6 +18,7 @@ from loggos.base.retrying import poll
 from loggos.cli.backup_output import working
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
+from loggos.cli.db_sessions import FAILOVER_S
 from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.rollout import DEFAULT_TIMEOUT, ChangeOptions, TimeoutOption, await_rollout, require_success
@@ -106,11 +107,16 @@ def _showing_progress(api: FleetClient, name: str) -> Iterator[None]:
 
 
 def _warnings_of(cluster: ClusterChoice, name: str) -> tuple[str, ...]:
-    """Return what a restored database runs without. The restore has succeeded even if the admin port cannot be reached."""
+    """Wait for a restored database's primary, whose task is ready before its promotion, and return what it runs without.
+
+    The restore has succeeded even if the admin port cannot be reached.
+    """
     try:
-        return find_database(status_client(cluster), name).warnings
+        admin = status_client(cluster)
+        view = poll(lambda: find_database(admin, name), FAILOVER_S, 0.5, until=lambda found: found.primary is not None)
     except LoggosError as error:
         return (f"{name} is restored, but its extensions were not checked: {error}. See `loggos db show {name}`.",)
+    return view.warnings if view.primary else (f"{name} has no primary yet. See `loggos db show {name}`.", *view.warnings)
 
 
 def base_backup(

@@ -103,6 +103,7 @@ def test_an_extension_that_cannot_be_created_is_reported_and_stops_nothing(fleet
     (warning,) = wait_for(lambda: warnings_of(fleet, "shop.db"), poll_s=1)
     assert '"uuid-ossp" cannot be created: function "uuid_nil" already exists' in warning
     assert warning in " ".join(fleet.cli("db", "restore", "shop.db", "--as", "copy").stderr.split())
+    assert "for its primary" not in fleet.cli("db", "dump", "shop.copy").stderr
     script = "TABLE orders; SELECT extname FROM pg_extension ORDER BY 1; DROP FUNCTION uuid_nil"
     assert sql(fleet, "shop.copy", script) == ["42", "pageinspect", "plpgsql"]
     wait_for(lambda: not warnings_of(fleet, "shop.copy"), "the next attempt at the extension", poll_s=2)

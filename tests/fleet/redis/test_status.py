@@ -72,3 +72,12 @@ def test_a_copy_without_a_node_is_awaited_only_by_a_replica_that_has_none(fleet,
         fleet.tasks.drop(task.id)
         fleet.refill_volume(fleet.volumes[task.volumes[0]], f"copy-{task.number}")
     assert dormant_of(fleet, first, members_of(fleet, NAME, first)) == dormant
+
+
+@pytest.mark.parametrize(("is_ready", "state"), [(True, "starting"), (False, "down")])
+def test_the_only_instance_is_starting_between_its_readiness_and_its_check_as_the_primary(fleet, is_ready, state):
+    first = min(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.tasks.put(replace(first, is_primary=False, is_ready=is_ready))
+    znode = SimpleNamespace(data=msgspec.json.encode(Report(0, task=first.id, leads=True)), mtime=0)
+    tree = SimpleNamespace(nodes={f"/loggos/redis/{NAME}/0".encode(): znode})
+    assert status.view(fleet, tree, replace(fleet.workloads[NAME], replicas=1)).state == state

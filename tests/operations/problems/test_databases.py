@@ -114,3 +114,14 @@ def test_only_fresh_evidence_makes_a_database_ready(replica, change, age_s, stat
     view = database_view(world.machine, tree, world.workload(), 0)
     assert (view.state, [each.problem.kind for each in database_problems(view, POSTGRES)]) == (state, kinds)
     assert bool(view.unchecked) == ("task" in change)
+
+
+@pytest.mark.parametrize(
+    ("member", "age_s", "state"), [("running", 2, "starting"), ("running", 60, "down"), ("crashed", 2, "down")]
+)
+def test_the_only_instance_is_starting_between_its_readiness_and_its_promotion(member, age_s, state):
+    world, _ = running()
+    tree = tree_of({"10/leader": "replica-0", "10/members/replica-0": {"role": "replica", "state": member}})
+    tree.nodes[f"{ROOT}/10/leader".encode()].ctime = 0
+    view = database_view(world.machine, tree, replace(world.workload(), replicas=1), 1000 * age_s)
+    assert (view.state, bool(list(database_problems(view, POSTGRES)))) == (state, state == "down")

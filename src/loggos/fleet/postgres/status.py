@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
+PROMOTION_MS: Final = 30_000  # after which an only instance that has the leader lock, and is still no primary, is down
 UNCHECKED: Final = "database_unchecked"
 _STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", UNCHECKED: "unknown"}  # the worst first
 T = TypeVar("T")
@@ -79,6 +80,13 @@ class _Scope:
     def member(self, name: str) -> _Member:
         return _decoded(self._tree, f"{self._path}/members/{name}", _Member)
 
+    def is_promoting(self, wall_ms: int) -> bool:
+        """Return whether a running member has just taken the leader lock. Its readiness check passes before it is the primary."""
+        if self.member(self.leader).state != "running":
+            return False
+        locked_ms: int = self._tree.nodes[f"{self._path}/leader".encode()].ctime
+        return abs(wall_ms - locked_ms) < PROMOTION_MS
+
 
 def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
     """Return the status of a workload that is a database."""
@@ -98,7 +106,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
         upgrade=_decoded(tree, f"{namespace_of(name)}/{UPGRADE_ZNODE}", Upgrade).within(volumes).notice(name),
     )
-    state = _state(found, workload, scope)
+    state = _state(found, workload, scope, wall_ms)
     found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
     return found if state == "stopped" else _with_evidence(found, *_reports(fleet, tree, found, wall_ms))
 
@@ -188,11 +196,12 @@ def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> Ins
     return InstanceView(replica, task.node, state, role, member.timeline, lag_bytes)
 
 
-def _state(view: DatabaseView, workload: Workload, scope: _Scope) -> str:
+def _state(view: DatabaseView, workload: Workload, scope: _Scope, wall_ms: int) -> str:
     if workload.is_stopped or not workload.replicas:
         return "stopped"
     if view.primary is None:
-        return "starting" if workload.rollout is RolloutState.ROLLING and workload.revision == 1 else "down"
+        is_new = workload.rollout is RolloutState.ROLLING and workload.revision == 1
+        return "starting" if is_new or (workload.replicas == 1 and scope.is_promoting(wall_ms)) else "down"
     if scope.is_strict and not any(each.role == SYNC_STANDBY and each.state == STREAMING for each in view.instances):
         return "read-only"
     return "ready" if view.working >= workload.replicas else "degraded"

@@ -69,6 +69,9 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     primary = reports[found.primary.replica] if found.primary else None
     is_unknown = any(task.is_primary and fleet.is_visible(task) and task.number not in reports for task in tasks.values())
     state = _state(found, workload, primary, is_unknown=is_unknown)
+    is_serving = any(report.leads and tasks[replica].is_ready for replica, report in reports.items())
+    if state == "down" and workload.replicas == 1 and is_serving:
+        state = "starting"  # Its agent checks for a primary less often than for readiness, which has ended the rollout.
     obstacles = (each.obstacle for each in reports.values() if each.obstacle and state == "down")
     return replace(
         found,
