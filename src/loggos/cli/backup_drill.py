@@ -17,6 +17,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.backup_output import format_time, unwind_on_stop_signals, working
 from loggos.cli.backup_schedule import find_schedule
 from loggos.cli.connection import AdminOptions
+from loggos.cli.environment import exported
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import JsonOption
@@ -52,7 +53,8 @@ def drill(
         if found is not None and found.schedule is not None and not name:
             drills = client.drill(location, _chosen(found.databases, database, "the cluster"), progress)
         else:
-            drills = _drill_here(admin, url or location, name, database, passphrase_file, progress)
+            with exported(admin.cluster.variables if "loggos://" in location else {}):  # fsspec takes the profile from there
+                drills = _drill_here(admin, url or location, name, database, passphrase_file, progress)
     if as_json:
         print(json.dumps({"location": location, "drills": [{"database": db, **_keys(each)} for db, each in drills.items()]}))
     else:
