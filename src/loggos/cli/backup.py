@@ -226,11 +226,12 @@ def prune(
     """
     from loggos.operations.databases.drill import drilled_backups
 
-    with reported("prune", url, admin) as report, working():
+    with reported("prune", url, admin) as report, working() as progress:
         report.is_partial = dry_run
         unwind_on_stop_signals()
         repository = open_repository(url, passphrase_file)
-        pruned = verify_and_prune.prune(repository, keep, also_keep=drilled_backups(repository), is_dry_run=dry_run)
+        drilled = drilled_backups(repository)
+        pruned = verify_and_prune.prune(repository, keep, also_keep=drilled, is_dry_run=dry_run, progress=progress.show_lock_wait)
     if as_json:
         print(json.dumps(pruned._asdict()))
         return

@@ -15,7 +15,7 @@ from loggos.base.sizes import format_size
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.client.admin_api import AdminError
 from loggos.host.signals import stop_signals
-from loggos.operations.backup.messages import BackupError
+from loggos.operations.backup.messages import LOCK_WAIT, BackupError
 from loggos.operations.backup.outcome import Outcome
 
 _BAR_WIDTH: Final = 30
@@ -57,6 +57,9 @@ class _ProgressDisplay:
         self._shown_s = 0.0
 
     def __call__(self, step: str, done_bytes: int, total_bytes: int) -> None:
+        if step.startswith(LOCK_WAIT):
+            self.show_lock_wait(step)
+            return
         now_s = time.monotonic()
         if step == self._step and now_s - self._shown_s < (_REDRAW_S if self._is_terminal else _LINE_EVERY_S):
             return
@@ -69,6 +72,13 @@ class _ProgressDisplay:
             print(f"\r\x1b[K{bar:·<{_BAR_WIDTH}} {line}", end="", file=sys.stderr, flush=True)
         else:
             print(line, file=sys.stderr, flush=True)
+
+    def show_lock_wait(self, step: str, *sizes: int) -> None:
+        """Print the notice of a wait for a lock once, because it is too long for a bar. Ignore any other step."""
+        if step.startswith(LOCK_WAIT) and step != self._step:
+            self.clear()
+            self._step = step
+            warn(step)
 
     def clear(self) -> None:
         """Remove the progress bar."""

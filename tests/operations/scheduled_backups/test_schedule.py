@@ -1,12 +1,14 @@
 """Real clusters carry out backup schedules. A named pipe in place of a folder's id makes a step hang, as a dead mount does."""
 
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 from contextlib import contextmanager
 
+import msgspec
 import pytest
 import requests
 from msgspec.structs import replace
@@ -16,14 +18,14 @@ from loggos.admin.api.routes import ROUTES
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
-from loggos.operations.backup.schedule import SCHEDULE, Step, row_name
+from loggos.operations.backup.schedule import SCHEDULE, Access, Schedule, Step, row_name
 from loggos.operations.backup.schedule_folder import ID_FILE
 from loggos.operations.backup.session import BackupSession
 from loggos.operations.backup.take_backup import take_backup
 from loggos.operations.scheduled_backups.client import ScheduleClient
 from loggos.security.profile import load_profile
 from tests.chaos.volumes import small_volume
-from tests.cli.kit import loggos
+from tests.cli.kit import environment, loggos
 from tests.operations.backup.store_servers import S3Server, SftpServer
 from tests.security.secured import secured_cluster
 from tests.waiting import wait_for
@@ -317,3 +319,37 @@ def test_a_repair_does_not_shorten_the_history(cluster, tmp_path):
     assert names(tmp_path)[0] == oldest
     backup(cluster, "schedule", "run")
     assert len(names(tmp_path)) == 2 and not list(tmp_path.glob("replaced/*"))
+
+
+@pytest.mark.parametrize("is_scheduled", [True, False])
+def test_a_command_names_the_abandoned_lock_that_it_waits_for(cluster, tmp_path, is_scheduled):
+    folder = tmp_path / "backups"
+    backup(cluster, "schedule", folder, "--keep", 1, "--every", "1d")
+    words = ["schedule", "run"] if is_scheduled else ["prune", folder, "--keep", "1"]
+    command = [sys.executable, "-m", "loggos", "backup", *words, "--profile", cluster.admin_path]
+    log = tmp_path / "stderr"
+    with (
+        RepositoryLock(Repository(str(folder)), "backup", is_interim=True),
+        log.open("w") as stderr,
+        subprocess.Popen(command, env=environment(), stderr=stderr) as waiting,
+    ):
+        try:
+            advice = wait_for(lambda: re.search(r"delete (locks/\S+) ", log.read_text()))
+            assert (advice[1] in backup(cluster, "schedule", "show")) == is_scheduled
+            for path in folder.glob(advice[1]):
+                path.unlink()
+            assert waiting.wait(60) == 0
+        finally:
+            waiting.kill()
+    assert log.read_text().count(advice[1]) == 1
+
+
+def test_a_drill_signs_in_to_the_schedules_loggos_store_with_its_profile(cluster, tmp_path):
+    url = f"loggos://{cluster.admin.cluster[0]}/backups"
+    backup(cluster, "create", url)
+    [name] = [row["name"] for row in cluster.api.call("backup/list") if row["location"] == url]
+    access = msgspec.json.encode(Access(str(tmp_path))).decode()  # which keeps the nodes away from the store
+    schedule = Schedule(location=url, every_ms=86_400_000)
+    cluster.api.call("settings/put", kind=SCHEDULE, name=row_name(url), value=schedule, secret=access)
+    done = loggos("backup", "drill", "--backup", name, "--profile", cluster.admin_path)
+    assert b"no database to drill" in done.stdout

@@ -14,6 +14,7 @@ from loggos.base.errors import LoggosError
 PIECE_BYTES: Final = 4 << 20  # the unit of reading and storing; one piece delays a control process by a few milliseconds
 SOCKET: Final = "bak.sock"  # in the data directory; the data process listens there while a backup runs
 ADMIN: Final = "console"  # the name of the console's address among a registration's addresses
+LOCK_WAIT: Final = "the prune is waiting"  # begins the notice of a wait for a lock, which is passed on as a step of progress
 CHUNK_LENGTH: Final = struct.Struct(">I")  # precedes each chunk in a piece of the replicated state
 VERSION: Final = struct.Struct(">Q")  # precedes the batches in the response to ReadBatches
 

@@ -13,11 +13,11 @@ from __future__ import annotations
 import re
 import secrets
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Literal
 
-from loggos.operations.backup.messages import BackupError
+from loggos.operations.backup.messages import LOCK_WAIT, BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.store import StoreError, StoreUnavailableError
 from loggos.operations.backup.tail import INTERIM_TOKEN
@@ -42,10 +42,14 @@ def _end_marker(name: str) -> str:
 class RepositoryLock:
     """A lock file in a backup repository, which keeps a backup and a prune (deletion of old backups) from running together.
 
-    Use it in `with`, and call `refresh` often, because others delete a lock that is not refreshed.
+    Use it in `with`, and call `refresh` often, because others delete a lock that is not refreshed. While a prune waits for an
+    interim backup, `on_wait` is called every second with a notice for the user.
     """
 
-    def __init__(self, repository: Repository, kind: LockKind, *, is_interim: bool = False) -> None:
+    def __init__(
+        self, repository: Repository, kind: LockKind, *, is_interim: bool = False, on_wait: Callable[[str], None] = lambda _: None
+    ) -> None:
+        self._on_wait = on_wait
         self._repository = repository
         self._kind = kind
         self._other = "prune" if kind == "backup" else "backup"
@@ -104,6 +108,11 @@ class RepositoryLock:
             live = [name for name in written.keys() - ended if abs(self._repository.clock() - written[name]) <= LOCK_STALE_S]
             if not live or not all(f"-{INTERIM_TOKEN}" in name for name in live):
                 return
+            holder = min(name.rpartition("-")[2] for name in live)
+            self._on_wait(
+                f"{LOCK_WAIT} up to {INTERIM_WAIT_S // 60} minutes for the lock of an interim backup. If the node that took that "
+                f"backup was killed or lost, delete locks/backup-*-{holder} in {self._repository.location}"
+            )
             time.sleep(1)
             self.refresh()
 

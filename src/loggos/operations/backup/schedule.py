@@ -127,7 +127,12 @@ class Lease(msgspec.Struct, frozen=True):
     done_bytes: int = 0
     total_bytes: int = 0
     drill: str = ""
-    phase: str = ""  # of a drill
+    phase: str = ""  # of a drill, or what a prune is waiting for
+
+    @property
+    def notice(self) -> str:
+        """What the step is waiting for and what the user can do about it, or ""."""
+        return self.phase if self.step is not Step.VERIFY else ""
 
     @property
     def work(self) -> str:

@@ -99,7 +99,7 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
         last=status.last,
         verified=status.verified.name if status.verified else "",
         failures={step: each.reason for step, each in status.failures.items()},
-        running=f"{lease.work} on node {lease.node}" if lease else "",
+        running=f"{lease.work} on node {lease.node}" + f": {lease.notice}" * bool(lease.notice) if lease else "",
         next_step=step,
         next_ms=due_ms,
         warnings=status.outcome.warnings if status.outcome else (),

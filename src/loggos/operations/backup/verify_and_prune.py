@@ -113,7 +113,7 @@ def prune(
     repository.check_passphrase()
     if is_dry_run:
         return _plan(repository, keep, also_keep, lambda: None).result
-    with RepositoryLock(repository, "prune") as lock:
+    with RepositoryLock(repository, "prune", on_wait=lambda notice: progress(notice, 0, 0)) as lock:
 
         def keep_alive() -> None:
             lock.refresh()

@@ -108,6 +108,8 @@ class ScheduleClient:
                 raise BackupError(f"the schedule of {schedule.location} was removed meanwhile")
             if (lease := status.lease) and lease.total_bytes:
                 progress(f"{lease.work} on node {lease.node}", lease.done_bytes, lease.total_bytes)
+            elif lease and (lease.notice or lease.request < request):
+                progress(lease.notice or f"waiting for the {lease.work} on node {lease.node}", 0, 0)
             now_ms = time.time_ns() // 1_000_000
             step, _ = plan(schedule, status, now_ms)
             has_failed = any(each.retry_ms for each in status.failures.values())
@@ -132,7 +134,7 @@ class ScheduleClient:
         for status in self._watch(row_name(location), location):
             if lease := status.lease:
                 step = f"{lease.drill}: {lease.phase or 'preparing'}" if lease.drill else f"waiting for the {lease.step} step"
-                progress(step, lease.done_bytes, lease.total_bytes)
+                progress(lease.notice or step, lease.done_bytes, lease.total_bytes)
             for name in databases:
                 if (record := status.drills.get(name)) is None:
                     results.setdefault(name, Drill("", now_ms, "the newest backup does not have it"))

@@ -19,6 +19,7 @@ from loggos.base.durations import duration
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.operations.backup import schedule as schedules
+from loggos.operations.backup.messages import LOCK_WAIT
 from loggos.operations.backup.schedule import (
     CHECK_S,
     LEASE_S,
@@ -193,7 +194,7 @@ class _Worker:
             return
         latest = process.latest
         renewed = replace(lease, renewed_ms=_wall_ms(), done_bytes=latest.done_bytes, total_bytes=latest.total_bytes)
-        renewed = replace(renewed, phase=latest.phase if lease.drill else "")
+        renewed = replace(renewed, phase=latest.phase if lease.drill or latest.phase.startswith(LOCK_WAIT) else "")
         if self._store(replace(self._status, lease=renewed)):
             self._renewed_s = now_s
             process.renew()
