@@ -27,6 +27,7 @@ def test_an_installed_machine_keeps_its_data_and_its_site(boot):
     guest.run("sudo loggos init --install")
     steps.write_data(guest, "released")
     deploy_site(guest)
+    guest.run("systemctl restart loggos")  # so that the node has not imported its admin API when pip replaces it
     steps.copy_wheel(guest)
     install, restart = steps.printed("docs/upgrades.md", "Upgrade the nodes")
     assert f"Successfully installed loggos-{__version__}" in guest.run(install)

@@ -70,7 +70,7 @@ class NoQuorumError(LoggosError):
 
 def run_quietly(config: NodeConfig, report_to: int, lifeline: int) -> int:
     """Run a node that logs only to its node.log, and return its exit code."""
-    return run_node(config, report_to, quiet=True, lifeline=lifeline)
+    return run_node(config, report_to, quiet=True, lifeline=lifeline, imports_late=True)
 
 
 class ClusterSupervisor:

@@ -13,6 +13,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Sequence
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +54,8 @@ EXIT_OK = ExitCode.OK
 EXIT_FAILED = ExitCode.FAILED
 EXIT_USAGE = ExitCode.USAGE
 POLL_S = 0.002
+# What the control process would import on first use. By then, pip may have replaced the files with those of another release.
+LATE_MODULES = ("loggos.admin.api.routes", "loggos.operations.monitor.child", "loggos.operations.runtime.problem_checks")
 MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the data directory and a handler for failed tasks
 
 
@@ -296,11 +299,13 @@ def run_node(
     components: Components | None = None,
     lifeline: int | None = None,
     make_env: MakeEnvironment = HostEnvironment,
+    imports_late: bool = False,
 ) -> int:
     """Run one node until it stops, and return its exit code.
 
     `report_to` is a pipe that receives a JSON line when the node serves or fails to start. `lifeline` is a pipe whose end of file
     stops the node. A node whose address changes starts again, or returns EXIT_MOVED if a parent or systemd is to do that.
+    With `imports_late`, the node starts sooner, but must be stopped before Loggos is upgraded.
     """
     reporter = StartupReporter(report_to)
 
@@ -316,6 +321,9 @@ def run_node(
         located = locate(config)
         check_ports_free(located, needs_web_console=False)  # before the node creates a file or joins its cluster
         preforked = prefork_children(config) if make_env is HostEnvironment else []
+        if not imports_late:
+            for module in LATE_MODULES:
+                import_module(module)
         show_role("control", in_command_line=True)
         code = run(main)
         if code == EXIT_MOVED and lifeline is None and not reporter.systemd.is_enabled:

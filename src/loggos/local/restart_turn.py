@@ -2,6 +2,9 @@
 
 The cluster grants the turn (`members/restart`). A node of release 0.7.0 does not know that call, so the machines that upgrade
 from it take a lock instead, and the first of them requires all other nodes to be healthy.
+
+A node of 0.7.0 or 0.15.0 imports its admin API at the first call, which fails if pip has replaced its files by then. The turn is
+then requested through another node.
 """
 
 from __future__ import annotations
@@ -19,7 +22,12 @@ from loggos.client.membership import Member, member_id
 
 _POLL_S: Final = 2.0
 _NOT_FOUND: Final = 404
+_INTERNAL_ERROR: Final = 500
 _LOCK: Final = "/loggos/restart"
+_NO_WORKING_API: Final = (
+    "no node can check that a restart is safe, because pip has replaced their files or they are down. "
+    "If all nodes are up, restart one machine with --force, and then the others without it"
+)
 
 
 class NoTurnError(LoggosError):
@@ -71,16 +79,31 @@ class RestartTurn:
             time.sleep(_POLL_S)
 
     def _obstacles(self) -> Sequence[str]:
-        if (reasons := self._ask(self._api)) is not None:
+        with _unless_api_is_broken():
+            return self._obstacles_from(self._api)
+        others = [each for each in self._api.read_page("/directory")["nodes"] if each["id"] != self._node]
+        if not others:
+            self._report(f"without node {self._node}, the cluster is unavailable, because it has no other node")
+            return ()
+        for console in filter(None, (each["addresses"]["console"] for each in others)):
+            with _unless_api_is_broken(), suppress(ConnectError):
+                return self._obstacles_from(self._api.at([console]))
+        return [_NO_WORKING_API]
+
+    def _obstacles_from(self, api: AdminClient) -> Sequence[str]:
+        if (reasons := self._ask(api)) is not None:
             return reasons
-        members = self._api.call("members/list")
+        members = api.call("members/list")
         others = [each for each in members if each["node"] != self._node]
         if others and not self._take_lock(members):
             return ["another machine is restarting"]
-        if behind := [each["node"] for each in others if not self._is_healthy(each)]:
+        if behind := [each["node"] for each in others if not _is_healthy(api, each)]:
             return [f"node {node} is down or catching up" for node in behind]
-        answers = (self._ask(self._api.at([each["console"]])) for each in others)
-        return next((reasons for reasons in answers if reasons is not None), ())
+        for each in others:
+            with _unless_api_is_broken():
+                if (reasons := self._ask(api.at([each["console"]]))) is not None:
+                    return reasons
+        return ()
 
     def _ask(self, api: AdminClient) -> Sequence[str] | None:
         """Return why the turn is not granted, which is nothing if it is, or None if that node runs 0.7.0."""
@@ -96,10 +119,6 @@ class RestartTurn:
             self._report(warning)
         return ()
 
-    def _is_healthy(self, member: Member) -> bool:
-        is_current = member["is_connected"] and member["is_caught_up"]
-        return bool(is_current) and not self._api.call("members/progress", **member_id(member))["is_down"]
-
     def _take_lock(self, members: Sequence[Member]) -> bool:
         if self._lock is None:
             hosts = ",".join(each["zookeeper"] for each in members if each["zookeeper"])
@@ -108,3 +127,18 @@ class RestartTurn:
                 stack.enter_context(cluster.lock(_LOCK, timeout=_POLL_S))
                 self._lock = stack.pop_all()
         return self._lock is not None
+
+
+@contextmanager
+def _unless_api_is_broken() -> Iterator[None]:
+    """Skip the rest of the block if the node that it calls cannot import its admin API."""
+    try:
+        yield
+    except AdminError as error:
+        if error.status != _INTERNAL_ERROR:
+            raise
+
+
+def _is_healthy(api: AdminClient, member: Member) -> bool:
+    is_current = member["is_connected"] and member["is_caught_up"]
+    return bool(is_current) and not api.call("members/progress", **member_id(member))["is_down"]

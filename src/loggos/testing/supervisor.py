@@ -145,7 +145,7 @@ class CommandHandler:
     def _run_node(self, config: NodeConfig, report_to: int, lifeline: int) -> int:
         self._connection.close()
         env = partial(ClusterEnvironment, config=config, switch=self._switches[config.id])
-        return run_node(config, report_to, quiet=True, lifeline=lifeline, make_env=env)
+        return run_node(config, report_to, quiet=True, lifeline=lifeline, make_env=env, imports_late=True)
 
     @property
     def _cluster(self) -> ClusterSupervisor:
