@@ -89,6 +89,13 @@ def test_a_misspelt_reference_gets_a_warning(fleet, tmp_path):
     assert warnings.count("is unknown") == 1 and "did you mean DB_ADDRESS?" in warnings, warnings
 
 
+def test_a_reference_that_is_left_over_from_a_removed_database_gets_a_warning(fleet, tmp_path):
+    env = 'env = { PGSSLMODE = "${DB_TLS_MODE}", TEMPLATE = "${GREETING}" }'
+    (tmp_path / "fleet.toml").write_text(f'[service.lone]\ncommand = "sleep 600"\ncode = false\n{env}')
+    warnings = " ".join(fleet.cli("fleet", "apply", "--dry-run", cwd=tmp_path).stderr.split())
+    assert "${DB_TLS_MODE} in PGSSLMODE of lone stays as it is" in warnings and "GREETING" not in warnings, warnings
+
+
 def sql(fleet, name, script):
     return fleet.cli("db", "psql", name, "--", "-Atq", input=script).stdout.split()
 

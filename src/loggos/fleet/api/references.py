@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from difflib import get_close_matches
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.registry import managed_of
@@ -18,11 +18,25 @@ if TYPE_CHECKING:
 WARNINGS_MAX: Final = 10
 _NODE_VARIABLES: Final = ("PATH", "LANG", "VIRTUAL_ENV", "FORWARDED_ALLOW_IPS")
 _NODE_PREFIXES: Final = ("LOGGOS_", "AWS_")
+_SERVICE_SUFFIXES: Final = ("_URL", "_HOST", "_PORT", "_ADDRESS", "_USER", "_PASSWORD", "_NAME", "_TLS_MODE", "_CA_FILE")
 
 
 def reference_warnings(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> list[str]:
     """Return one warning for each such name, however many workloads inherit it from [defaults]."""
-    return list(islice(_warnings(tables, {spec.name: spec for spec in specs}), WARNINGS_MAX))
+    warnings = chain(_warnings(tables, {spec.name: spec for spec in specs}), _leftover_warnings(specs))
+    return list(islice(warnings, WARNINGS_MAX))
+
+
+def _leftover_warnings(specs: Sequence[WorkloadSpec]) -> Iterator[str]:
+    """Warn of the values that refer to a service's variables, but that only workloads without `uses` have."""
+    seen = {pair for spec in specs if spec.uses for pair in spec.environment}
+    for spec in specs:
+        for variable, value in spec.environment:
+            names = [name for name in REFERENCE.findall(value) if name.endswith(_SERVICE_SUFFIXES)]
+            if names and (variable, value) not in seen:
+                seen.add((variable, value))
+                advice = f"add the service to `uses`, or remove {variable} from `env`"
+                yield f"${{{names[0][:80]}}} in {variable} of {spec.name} stays as it is, because it uses no service: {advice}"
 
 
 def _warnings(tables: FleetTables, given: Mapping[str, WorkloadSpec]) -> Iterator[str]:

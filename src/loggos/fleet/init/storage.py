@@ -169,7 +169,7 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
             draft.prefix_commands(f"export NODE_EXTRA_CA_CERTS=${prefix}_CA_FILE", "command", "release")
         else:
             draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
-    other = "To keep another database, remove it and `uses`, and set these as secrets"
+    other = f"To keep another database, remove it, also from `uses`, delete the lines with ${{{prefix}_…}}, and set secrets"
     draft.guesses.append(f"[postgres.{name}] provides {', '.join(values)}. It needs PostgreSQL on the nodes. {other}.")
     migrates = draft.get("application", "release") or project.mentions(r"(?i)migrat|create_all|create table|\.sync\(|synchronize")
     if not migrates and (any(project.folder.glob("**/*.sql")) or project.language == "python"):
