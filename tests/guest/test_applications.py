@@ -69,7 +69,8 @@ def deploy_notes(guest, urls):
     variables = {**urls, "SECRET_KEY": "swordfish", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
     guest.write("examples/notes/.env", "\n".join(f'{name}="{value}"' for name, value in variables.items()))
     guest.run(f"cd examples/notes; rm fleet.toml; loggos fleet init --host {HOST}; cat fleet.toml")
-    guest.run("sed -i '/^uses = /d; /{DB_/d; /^.postgres/,/^$/d' examples/notes/fleet.toml")  # to keep another database
+    # This user keeps another PostgreSQL and Redis, and edits the file as `fleet init` advises.
+    guest.run("sed -i '/^uses = /d; /{DB_/d; /^.postgres/,/^$/d; /^.redis/,/^$/d' examples/notes/fleet.toml")
     guest.run(f"{AS_BOB} cd examples/notes; loggos secret import .env --app notes; loggos fleet apply")
     create_user = "loggos fleet exec notes -- python manage.py createsuperuser --noinput --username ada --email ada@example.org"
     assert "--op exec" in guest.run(f"{AS_BOB} ! {create_user}")
