@@ -13,7 +13,7 @@ theme:
       scheme: slate
       toggle: {icon: lucide/moon, name: Switch to light mode}
 plugins: [search, offline]
-extra_javascript: [search-dialog.js]
+extra_javascript: [search-dialog.js, copy-commands.js]
 extra_css: [manual.css]
 # Only what GitHub also renders, and with GitHub's anchors.
 markdown_extensions:

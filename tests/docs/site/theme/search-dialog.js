@@ -87,10 +87,11 @@
   document.getElementById("search-button").addEventListener("click", open);
   document.addEventListener("keydown", (event) => event.key === "/" && !dialog.open && open(event));
   input.addEventListener("input", showResults);
-  input.addEventListener("keydown", (event) => {
-    if (event.key !== "Enter") return;
+  input.addEventListener("keydown", async (event) => {
+    if (event.key !== "Enter" || event.isComposing) return; // an input method uses Enter to confirm a word
     event.preventDefault();
-    list.querySelector("a")?.click();
+    await showResults(); // the index may still be loading
+    if (dialog.open) list.querySelector("a")?.click();
   });
   dialog.addEventListener("click", ({ target }) => (target === dialog || target.closest("a")) && dialog.close());
 })();
