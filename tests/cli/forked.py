@@ -60,8 +60,8 @@ def run_loggos(
 
 
 def _start_settings(env: Mapping[str, str]) -> dict[str, str]:
-    """The variables that an interpreter reads only when it starts."""
-    return {name: value for name, value in env.items() if name.startswith(("PYTHON", "LANG", "LC_", "LD_", "TZ"))}
+    """The variables that are read only when an interpreter starts, or when it imports fsspec."""
+    return {name: value for name, value in env.items() if name.startswith(("PYTHON", "LANG", "LC_", "LD_", "TZ", "FSSPEC_"))}
 
 
 @cache
