@@ -23,7 +23,7 @@ from typing import NamedTuple
 from tests.interop import maven
 
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")  # Debian's package
-OPENB = os.environ.get("LOGGOS_OPENB", "")  # the folder of Alibaba's GPU trace
+OPENB = Path(__file__).resolve().parents[2] / "shared" / "data" / "openb"  # a trace, unless LOGGOS_OPENB names it
 
 
 # The commits that users have, oldest first, with their feature levels.
@@ -191,7 +191,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-write-sync": lambda: not hasattr(os, "RWF_DSYNC"),  # missing on macOS, and in Pythons built for an old C library
     "no-history": lambda: not has_released_commit(),
     "few-descriptors": has_few_descriptors,
-    "no-openb": lambda: not os.path.isdir(OPENB),
+    "no-openb": lambda: not Path(os.environ.get("LOGGOS_OPENB", OPENB)).is_dir(),
 }
 
 

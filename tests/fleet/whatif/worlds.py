@@ -28,5 +28,6 @@ def write_trace(folder: Path, nodes: str = NODES, pods: str = PODS) -> Path:
 
 
 def openb() -> Path | None:
-    """Return the folder of the production trace, which LOGGOS_OPENB names, or None."""
-    return Path(OPENB) if os.path.isdir(OPENB) else None
+    """The folder of the production trace: LOGGOS_OPENB, or the one beside the checkout; None if there is none."""
+    folder = Path(os.environ.get("LOGGOS_OPENB", OPENB))
+    return folder if folder.is_dir() else None
