@@ -13,3 +13,16 @@ def test_an_exception_is_not_displaced_by_later_lines():
 def test_otherwise_the_last_lines_are_shown_once():
     assert excerpt(SHUTDOWN) == SHUTDOWN[-8:]
     assert excerpt(TRACEBACK * 3) == TRACEBACK
+
+
+def test_the_exception_of_a_worker_is_not_displaced_by_that_of_gunicorns_master():
+    halt = [
+        "Traceback (most recent call last):",
+        '  File "/env/bin/gunicorn", line 8, in <module>',
+        "    sys.exit(run())",
+        '  File "/env/gunicorn/arbiter.py", line 683, in reap_workers',
+        "    raise HaltServer(reason, self.WORKER_BOOT_ERROR)",
+        "gunicorn.errors.HaltServer: <HaltServer 'Worker failed to boot.' 3>",
+    ]
+    assert excerpt(TRACEBACK + SHUTDOWN + halt) == [*TRACEBACK[1:], "...", *halt[-3:]]
+    assert excerpt(halt) == halt

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -12,9 +13,10 @@ from loggos.fleet.api.views import LogCursor, Logs
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-_EXCERPT_BYTES: Final = 8192
+_EXCERPT_BYTES: Final = 16384
 _EXCERPT_LINES: Final = 8
 _LINES_AFTER_EXCEPTION: Final = 3
+_SUPERVISOR: Final = "/gunicorn/arbiter.py"  # it raises because several workers have failed, after they have logged the cause
 
 
 def read_logs(api: FleetClient, name: str, cursor: LogCursor | None = None, *, retry_s: float = 0, **arguments: int) -> Logs:
@@ -45,12 +47,23 @@ def read_excerpt(api: FleetClient, name: str, task: int) -> list[str]:
 def excerpt(lines: list[str]) -> list[str]:
     """Return the last lines, with the last Python exception even if a server has logged its shutdown after that."""
     lines = _without_repetition(lines)
-    frame = max((number for number, line in enumerate(lines) if line.startswith('  File "')), default=len(lines))
+    frame = max((number for number in _innermost_frames(lines) if _SUPERVISOR not in lines[number]), default=len(lines))
     if frame >= len(lines) - _EXCERPT_LINES:
         return lines[-_EXCERPT_LINES:]
     end = next((number for number in range(frame, len(lines)) if not lines[number].startswith(" ")), frame) + 1
     exception = lines[frame:end][: _EXCERPT_LINES - _LINES_AFTER_EXCEPTION - 1]
     return [*exception, "...", *lines[-_LINES_AFTER_EXCEPTION:]]
+
+
+def _innermost_frames(lines: list[str]) -> Iterator[int]:
+    """Yield the index of the last frame of each Python traceback."""
+    frame = None
+    for number, line in enumerate([*lines, ""]):
+        if line.startswith('  File "'):
+            frame = number
+        elif frame is not None and not line.startswith(" "):
+            yield frame
+            frame = None
 
 
 def _without_repetition(lines: list[str]) -> list[str]:
