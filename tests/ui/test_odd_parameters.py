@@ -79,7 +79,8 @@ def test_every_page_is_listed():
 @pytest.mark.parametrize("address", PAGES.split())
 def test_a_page(http, client, address):
     url = httpx.URL(address.format(session=hex(client.session_id)))
-    is_absent = url.path.startswith(("/users", "/databases/show"))  # the cluster has neither users nor a database
+    # The cluster has neither users nor a database. Public prefixes exist without users too.
+    is_absent = url.path.startswith(("/users", "/databases/show")) and url.path != "/users/public"
     assert ("data-failure" in http.get(url).raise_for_status().text) == is_absent
     assert failures(lambda values: http.get(url.path, params=values), {"search": "", "page": "", **url.params}) == []
 
