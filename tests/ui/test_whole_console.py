@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 
 from loggos.analytics.tables.pointers import Pointers
 from loggos.ui import routes
+from tests.fleet.postgres.kit import apply, needs_postgres
 from tests.fleet.running import DEADLINE_S, service
 from tests.fleet.test_shop_example import SHOP
 from tests.waiting import wait_for
@@ -31,6 +32,7 @@ def shop(live, tmp_path):
             live.cli(*line.split()[1:])
     live.cli("fleet", "apply", str(SHOP))
     live.apply(service("notes.web", "sleep", "900", application="notes"))
+    apply(live, tmp_path, "[postgres.db]")
     live.ready("proxy", 3)
     with httpx.Client(base_url=live.proxies[0], headers={"Host": "shop.localhost"}, trust_env=False, timeout=DEADLINE_S) as http:
         wait_for(lambda: http.get("/health").is_success, "the route")
@@ -68,6 +70,7 @@ def keep_screenshots(name):
         Path(folder).rename(f"{folder}-{name}")
 
 
+@needs_postgres
 @pytest.mark.full
 @pytest.mark.timeout(1800)
 def test_every_page_is_linked_and_loads_through_an_outage(shop, tab):
