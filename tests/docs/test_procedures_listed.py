@@ -25,7 +25,7 @@ NOT_RUN = {
     "systemctl edit loggos": "it opens an editor",
     "ssh -L 8090:127.0.0.1:8090 HOST": "it needs an SSH server",
     "export AWS_ACCESS_KEY_ID=… AWS_SECRET_ACCESS_KEY=… AWS_ENDPOINT_URL=https://s3.example.com": "it needs an object store",
-    "loggos backup s3://bucket/orders": "it needs an object store",
+    "loggos backup s3://bucket/orders --passphrase-file passphrase.txt": "it needs an object store",
     "loggos restore /mnt/backups/orders --topic orders --as orders-restored": PARTIAL,
     "loggos restore /mnt/backups/orders --path /data/reports --as /data/reports-restored": PARTIAL,
     "loggos restore /mnt/backups/orders --table orders --as orders_restored": PARTIAL,
