@@ -101,11 +101,15 @@ def test_the_owner_sees_what_is_public(album, browser):  # noqa: F811
     command = ["grants"] if album.cluster.profile else ["grants", "--public", "--cluster", album.hosts]
     row = {"bucket": "pics", "pattern": "media/*", "access": "read", "source": "fleet file", "workloads": ["album.web"]}
     assert json.loads(album.cli(*command, "--json").stdout)["public"] == [row]
-    assert "fleet file of album.web" in album.cli(*command).stdout
+    listed = album.cli(*command)
+    assert "fleet file of album.web" in listed.stdout
+    assert ("without security" in listed.stderr) == (not album.cluster.profile)
     with running_console(album.cluster) as url, closing(Tab(browser, url)) as tab:
         if album.cluster.profile:
             tab.sign_in(load_profile(album.cluster.profile))
-        expect(tab.visit("/users/public").locator("td")).to_have_text(["pics", "media/*", "read", "fleet file of album.web"])
+        page = tab.visit("/users/public")
+        expect(page.locator("td")).to_have_text(["pics", "media/*", "read", "fleet file of album.web"])
+        expect(page.get_by_text("anyone who reaches its S3 port")).to_have_count(0 if album.cluster.profile else 1)
 
 
 def test_without_the_key_it_is_private_again(album):

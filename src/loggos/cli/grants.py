@@ -124,6 +124,8 @@ def list_grants(admin: AdminOptions, only_public: OnlyPublic = False, as_json: J
         if error.status != HTTPStatus.NOT_FOUND:
             raise
         public = []  # Nothing can be made public while a node runs an earlier release.
+    if api.profile is None:
+        warn("a cluster without security checks no signatures, so anyone who reaches its S3 port can read every object")
     if as_json:
         print(json.dumps(({} if only_public else {"grants": [_describe(each) for each in grants]}) | {"public": public}))
         return
