@@ -113,7 +113,7 @@ def _of_addresses(rows: WorkloadRows) -> Iterator[Finding]:
         yield Finding("uses_unavailable", f"It uses {used}, which {why}.", f"See `loggos fleet why {used}`.", is_problem=False)
     seen = [task for task in rows.live_tasks if not rows.is_cut_off(task)]
     if rows.spec.primary and any(task.is_published for task in seen) and not any(task.is_primary for task in seen):
-        what = f"No replica is known to pass the check {rows.spec.primary}, so connections to its address may wait."
+        what = "No replica is known to be the primary, so connections to its address may wait."
         advice = f"If that outlasts a failover, see `loggos fleet logs {rows.name}`."
         yield Finding("no_primary", what, advice, rows.workload.rollout is RolloutState.DONE)
 
