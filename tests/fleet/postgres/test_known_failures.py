@@ -19,7 +19,7 @@ from loggos.fleet.postgres.names import INSTANCE_FILE, SUPERUSER
 from tests.fleet.postgres.failovers import suspended
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
 from tests.fleet.running import is_alive, running_fleet
-from tests.waiting import wait_for
+from tests.waiting import WaitedTooLong, wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_200), needs_postgres]
 
@@ -94,7 +94,11 @@ class Database:
             view = self.view()
             return view.state == "ready" and sum(bool(each.sql(sql)) for each in self.replicas().values()) == len(view.instances)
 
-        wait_for(is_everywhere, f"a row on every replica from {sql}", poll_s=1)
+        try:
+            wait_for(is_everywhere, f"a row on every replica from {sql}", poll_s=1)
+        except WaitedTooLong:
+            print(self.view(), self.fleet.cli("fleet", "logs", "shop.db", check=False).stdout)
+            raise
 
 
 @pytest.fixture(scope="module")
