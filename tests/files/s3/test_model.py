@@ -27,6 +27,7 @@ ERRORS = {
     f"Get{COLLECTION}": (404, "NoSuchConfiguration"),
     f"Put{COLLECTION}|PutBucket(Encryption|Replication|Website)|PutObject(Annotation|LockConfiguration|Retention)"
     "|CreateBucketMetadata.*|Update.*|CreateSession|RenameObject|SelectObjectContent|GetObjectTorrent": (501, "NotImplemented"),
+    "GetPart": (501, "NotImplemented"),
 }
 # What may have any value, although the operation's route does not name it.
 PASSING = re.compile(
@@ -71,6 +72,7 @@ async def test_no_subresource_is_taken_for_a_plain_write(play):
     await play.ok("PUT", "/box/k", b"kept")
     await play.ok("PUT", "/empty")
     names = {name for each in operations().values() for name in re.findall(r"\?([\w-]+)", each.http["requestUri"])}
+    names |= {"part", "default-storage-class"}  # older versions of botocore lack these
     for query in ("future", "future=", "partNumber=1", "uploadid=1", *sorted(f"{name}=1" for name in names)):
         for method, path in (("PUT", "/box/k"), ("DELETE", "/box/k"), ("PUT", "/absent"), ("DELETE", "/empty")):
             await play.s3(method, f"{path}?{query}")
@@ -114,3 +116,12 @@ async def test_a_feature_can_be_turned_off_but_not_on(play):
     ):
         await play.ok("PUT", f"/box{target}", f"<{root}>{off}</{root}>".encode())
         assert (await play.s3("PUT", f"/box{target}", f"<{root}>{on}</{root}>".encode())).error == (501, "NotImplemented"), on
+
+
+@s3_story()
+async def test_the_default_storage_class_is_always_standard(play):
+    target, root = "/box?default-storage-class", "DefaultStorageClassConfiguration"
+    for storage_class, status in ("STANDARD", 200), ("INTELLIGENT_TIERING", 501):
+        body = f"<{root}><DefaultStorageClass>{storage_class}</DefaultStorageClass></{root}>"
+        assert (await play.s3("PUT", target, body.encode())).status == status
+        assert (await play.ok("GET", target)).all("DefaultStorageClass") == ["STANDARD"]

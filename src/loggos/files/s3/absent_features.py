@@ -24,6 +24,7 @@ _ALTER: Final = (Operation.ALTER,)
 _SWITCHES: Final[dict[str, tuple[str, str, dict[str, str]]]] = {  # the document's root, and the values that it reports
     "abac": ("Abac", "AbacStatus", {"Status": "Disabled"}),
     "accelerate": ("AccelerateConfiguration", "AccelerateConfiguration", {}),
+    "default-storage-class": ("DefaultStorageClass", "DefaultStorageClassConfiguration", {"DefaultStorageClass": "STANDARD"}),
     "logging": ("Logging", "BucketLoggingStatus", {}),
     "notification": ("NotificationConfiguration", "NotificationConfiguration", {}),
     "requestPayment": ("RequestPayment", "RequestPaymentConfiguration", {"Payer": "BucketOwner"}),
@@ -42,7 +43,12 @@ _COLLECTIONS: Final = {  # the root of the listing
     "inventory": ("Inventory", "ListInventoryConfigurationsResult"),
     "metrics": ("Metrics", "ListMetricsConfigurationsResult"),
 }
-_OFF: Final = {"Status": ("Suspended", "Disabled", "OFF"), "MfaDelete": ("Disabled",), "Payer": ("BucketOwner",)}
+_OFF: Final = {
+    "Status": ("Suspended", "Disabled", "OFF"),
+    "MfaDelete": ("Disabled",),
+    "Payer": ("BucketOwner",),
+    "DefaultStorageClass": ("STANDARD",),
+}
 
 
 async def respond(response: HttpResponse, call: S3Call) -> HttpResponse:

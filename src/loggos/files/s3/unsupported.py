@@ -25,7 +25,7 @@ _SUBRESOURCE: Final = re.compile(
     f"{_OF_DOWNLOADS}|abac|accelerate|analytics|append|cors|delete|encryption|events|intelligent-tiering|inventory|lifecycle"
     "|list-type|location|logging|metadataConfiguration|metadata.*Table|metrics|notification|object-lock|ownershipControls"
     "|policy|policyStatus|publicAccessBlock|renameObject|replication.*|requestPayment|restore|select|session|versioning|versions"
-    "|website",
+    "|website|default-storage-class|part",
     re.IGNORECASE | re.DOTALL,
 )
 STORAGE_CLASS: Final = "x-amz-storage-class"
