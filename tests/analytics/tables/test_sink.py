@@ -2,6 +2,7 @@
 
 import json
 import random
+from contextlib import closing
 
 import pytest
 from confluent_kafka import Producer, TopicPartition
@@ -16,6 +17,7 @@ from loggos.analytics.tables.source import ReadFailed, TopicSource
 from loggos.client import kafka_admin
 from loggos.client.streams.arrow_batches import OffsetRange, UnknownTopic
 from loggos.protocols.kafka.client import Kafka
+from loggos.testing import start_cluster
 from tests.analytics.tables.kit import Clock, Numbers, column, load, summary
 from tests.fleet.running import DEADLINE_S
 from tests.waiting import wait_for
@@ -196,3 +198,28 @@ def test_parts_of_several_partitions_add_up(cluster, client, name):
     send(cluster.kafka, name, range(20_000))
     new_sink(client, name, round_bytes=1).run()
     assert sorted(column(client, name)) == list(range(20_000))
+
+
+def test_the_group_shows_the_lag_after_its_coordinator_has_returned(name):
+    """The broker that stood in for the coordinator stays up, so no broken connection tells the sink to look for another."""
+    with start_cluster(3, kafka=True) as cluster, closing(TopicSource(name, lambda: cluster.kafka, {})) as source:
+
+        def coordinator():
+            with Kafka(cluster.kafka) as kafka:
+                return kafka.any().ask("FindCoordinator", {"key_type": 0, "coordinator_keys": [name]}).coordinators[0].node_id
+
+        def is_shown(offset):
+            source.show_lag(name, {0: offset})
+            with Kafka(cluster.kafka) as kafka:
+                return kafka_admin.positions(kafka, name) == {(name, 0): offset}
+
+        create_topic(cluster.kafka, name, replication=3)
+        source.topic_id()
+        first = coordinator()
+        cluster.faults.kill(first)
+        wait_for(lambda: coordinator() not in (first, -1), "a stand-in for the coordinator")
+        wait_for(lambda: is_shown(1), "an offset at the stand-in")
+        cluster.faults.heal()
+        wait_for(lambda: coordinator() == first, "the return of the coordinator")
+        wait_for(lambda: is_shown(2), "an offset during the handover")
+        wait_for(lambda: is_shown(3), "an offset after the handover")

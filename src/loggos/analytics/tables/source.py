@@ -89,10 +89,11 @@ class TopicSource:
             problem = next((each.error.str() for each in reply.topic_partitions if each.error), "")
         except KafkaException as failure:
             problem = failure.args[0].str()
-            self._admin = None
-        if not problem:
+        if problem:
+            self._admin = None  # librdkafka's admin client keeps a cached coordinator even after NOT_COORDINATOR.
+        else:
             self._shown = offsets
-        elif problem != self._lag_problem:
+        if problem and problem != self._lag_problem:
             _logger.warning("the table is not affected, but group %s cannot show its lag: %s", group, problem)
         self._lag_problem = problem
 
