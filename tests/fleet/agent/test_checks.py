@@ -110,6 +110,24 @@ def test_the_queue_of_a_single_stall_prolongs_the_trial_and_only_a_second_stall_
     assert not any(verdicts[:-1]) and verdicts[-1].startswith(cause) and bool(verdicts[-1]) == bool(cause)
 
 
+@pytest.mark.parametrize(
+    ("new", "each_old", "reverts"),
+    [
+        pytest.param(Outcomes(99, 0, 102, 7_000), Outcomes(105, 0, 26, 6_000), False, id="all replicas are overloaded"),
+        pytest.param(Outcomes(40, 0, 102, 7_000), Outcomes(105, 0, 26, 6_000), True, id="it serves far fewer requests"),
+        pytest.param(Outcomes(99, 0, 102, 16_000), Outcomes(105, 0, 26, 6_000), True, id="its requests hang"),
+        pytest.param(Outcomes(99, 102, 0, 0), Outcomes(105, 0, 26, 6_000), True, id="it returns errors"),
+        pytest.param(Outcomes(99, 0, 102, 7_000), Outcomes(105, 0, 1, 0), True, id="the old replicas are not overloaded"),
+    ],
+)
+def test_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(new, each_old, reverts):
+    tally = Tally("new", ["old1", "old2"])
+    tally.add({"proxy": {}})
+    tally.add({"proxy": {"new": new, "old1": each_old, "old2": each_old}})
+    assert bool(traffic_failure(tally.new, tally.old)) == reverts
+    assert bool(traffic_failure(tally.new, tally.old, is_final=True)) == reverts
+
+
 def test_a_starved_sample_prolongs_the_trial_and_then_fails_it():
     new, old = Sample(0, 3), Sample(500)
     assert is_doubtful(new, old) and not traffic_failure(new, old)

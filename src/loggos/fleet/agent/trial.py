@@ -71,7 +71,7 @@ class Tally:
 
     def __init__(self, new_address: str, old_addresses: Collection[str]) -> None:
         self.new = Sample()
-        self.old = Sample()
+        self.old = Sample(replicas=len(old_addresses))
         self._samples = {**dict.fromkeys(old_addresses, self.old), new_address: self.new}
         self._last: dict[str, dict[str, Outcomes]] = {}
         self._first_unanswered_s = 0.0

@@ -24,6 +24,7 @@ FAILED_MIN: Final = 10  # requests; fewer may be a cold start
 UNANSWERED_MIN: Final = 5
 FINAL_MIN: Final = 3  # of either, if they are still most of the requests when time is up
 MARGIN: Final = 0.05  # by which a share of bad requests must exceed twice the old one
+OVERLOAD_SHARE: Final = 0.05  # of unanswered requests, from which the old replicas count as overloaded
 CHANCE_MAX: Final = 0.001  # small, because the comparison is repeated every second
 STARVED_CHANCE_MAX: Final = 0.05  # for a sample that cannot grow
 SLOW_MS: Final = 1_000  # a request that has waited this long may turn out to hang
@@ -83,6 +84,7 @@ class Sample:
     unanswered: int = 0
     waiting_ms: int = 0
     is_one_stall: bool = False
+    replicas: int = 1
 
     @property
     def total(self) -> int:
@@ -103,7 +105,8 @@ class Sample:
 def traffic_failure(new: Sample, old: Sample, *, is_final: bool = False) -> str:
     """Return how a replica's requests fare clearly worse than those of the old ones, or ""."""
     is_starved = is_final and new.mostly_fails
-    unanswered = 0 if new.is_one_stall and not new.mostly_fails else new.unanswered
+    is_excused = (new.is_one_stall and not new.mostly_fails) or _shares_overload(new, old)
+    unanswered = 0 if is_excused else new.unanswered
     for what, bad, old_bad, bad_min in (
         ("returned 5xx or a broken response for", new.failed, old.failed, FAILED_MIN),
         ("did not answer", unanswered, old.unanswered, UNANSWERED_MIN),
@@ -131,6 +134,15 @@ def is_doubtful(new: Sample, old: Sample) -> bool:
     if new.unanswered >= UNANSWERED_MIN and _is_clearly_more(new.unanswered, new.total, old.unanswered, old.total, CHANCE_MAX):
         return True
     return (new.mostly_fails and not old.mostly_fails) or (new.waiting_ms >= SLOW_MS and old.is_prompt)
+
+
+def _shares_overload(new: Sample, old: Sample) -> bool:
+    """Return whether requests queue at the old replicas too, while the new one serves its part of them.
+
+    A slightly longer queue then makes far more requests late, so their number says little about the revision.
+    """
+    is_overloaded = old.unanswered >= max(UNANSWERED_MIN, OVERLOAD_SHARE * old.total)
+    return is_overloaded and new.waiting_ms < HUNG_MS and 2 * new.succeeded * old.replicas >= old.succeeded
 
 
 def _is_clearly_more(bad: int, total: int, old_bad: int, old_total: int, chance_max: float) -> bool:
