@@ -83,21 +83,35 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
 
 
+def _convert_simple(parameter: Any, value: Any) -> Any:
+    """Convert a valid value of a simple type. Raises ValueError for any other, which Typer must convert or reject."""
+    declared = getattr(parameter, "type_descriptor", None)  # an older Typer has none, and uses no pydantic
+    if declared is None or parameter.nargs != 1:
+        raise ValueError(value)
+    if value is None and not parameter.required:
+        return () if parameter.multiple else None
+    if value is None or parameter.multiple:
+        raise ValueError(value)
+    info = declared.parameter_info
+    if info.parser is not None:
+        return info.parser(value)
+    if type(value) is declared.annotation is str:
+        return value
+    if declared.annotation is int and re.fullmatch("[0-9]+", str(value)):
+        number = int(value)
+        if (info.min is None or number >= info.min) and (info.max is None or number <= info.max):
+            return number
+    raise ValueError(value)
+
+
 def _process_value(parameter: Any, ctx: Any, value: Any) -> Any:
-    """Return the value of an argument or option, and skip Typer's conversion if it needs none.
+    """Return the value of an argument or option, if possible without Typer's conversion.
 
     Typer 0.29 imports pydantic for its first conversion, which would take a third of a short command's time.
     """
-    declared = getattr(parameter, "type_descriptor", None)  # an older Typer has none, and uses no pydantic
-    if declared is not None and declared.annotation is ClusterChoice:
-        return _parse_cluster(value)
-    if declared is None or parameter.multiple or parameter.nargs != 1:
-        is_ready = False
-    elif value is None:
-        is_ready = not parameter.required
-    else:
-        is_ready = type(value) is declared.annotation is str and declared.parameter_info.parser is None
-    if not is_ready:
+    try:
+        value = _convert_simple(parameter, value)
+    except ValueError:
         return super(type(parameter), parameter).process_value(ctx, value)
     return parameter.callback(ctx, parameter, value) if parameter.callback else value
 

@@ -281,6 +281,8 @@ def prepare_to_fork(config: NodeConfig) -> None:
     """Load what the processes of a node need, so that they share both that work and its memory."""
     freeze_gc()  # restarts the count of allocations, so that the imports trigger no collection
     load_services(config.services)
+    if config.services:
+        import_module("loggos.app.child_supervisor")
     freeze_gc()  # a collection writes to every object that it visits, which would copy the shared pages
 
 

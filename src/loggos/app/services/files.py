@@ -71,7 +71,9 @@ class FilesNodeService(DataService):
         import loggos.files.erasure
         import loggos.files.listener
         import loggos.files.maintenance.block_replication
+        import loggos.files.maintenance.lifecycle_scan
         import loggos.files.maintenance.scrubber
+        import loggos.files.maintenance.upload_expiry
         import loggos.files.metrics  # noqa: F401
 
     @classmethod
