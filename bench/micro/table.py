@@ -95,7 +95,6 @@ def stepped(name: str, count: int, steps: Iterator[Any]) -> list[Any]:
 def measure(rows: int) -> None:
     """Fill a state machine's table with `rows` records, and print the cost of changes, a snapshot, a restore and a checksum."""
     freeze_gc()
-    before_mb = resident_mb()
     machine = Partitions()
     table = machine.partitions
     sample = [random.randrange(rows) for _ in range(SAMPLE)]
@@ -110,6 +109,7 @@ def measure(rows: int) -> None:
         for number in range(rows):
             table.put(Partition(number, "orders", 1, 0, (1, 2, 3)))
 
+    before_mb = resident_mb()
     timed("insert", rows, insert_all)
     print(f"{'memory':<30}{(resident_mb() - before_mb) * 1e6 / rows:6.0f} bytes per row")
     timed("lookup", SAMPLE, lambda: [table.get(number) for number in sample])

@@ -1,5 +1,6 @@
 """The checkout's benchmark scripts accept small sizes, and reject those that leave nothing to measure."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -28,3 +29,11 @@ def test_small_sizes_give_a_result_or_a_usage_error(command, code, text):
     root = Path(__file__).parents[2]
     done = subprocess.run([sys.executable, "-m", *command.split()], cwd=root, capture_output=True, text=True)
     assert done.returncode == code and text in done.stdout + done.stderr, done.stderr
+
+
+@pytest.mark.slow
+def test_the_memory_of_a_table_leaves_out_the_benchmarks_own_commands():
+    command = [sys.executable, "-m", "bench.micro.table", "--rows", "20000"]
+    output = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
+    row_bytes = re.search(r"memory +(\S+) bytes per row", output)[1]
+    assert float(row_bytes) < 500 if sys.platform == "linux" else row_bytes == "nan"

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import tracemalloc
 
 import pytest
 
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
+from loggos.streams.log.aborted import Aborted, AbortedIndex
 from loggos.streams.log.aborted_file import ABORTED, ABORTED_INLINE_MAX
 from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.log.recovery import checkpoint_of
@@ -115,3 +117,13 @@ def test_the_file_is_removed_with_its_partition(log_host):
 
     log_host.run(program)
     assert file_count(log_host) == 0
+
+
+def test_an_aborted_transaction_takes_about_the_190_bytes_that_the_manual_states():
+    tracemalloc.start()
+    try:
+        index = AbortedIndex(Aborted(producer=number, first=10 * number, last=10 * number + 5) for number in range(20_000))
+        used_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert used_bytes / len(index.entries) == pytest.approx(190, rel=0.15)
