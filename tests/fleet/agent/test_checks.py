@@ -128,6 +128,19 @@ def test_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(
     assert bool(traffic_failure(tally.new, tally.old, is_final=True)) == reverts
 
 
+@pytest.mark.parametrize(("new_recovers_s", "reverts"), [(16, False), (30, True)])
+def test_an_overload_excuses_late_requests_only_until_shortly_after_the_old_replicas_recover(new_recovers_s, reverts):
+    old_recovers_s = 10
+    tally = Tally("new", ["old"])
+    verdicts = []
+    for now_s in range(30):
+        new = Outcomes(10 * now_s, 0, 8 * min(now_s, new_recovers_s))
+        old = Outcomes(10 * now_s, 0, 3 * min(now_s, old_recovers_s))
+        tally.add({"proxy": {"new": new, "old": old}}, now_s)
+        verdicts.append(traffic_failure(tally.new, tally.old))
+    assert any(verdicts) == reverts
+
+
 def test_a_starved_sample_prolongs_the_trial_and_then_fails_it():
     new, old = Sample(0, 3), Sample(500)
     assert is_doubtful(new, old) and not traffic_failure(new, old)

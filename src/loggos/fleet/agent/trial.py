@@ -86,7 +86,9 @@ class Tally:
                 before = self._last.get(proxy, counts).get(address, Outcomes())
                 sample.succeeded += max(now.succeeded - before.succeeded, 0)
                 sample.failed += max(now.failed - before.failed, 0)
-                sample.unanswered += max(now.unanswered - before.unanswered, 0)
+                if now.unanswered > before.unanswered:
+                    sample.unanswered += now.unanswered - before.unanswered
+                    sample.last_unanswered_s = now_s
                 sample.waiting_ms = max(sample.waiting_ms, now.waiting_ms)
         self._last.update(reports)
         if self.new.unanswered > unanswered:

@@ -85,6 +85,7 @@ class Sample:
     waiting_ms: int = 0
     is_one_stall: bool = False
     replicas: int = 1
+    last_unanswered_s: float = 0.0  # when `unanswered` last grew
 
     @property
     def total(self) -> int:
@@ -142,7 +143,9 @@ def _shares_overload(new: Sample, old: Sample) -> bool:
     A slightly longer queue then makes far more requests late, so their number says little about the revision.
     """
     is_overloaded = old.unanswered >= max(UNANSWERED_MIN, OVERLOAD_SHARE * old.total)
-    return is_overloaded and new.waiting_ms < HUNG_MS and 2 * new.succeeded * old.replicas >= old.succeeded
+    outlasts_overload = new.last_unanswered_s - old.last_unanswered_s >= STALL_MS / 1000
+    serves_its_part = 2 * new.succeeded * old.replicas >= old.succeeded
+    return is_overloaded and not outlasts_overload and serves_its_part and new.waiting_ms < HUNG_MS
 
 
 def _is_clearly_more(bad: int, total: int, old_bad: int, old_total: int, chance_max: float) -> bool:
