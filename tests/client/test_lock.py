@@ -253,6 +253,16 @@ def test_release_while_cut_off_frees_the_lock_on_return(connect: Connect, proxy:
     assert one.session_id == session
 
 
+def test_closing_a_client_with_unsent_requests_frees_its_locks(connect: Connect, path: str) -> None:
+    """kazoo 2.10 disconnects without closing the session, which keeps the lock until the session expires."""
+    busy, observer = connect(), connect()
+    busy.lock(path).acquire()
+    for _ in range(200):
+        busy.kazoo.exists_async(path)
+    busy.close()
+    assert observer.lock(path).contenders() == []
+
+
 def test_interrupted_waiter_leaves_no_place(connect: Connect, path: str, hosts: str) -> None:
     one, two = connect(), connect()
     held = one.lock(path).acquire()
