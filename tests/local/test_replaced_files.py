@@ -25,7 +25,8 @@ def admin(tmp_path):
     log = tmp_path / "data/node.log"
     with subprocess.Popen([*LOGGOS, "node", "--config", "node.toml"], cwd=tmp_path, env=environment()) as node:
         try:
-            wait_for(lambda: log.exists() and "feature level" in log.read_text(), "the first commit of the leader")
+            wait_for(lambda: log.exists() and "role=leader" in log.read_text())
+            loggos.connect(f"127.0.0.1:{base}").close()  # a session shows that the leader accepts proposals
             package.unlink()
             yield AdminClient([f"127.0.0.1:{base + 1}"])
         finally:
