@@ -1,4 +1,4 @@
-"""An instance that 0.17.0 has launched keeps running while its node is upgraded, and gets roles and a rotation."""
+"""An instance that 0.15.0 has launched keeps running while its node is upgraded, and gets roles and a rotation."""
 
 import os
 import subprocess

@@ -86,7 +86,7 @@ def _drill_here(
         named = lambda step, done, total, each=each: progress(f"{each}: {step}", done, total)
         drills[each] = backup.run(each, admin.cluster.managed.hosts, api.profile, named)
         if backup.is_newest:
-            with suppress(AdminError):  # A node of release 0.17 or earlier lacks the route, and has refused the drill too.
+            with suppress(AdminError):  # A node of release 0.15 or earlier lacks the route, and has refused the drill too.
                 api.call("backup/drilled", location=repository.location, database=each, drill=drills[each])
     return drills
 

@@ -75,7 +75,7 @@ def contents(objects, verified=None):
 
 
 def archive_of(*segments):
-    """Return an archive as release 0.17 wrote it, without contents.json."""
+    """Return an archive as release 0.15 wrote it, without contents.json."""
     wal = {f"1/wals/0000000100000000/00000001{at:016X}.gz": SEGMENT for at in segments}
     return {**wal, "1/base/A/backup.info": info("DONE", 2), "1/base/A/data.tar.snappy": TAR}
 

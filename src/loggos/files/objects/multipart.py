@@ -25,7 +25,7 @@ from loggos.files.objects.store import Copied, ObjectInfo, ObjectStore, check_he
 from loggos.files.objects.writing import Body, ObjectWriter, check_current
 from loggos.files.path_grants import PathGrants
 
-_PART_ETAG: Final = re.compile(r"[0-9a-f]{32}(-1)?")  # Before 0.21.0, a part could have an opaque ETag.
+_PART_ETAG: Final = re.compile(r"[0-9a-f]{32}(-1)?")  # In 0.15.0, a part could have an opaque ETag.
 
 
 class PartInfo(NamedTuple):

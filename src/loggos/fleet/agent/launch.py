@@ -68,7 +68,7 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         is_session=spec.session is not None,
         is_unprivileged=managed.is_unprivileged,
         window=spec.session.window if spec.session else (),
-        command=tuple(expand(spec.command, bind_host)),  # a runner from before 0.20.0 would not expand it
+        command=tuple(expand(spec.command, bind_host)),  # a runner of 0.15.0 or earlier would not expand it
         cpu_milli=spec.resources.cpu_milli,
         memory_mib=spec.resources.memory_mib,
         processes_max=spec.resources.processes_max,

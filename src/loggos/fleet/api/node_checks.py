@@ -125,7 +125,7 @@ def ignored_options(specs: Sequence[WorkloadSpec], nodes: Mapping[int, NodeFacts
     for node, facts in sorted(nodes.items()):
         if not facts.knows_route_options and any(spec.is_sticky or spec.rate or spec.redirected for spec in specs):
             effect = "it ignores sticky, rate_limit and redirect_from"
-            yield f"the proxy of node {node} was started before Loggos 0.20.0, so {effect}: {_PROXY_ADVICE}"
+            yield f"the proxy of node {node} was started before Loggos 0.23.0, so {effect}: {_PROXY_ADVICE}"
 
 
 def _warnings(specs: Sequence[WorkloadSpec], runner: str, proxy: str) -> Iterator[str]:

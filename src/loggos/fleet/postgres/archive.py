@@ -125,7 +125,7 @@ class Contents:
             return backup
         folder = key.removesuffix("backup.info")
         manifest = _Manifest()
-        with suppress(KeyError, msgspec.MsgspecError):  # Release 0.17 wrote none.
+        with suppress(KeyError, msgspec.MsgspecError):  # Release 0.15 wrote none.
             manifest = msgspec.json.decode(self._tail(folder + _MANIFEST, self.sizes[folder + _MANIFEST]), type=_Manifest)
         tablespaces = re.findall(r", (\d+), ", "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace"))))
         for name in sorted({*(f"{each}.tar.snappy" for each in ("data", *tablespaces)), *manifest.sizes}):

@@ -231,7 +231,7 @@ class Probe:
 
 def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> None:
     """Publish the first report of this process's task, and then check in the background until the process ends."""
-    port = os.environ.get("LOGGOS_STABLE_PORT")  # an agent of 0.17 sets none
+    port = os.environ.get("LOGGOS_STABLE_PORT")  # an agent of 0.15 sets none
     address = (LOOPBACK, int(port)) if port else (instance.server.host, instance.server.port)
     probe = Probe(instance, int(os.environ["LOGGOS_TASK"]), address)
 

@@ -76,7 +76,7 @@ class Account:
         logger.info("the ACME account's key is replaced")
 
     def _recover_url(self) -> None:
-        """Record the URL of an account from before 0.20.0, or that the account is lost."""
+        """Record the URL of an account that Loggos 0.15.0 created, or that the account is lost."""
         if self.state.url or not self._has_certificates():
             return
         with closing(CaClient(self._plan, self.key or self._next_key)) as ca:

@@ -41,7 +41,7 @@ class Usage:
     """The state of the fleet, and its history: all of it by the hour, and the `recent` samples, one every `sample_s`.
 
     `missing` says for each node whose share of the history could not be read why that is. `headrooms` and `standings` come from
-    the agent; an agent of Loggos 0.16 has none.
+    the agent; an agent of Loggos 0.15 has none.
     """
 
     inputs: PlanInputs
