@@ -14,7 +14,7 @@ UPGRADE_TEST = """
 from tests.chaos.releases import released
 
 def test_upgrade(tmp_path):
-    released(tmp_path, "ea337513")
+    released(tmp_path, "a7fb2078")
 """
 
 

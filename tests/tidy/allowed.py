@@ -127,6 +127,7 @@ DIALECT: dict[tuple[str, str], str] = {
     ("tests/app/test_metrics.py", "mended"): "a metric of release 0.1",
     ("tests/release/recorded/0ca8ef90.txt", "mended"): "the same",
     ("tests/release/recorded/ea337513.txt", "mended"): "the same",
+    ("tests/release/recorded/a7fb2078.txt", "mended"): "the same",
     ("tests/jobs/test_engines.py", "told"): "an argument of release 0.1",
     ("tests/node/test_cluster_identity.py", "mend"): "the key of a hint in node.log",
     ("tests/node/test_startup.py", "mend"): "the same",
