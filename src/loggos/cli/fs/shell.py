@@ -110,7 +110,7 @@ class FsShell:
         fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
         if not fixed or not self.api.look(top := "/".join(names[:fixed]) or "/"):
             return []
-        found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool)}
+        found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool, matches_keys=False)}
         return [(name, self.api.status(name)) for name in sorted(found - {top})]
 
     def _first_choice(self, path: str) -> re.Match[str] | None:

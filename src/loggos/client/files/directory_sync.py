@@ -90,7 +90,7 @@ class _Root:
         With `follow_links`, symbolic links to directories are followed.
         """
         top = {"name": self.top, "type": "directory"}
-        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follow_links)
+        found = glob_entries(self.fs, top, [ANY_DEPTH], lambda name: not is_temporary(name), follow_links, matches_keys=False)
         return dict(sorted([(posixpath.relpath(f"/{info['name']}", f"/{self.top}"), info) for info in found], key=itemgetter(0)))
 
     def inodes(self, entries: dict[str, Any]) -> dict[str, _Inode]:

@@ -15,11 +15,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from loggos.base import reserved_names
 from loggos.files.namespace import paths
 
-STEM: Final = ".loggos-"
-OBJECT: Final = f"{STEM}object"
-EMPTY: Final = f"{STEM}empty"
+STEM: Final = reserved_names.STEM
+OBJECT: Final = reserved_names.OBJECT
+EMPTY: Final = reserved_names.EMPTY
 
 
 def tree_path(key_path: str) -> str:

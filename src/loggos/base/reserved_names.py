@@ -1,0 +1,21 @@
+"""The reserved names under which a tree of files holds the S3 keys that are not paths.
+
+files/namespace/object_names.py has the table of these names, by which the server stores keys. Clients read them back here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+STEM: Final = ".loggos-"
+OBJECT: Final = f"{STEM}object"
+EMPTY: Final = f"{STEM}empty"
+
+
+def key_component(name: str, is_directory: bool, sibling_directories: Container[str]) -> str:
+    """Return the component of an S3 key for which a directory entry stands. For an ordinary entry, that is its name."""
+    if is_directory:
+        return "" if name == EMPTY else name
+    plain = name.removesuffix(OBJECT)
+    return plain if not plain or plain in sibling_directories else name
