@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import os
 import re
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -14,6 +16,9 @@ from loggos.fleet.postgres.rules import VERSION_MIN
 # Where Debian, PostgreSQL's own RPMs and Homebrew install each major version, and where other systems install their only one.
 _VERSIONED: Final = ("usr/lib/postgresql/*", "usr/pgsql-*", "opt/homebrew/opt/postgresql@*", "usr/local/opt/postgresql@*")
 _UNVERSIONED: Final = ("usr", "usr/local", "usr/local/pgsql")
+_VERSION_S: Final = 60  # for `postgres --version`, which takes milliseconds unless the program is broken
+
+logger = logging.getLogger("loggos.fleet.postgres")
 
 
 class DatabaseError(LoggosError):
@@ -35,14 +40,27 @@ def run(command: Sequence[str | Path], text: str = "", env: Mapping[str, str] | 
 
 
 def installed_versions(root: Path = Path("/")) -> dict[int, Path]:
-    """Return the folder with the programs of each supported major version."""
+    """Return the folder with the programs of each supported major version.
+
+    What a removed package has left, such as a dangling link or a program without its libraries, hides no other version.
+    """
     found: dict[int, Path] = {}
     for prefix in (*_VERSIONED, *_UNVERSIONED):
         for server in root.glob(f"{prefix}/bin/postgres"):
-            number = re.search(r"\d+", server.parts[-3] if prefix in _VERSIONED else run([server, "--version"]))
+            if not os.path.isfile(server):  # since Python 3.12, glob yields a dangling link
+                continue
+            number = re.search(r"\d+", server.parts[-3] if prefix in _VERSIONED else _version_text(server))
             if number and int(number[0]) >= VERSION_MIN:
                 found.setdefault(int(number[0]), server.parent)
     return found
+
+
+def _version_text(server: Path) -> str:
+    try:
+        return run([server, "--version"], timeout_s=_VERSION_S)
+    except DatabaseError as error:
+        logger.warning("ignoring %s: %s", server, error)
+        return ""
 
 
 def find_programs(version: int = 0, root: Path = Path("/")) -> Path:
