@@ -9,6 +9,7 @@ from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
 from loggos.fleet.postgres.role_rules import role_problem
 from loggos.fleet.postgres.rules import RETENTION_DAYS, version_change_problem
+from loggos.fleet.postgres.setting_losses import settings_loss
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
@@ -43,7 +44,11 @@ class _Postgres(Managed):
 
     def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
         before, after = ((spec.postgres and spec.postgres.retention_days) or RETENTION_DAYS for spec in (present, wanted))
-        return f"lower the retention of {present.name}, and so delete part of its archive" if after < before else ""
+        if after < before:
+            return f"lower the retention of {present.name}, and so delete part of its archive"
+        if present.postgres is None or wanted.postgres is None:
+            return ""
+        return settings_loss(present.name, dict(present.postgres.settings), dict(wanted.postgres.settings))
 
     def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
         if spec.count == 2:
