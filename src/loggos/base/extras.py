@@ -12,6 +12,8 @@ import shlex
 import socket
 import sys
 import sysconfig
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -20,7 +22,7 @@ from loggos.base.errors import ConfigError, LoggosError
 
 # The modules that each extra of pyproject.toml provides. A module of several extras is attributed to the first of them.
 EXTRAS: Final = {
-    "streams": ("confluent_kafka",),
+    "streams": ("confluent_kafka", "re2"),
     "plan": ("numpy", "scipy", "pandas"),
     "jobs": ("pyarrow", "numpy"),
     "sql": ("duckdb", "pyarrow", "pyiceberg", "confluent_kafka", "numpy"),
@@ -46,6 +48,17 @@ def require_extra(what: str, extra: str, *modules: str, error: type[LoggosError]
     """Raise `error` unless `modules` are installed, by default all those of the extra. This imports none of them."""
     if not are_installed(*(modules or EXTRAS[extra])):
         raise error(missing_extra(what, extra))
+
+
+@contextmanager
+def importing_extra(what: str, extra: str) -> Iterator[None]:
+    """Name the extra if an import fails. This is for public modules, whose callers may catch ModuleNotFoundError."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        if not extra_of(error):
+            raise
+        raise ModuleNotFoundError(missing_extra(what, extra), name=error.name) from None
 
 
 def extra_of(error: BaseException) -> str:
@@ -79,13 +92,23 @@ def _install_command(requirement: str) -> list[str]:
     from importlib import metadata  # slow to import, and needed only for this error
 
     try:
-        packages = str(metadata.distribution("loggos").locate_file(""))
+        packages = Path(str(metadata.distribution("loggos").locate_file("")))
     except metadata.PackageNotFoundError:  # a checkout on PYTHONPATH
-        packages = sysconfig.get_path("purelib")
+        packages = Path(sysconfig.get_path("purelib"))
         if requirement.startswith("loggos["):
             checkout = Path(__file__).parents[3]
             requirement = f"{checkout}{requirement.removeprefix('loggos')}"
     # uv makes environments without pip. Every installation has uv, because Loggos depends on it.
     installer = ["pip"] if are_installed("pip") else ["uv", "pip"]
-    command = [sys.executable, "-m", *installer, "install", requirement]
+    command = [_interpreter_of(packages), "-m", *installer, "install", requirement]
     return command if os.access(packages, os.W_OK) else ["sudo", *command]
+
+
+def _interpreter_of(packages: Path) -> str:
+    """Return the interpreter that installs into a folder of packages.
+
+    A fleet task has an environment of its own, but imports Loggos from the node's.
+    """
+    environment = packages.parent.parent.parent  # of lib/python3.X/site-packages
+    is_another = (environment / "pyvenv.cfg").exists() and not environment.samefile(sys.prefix)
+    return str(environment / "bin" / "python") if is_another else sys.executable

@@ -21,6 +21,7 @@ import typer
 
 from loggos import __version__
 from loggos.base.errors import InputError, LoggosError
+from loggos.base.extras import extra_of, failed_import
 from loggos.cli.exit_codes import ExitCode, Situation, situation_of, warn
 from loggos.cli.framework import SHORT_HELP, Application, CommandGroup, narrowed, use_terminal_style
 from loggos.cli.process_setup import Command
@@ -216,6 +217,11 @@ def main(tools: Sequence[Command] = ()) -> None:
     except LoggosError as error:
         warn(str(error))
         sys.exit(situation_of(error).exit_code)
+    except ImportError as error:
+        if not extra_of(error):
+            raise
+        warn(failed_import("this command", error))
+        sys.exit(Situation.INVALID_INPUT.exit_code)
     except UnicodeEncodeError as error:
         if error.encoding != "utf-8":  # UTF-8 fails only on the surrogates that stand for an argument's undecodable bytes
             raise

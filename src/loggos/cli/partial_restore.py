@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 from typer import Option
 
 from loggos.base.errors import ConfigError
+from loggos.base.extras import require_extra
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import AdminOptions
 from loggos.cli.escaping import escape_controls
@@ -47,8 +47,8 @@ def select(target: str | None, *, is_whole: bool, **sources: str | None) -> Sele
     kind, name = given[0]
     if is_whole:
         raise ConfigError(f"--{kind} restores into a running cluster: leave out the options for a new one, such as --data")
-    if kind == "table" and not find_spec("pyiceberg"):
-        raise ConfigError("restoring a table needs pyiceberg: pip install 'loggos[sql]'")
+    if kind == "table":
+        require_extra("restoring a table", "sql", "pyiceberg")
     return Selection(kind, name, target)
 
 

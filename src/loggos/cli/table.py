@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Option
@@ -20,6 +19,7 @@ from loggos.analytics.tables.pointers import Pointers, TableError, TableNotFound
 from loggos.analytics.tables.progress import GROUP_PREFIX, RecordsMissing
 from loggos.analytics.tables.summary import describe
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.extras import require_extra
 from loggos.base.plurals import counted
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.escaping import escape_controls
@@ -168,8 +168,7 @@ def _topic_schema(client: Cluster, topic: str, options: SchemaOptions) -> TopicS
 
 
 def _require_extra(what: str) -> None:
-    if missing := [name for name in ("pyiceberg", "pyarrow", "numpy", "confluent_kafka") if find_spec(name) is None]:
-        raise ConfigError(f"{what} needs {missing[0]}: pip install 'loggos[sql]'")
+    require_extra(what, "sql", "pyiceberg", "pyarrow", "numpy", "confluent_kafka")
 
 
 @table_app.command("ls")

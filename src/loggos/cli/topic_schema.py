@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Any, Final, get_args
 
@@ -14,6 +13,7 @@ from typer import Option
 
 from loggos.analytics.decoding.schema import Encoding, Format, TopicSchema, format_schema, schema_fields
 from loggos.base.errors import ConfigError
+from loggos.base.extras import are_installed, missing_extra
 from loggos.cli.brokers import BrokerOptions, TopicName
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation, warn
@@ -136,8 +136,8 @@ def _validate(schema: TopicSchema) -> None:
 
 
 def _check(name: str, schema: TopicSchema, brokers: BrokerOptions, registry: str | None) -> tuple[int, list[str]]:
-    if not all(map(find_spec, ("pyarrow", "numpy", "confluent_kafka"))):
-        return 0, ["the schema is not checked against records, which needs `pip install 'loggos[sql]'`"]
+    if not are_installed("pyarrow", "numpy", "confluent_kafka"):
+        return 0, [missing_extra("the schema is not checked against records, which", "sql")]
     from loggos.analytics.decoding.formats import FormatError, RegistrySettings
     from loggos.analytics.decoding.schema_check import check_schema
 

@@ -240,7 +240,10 @@ def offsets(kafka: Kafka, partitions: Iterable[PartitionKey], timestamp: int) ->
 def offsets_from_leaders(
     kafka: Kafka, leaders: Mapping[PartitionKey, int], timestamp: int, *, is_committed: bool = False
 ) -> dict[PartitionKey, int]:
-    """Like `offsets`, for partitions whose leaders are known. With `is_committed`, LATEST is the last stable offset."""
+    """Like `offsets`, for partitions whose leaders are known. With `is_committed`, LATEST is the last stable offset.
+
+    Raises KafkaFailure if a leader cannot decode the records in which it must look up a time.
+    """
     by_leader: dict[int, list[PartitionKey]] = {}
     for key, leader in leaders.items():
         if leader >= 0:
@@ -253,7 +256,17 @@ def offsets_from_leaders(
             for one in answer.partitions:
                 if one.error_code == Code.NONE:
                     found[answer.name, one.partition_index] = one.offset
+                elif one.error_code == Code.CORRUPT_MESSAGE:
+                    raise _undecodable(leader, f"{answer.name}/{one.partition_index}")
     return found
+
+
+def _undecodable(broker: int, partition: str) -> KafkaFailure:
+    """Return the error of a failed lookup by time. ListOffsets has no error message, so only the broker's log has the cause."""
+    causes = "they are damaged, or they are compressed and the node lacks the library of loggos[streams]"
+    advice = "`loggos status` or the node's data/process.log says which, and what to do"
+    reason = f"node {broker} cannot look up a time in the records of {partition}: {causes}. {advice}"
+    return KafkaFailure(reason, Code.CORRUPT_MESSAGE)
 
 
 def offset_ranges(kafka: Kafka, partitions: Sequence[Partition], *, is_committed: bool = False) -> dict[PartitionKey, range]:

@@ -13,12 +13,12 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from importlib.metadata import version
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from loggos import __version__
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.extras import are_installed, extra_of, missing_extra
 from loggos.bench import host_probe
 from loggos.host.signals import stop_signals
 from loggos.lib.report_files import check_report_path, write_report
@@ -156,9 +156,9 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
         from loggos.tour import planning_chapter as chapter
         from loggos.tour.planning_report import planning_body
     except ModuleNotFoundError as error:
-        if error.name not in ("numpy", "scipy"):
+        if not extra_of(error):
             raise
-        screen.line(f"  skipped: it needs {error.name}; install it with: pip install 'loggos[plan]'", "yellow")
+        screen.line(f"  skipped: {missing_extra('it', 'plan')}", "yellow")
         return ChapterResult(EXIT_OK, "")
     results, checks = chapter.run(screen, sizes.load)
     code = EXIT_OK if all(check.holds for check in checks) else EXIT_FAILED
@@ -176,7 +176,7 @@ def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSiz
     except ModuleNotFoundError as error:
         if error.name != "confluent_kafka":
             raise
-        screen.line("  skipped: it needs a Kafka client; install it with: pip install 'loggos[streams]'", "yellow")
+        screen.line(f"  skipped: {missing_extra('it', 'streams')}", "yellow")
         return ChapterResult(EXIT_OK, "")
     from loggos.tour.sample_text import lines
     from loggos.tour.stream_checks import run_checks as check_streams
@@ -226,8 +226,8 @@ def fleet_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSize
     It is skipped if a library of the shop or of the planner is missing.
     """
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
-    if missing := [name for name in ("aiohttp", "confluent_kafka", "numpy", "scipy") if find_spec(name) is None]:
-        screen.line(f"  skipped: it needs {missing[0]}; install it with: pip install 'loggos[all]'", "yellow")
+    if not are_installed("aiohttp", "confluent_kafka", "numpy", "scipy"):
+        screen.line(f"  skipped: {missing_extra('it', 'all')}", "yellow")
         return ChapterResult(EXIT_OK, "")
     from loggos.tour import fleet_checks
     from loggos.tour.fleet_chapter import FleetChapter

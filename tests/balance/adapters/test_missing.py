@@ -23,8 +23,8 @@ def python(code: str) -> subprocess.CompletedProcess[str]:
 def test_one_clear_line(library: str) -> None:
     done = python(f"import loggos.balance.adapters.{library}")
     last = done.stderr.strip().splitlines()[-1]
-    needs = f"{library} is not installed, and loggos.balance.adapters.{library} needs it: pip install 'loggos[balance]'"
-    assert last == f"loggos.base.errors.ConfigError: {needs}"
+    assert last.startswith(f"loggos.base.errors.ConfigError: loggos.balance.adapters.{library} needs the extra loggos[balance].")
+    assert last.endswith("pip install 'loggos[balance]'")
 
 
 def test_the_pool_needs_no_client_library() -> None:

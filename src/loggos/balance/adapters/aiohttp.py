@@ -16,11 +16,12 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from loggos.balance.adapters.http import MISSING, planned, verdict
+from loggos.balance.adapters.http import planned, verdict
 from loggos.balance.adapters.upload import StreamedBody
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
 from loggos.balance.pool.retries import AsyncCall, CallPlan, Verdict
 from loggos.base.errors import ConfigError
+from loggos.base.extras import missing_extra
 
 try:
     import aiohttp
@@ -30,7 +31,7 @@ try:
     from loggos.balance.adapters.aiohttp_route import route_session
     from loggos.balance.adapters.aiohttp_websocket import classify_handshake, discard_handshake, open_socket
 except ImportError as error:
-    raise ConfigError(MISSING.format(library="aiohttp", module=__name__)) from error
+    raise ConfigError(missing_extra(__name__, "balance")) from error
 
 if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease

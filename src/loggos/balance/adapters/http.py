@@ -22,6 +22,7 @@ HTTP_PLANS_KEPT: Final = 256  # cached plans, one per kind of HTTP request (pool
 IDEMPOTENT: Final = frozenset(("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"))  # RFC 9110, section 9.2.2
 RETRIED: Final = frozenset((502, 503, 504))
 SECONDS_DIGITS_MAX: Final = 9  # for Retry-After: about 30 years
+# Released programs may use this text. The adapters use `missing_extra`.
 MISSING: Final = "{library} is not installed, and {module} needs it: pip install 'loggos[balance]'"
 
 __all__ = ["HEADER", "IDEMPOTENT", "MISSING", "RETRIED", "planned", "verdict"]

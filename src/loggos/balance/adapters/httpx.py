@@ -14,19 +14,20 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from loggos.balance.adapters.http import MISSING, planned, verdict
+from loggos.balance.adapters.http import planned, verdict
 from loggos.balance.adapters.upload import StreamedBody
 from loggos.balance.pool.discovery import split_address
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
 from loggos.balance.pool.retries import AsyncCall, CallPlan, Classifier, check_for_threads, run_in_thread
 from loggos.base.errors import ConfigError
+from loggos.base.extras import missing_extra
 
 try:
     import httpx
 
     from loggos.balance.adapters.httpx_service import ServiceMatcher
 except ImportError as error:
-    raise ConfigError(MISSING.format(library="httpx", module=__name__)) from error
+    raise ConfigError(missing_extra(__name__, "balance")) from error
 
 if TYPE_CHECKING:
     from loggos.balance.pool.lease import Lease

@@ -12,13 +12,14 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.extras import missing_extra
 from loggos.base.retrying import poll
 
 try:
     from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition, libversion
     from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 except ImportError:
-    raise ConfigError("loggos bench streams needs a Kafka client: pip install 'loggos[streams]'") from None
+    raise ConfigError(missing_extra("a benchmark of streams", "streams")) from None
 
 PARTITIONS: Final = range(6)
 ROUND_BYTES_MAX: Final = 512 << 20  # limits a round, so that a fast server cannot fill the disk

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
+from loggos.base.extras import require_extra
 from loggos.cli.cluster_choice import NO_CHOICE
 from loggos.cli.framework import DEFAULT_CHOICE, PASS_THROUGH, ClusterOption, JsonOption, cluster_rules, command_group
 from loggos.cli.options import MEBIBYTES, MILLISECONDS, PERIOD_MS, RESERVED_MIB, SECONDS, as_typed
@@ -153,6 +154,7 @@ def worker(
     job: Code, threads: Annotated[int, Option(min=1)] = 1, memory_mb: Annotated[int, MEBIBYTES.option()] = as_typed("1GiB")
 ) -> None:
     """Run a Dask worker of a submitted job. Only the fleet runs this command."""
+    require_extra("a job with --workers", "dask")
     from loggos.jobs.engines.dask_fleet import run_worker
     from loggos.jobs.loader import make_importable
 

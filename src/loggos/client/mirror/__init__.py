@@ -5,12 +5,11 @@ copy has got, commit in one Kafka transaction at the target, so an interrupted m
 docs/decisions/streams.md has the reasons.
 """
 
-from importlib.util import find_spec
-
 from loggos.base.errors import ClientError
+from loggos.base.extras import are_installed, missing_extra
 
-if find_spec("confluent_kafka") is None:
-    raise ClientError("loggos topic mirror needs a Kafka client: pip install 'loggos[streams]'")
+if not are_installed("confluent_kafka"):
+    raise ClientError(missing_extra("mirroring a topic", "streams"))
 
 from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoint, translate_offset
 from loggos.client.mirror.runner import Mirror, MirrorResult

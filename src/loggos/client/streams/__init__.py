@@ -1,1 +1,1 @@
-"""Topics for Python programs, on Loggos and on Apache Kafka. Requires confluent-kafka: `pip install 'loggos[streams]'`."""
+"""Topics for Python programs, on Loggos and on Apache Kafka. They need the extra `streams`."""

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from loggos.base.errors import ClientError
+from loggos.base.extras import missing_extra
 from loggos.client.streams.records import TopicError
 from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 
@@ -14,7 +15,7 @@ try:
     from confluent_kafka import TopicCollection as TopicCollection
     from confluent_kafka.admin import AdminClient, ConfigResource  # type: ignore[attr-defined]
 except ImportError:
-    raise ClientError("topics need a Kafka client (confluent-kafka): pip install 'loggos[streams]'") from None
+    raise ClientError(missing_extra("reading or writing a topic", "streams")) from None
 
 __all__ = [
     "OFFSET_BEGINNING",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from loggos.base.extras import missing_extra
 from loggos.jobs.engines import Engine
 from loggos.jobs.records import JobError
 
@@ -38,5 +39,5 @@ def create_engine(name: str, workers: int) -> Engine:
         from loggos.jobs.engines.dask import DaskEngine
         from loggos.jobs.engines.dask_fleet import FleetDaskEngine
     except ImportError:
-        raise JobError("this engine needs Dask: pip install 'loggos[dask]'") from None
+        raise JobError(missing_extra("running a job on Dask", "dask")) from None
     return DaskEngine(match[1] or "", match[2] != "files", workers) if match else FleetDaskEngine()

@@ -41,6 +41,7 @@ KINDS: Final = {
     "certificate_expiring": Kind("node", _WARNING, AT_ONCE),
     "secret_key_missing": Kind("node", _WARNING, REBOOT_S),
     "firewall_missing": Kind("node", _WARNING, WORK_S),
+    "library_missing": Kind("node", _WARNING, REBOOT_S),
     "maintenance": Kind("members", _WARNING, WORK_S),
     "drain_stuck": Kind("members", _WARNING, REPAIR_S),
     "rehearsal": Kind("members", _WARNING, WORK_S),

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from loggos.base.extras import install_advice
 from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, PROCESS_STEADY_MS
 from loggos.base.plurals import counted
 from loggos.operations.problems.grouping import Found, grouped, worst_first
@@ -87,7 +88,7 @@ def unchecked_by(peers: Sequence[Peer]) -> Iterator[str]:
 
 def unchecked_on(node: int) -> list[str]:
     """Return the keys of the problems that only this node could have reported."""
-    kinds = ("disk_full", "disk_nearly_full", "secret_key_missing", "firewall_missing", "monitor_failing")
+    kinds = ("disk_full", "disk_nearly_full", "secret_key_missing", "firewall_missing", "library_missing", "monitor_failing")
     keys = [f"{kind}:{node}" for kind in kinds]
     keys += [f"{kind}:{node}/{process}" for kind in ("crash_loop", "process_down") for process in _PURPOSES]
     return keys + [f"certificate_expiring:{node}/{name}" for name in ("node", "operator")]
@@ -169,6 +170,14 @@ def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str) ->
         what = f"The disk of node {node} is {100 * (volume_bytes - free_bytes) // volume_bytes} % full"
         cause = f"{free}. Records and files are rejected below {reserve >> 20:,} MiB"
         yield problem("disk_nearly_full", node, what, cause, _FREE_SPACE, node_link(node))
+
+
+def codecs_missing(node: int) -> Problem:
+    """Return the problem of a broker whose installation lacks the compression library. It must be called on that node."""
+    what = f"Node {node} cannot decode compressed records"
+    effect = "it rejects them in compacted topics, and cannot look up a time in them"
+    cause = f"Until the node is restarted with the library cramjam, {effect}"
+    return problem("library_missing", node, what, cause, install_advice("loggos[streams]"), node_link(node))
 
 
 def with_older_nodes(listed: ProblemList, statuses: Sequence[Mapping[str, Any]]) -> ProblemList:

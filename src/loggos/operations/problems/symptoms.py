@@ -51,6 +51,7 @@ _KINDS_BY_SECTION: Final = {
         "partitions_under_min_isr",
         "partitions_under_replicated",
         "logs_not_shipped",
+        "library_missing",
     ),
     "consumers-fall-behind": ("group_lag",),
     "a-table-is-out-of-date-or-has-errors": ("table_errors", "table_stalled", "table_missing_records", "table_unreadable"),

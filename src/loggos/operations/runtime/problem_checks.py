@@ -32,6 +32,7 @@ from loggos.operations.problems.model import Problem, ProblemList, Severity
 from loggos.operations.problems.workloads import with_release_problems
 from loggos.operations.problems.zones import ZoneRisks
 from loggos.operations.settings import SettingsStateMachine
+from loggos.streams.log.compression import has_codecs
 from loggos.streams.state_machine import StreamsMachine
 
 if TYPE_CHECKING:
@@ -118,6 +119,8 @@ class ProblemChecks:
         with self._guarded("node", found, set()):
             found += map(Found, nodes.status_problems(self._node.status()))
             found += map(Found, self._disk())
+            if "streams" in self._node.served and not has_codecs():
+                found.append(Found(nodes.codecs_missing(self._id)))
         with self._guarded("security", found, set()):
             found += map(Found, self._security())
         mesh = self._replica.mesh

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import zlib
 from functools import cache
-from importlib.util import find_spec
 from typing import Any, Final
 
+from loggos.base.extras import are_installed, install_advice
 from loggos.base.interfaces import Buffer
 from loggos.streams.log.batch_header import CODECS, CorruptRecordsError
 
@@ -39,15 +39,23 @@ def has_linked_blocks(body: memoryview, codec: int) -> bool:
 
 @cache
 def has_codecs() -> bool:
-    """Return whether the optional compression library, cramjam, is installed."""
-    return find_spec("cramjam") is not None
+    """Return whether the compression library, cramjam, is installed.
+
+    It is a dependency, but belonged to the extra `streams` up to 0.23.0. A checkout that was updated without pip may lack it.
+    """
+    return are_installed("cramjam")
+
+
+def missing_codecs(what: str) -> str:
+    """Return the message that `what` needs the compression library. Its command works with the metadata of any release."""
+    return f"{what} needs the library cramjam. {install_advice('loggos[streams]')}"
 
 
 def _codecs() -> Any:
     try:
         import cramjam
     except ImportError:
-        raise CorruptRecordsError("this broker cannot decode compressed batches: pip install 'loggos[streams]'") from None
+        raise CorruptRecordsError(missing_codecs("decoding compressed records")) from None
     return cramjam
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.base.extras import require_extra
 from loggos.fleet.impact import wording
 from loggos.fleet.impact.engine import answer
 from loggos.fleet.impact.inputs import ClusterState, Miss, Scenario
@@ -45,8 +45,7 @@ _PLOTS: Final = (
 
 def _read_outlook(clients: Clients, fits: tuple[object, ...]) -> Outlook:
     """Make a plan. `fits` only identifies the read, so that a plan never outlasts the nodes and services that it is about."""
-    if not all(map(find_spec, ("numpy", "scipy", "pandas"))):
-        raise NotServedError("a forecast needs the extra `plan` where the console runs: `pip install 'loggos[plan]'`")
+    require_extra("the console's forecast", "plan", error=NotServedError)
     from loggos.ui.capacity.forecast import outlook_of
 
     with clients.fleet() as fleet:

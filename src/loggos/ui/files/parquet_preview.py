@@ -11,12 +11,12 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
-from importlib.util import find_spec
 from typing import IO, Final
 
 import msgspec
 
 from loggos.base.errors import InputError
+from loggos.base.extras import require_extra
 from loggos.ui.failures import NotServedError
 from loggos.ui.files import parquet_decoder
 from loggos.ui.files.parquet_decoder import TIME_S_MAX, Decoded, Message, Read, Rejected
@@ -32,8 +32,7 @@ _DECODERS: Final = threading.BoundedSemaphore(DECODERS_MAX)
 
 def preview_parquet(file: IO[bytes]) -> Preview:
     """Return the first rows of a file. Raises NotServedError without pyarrow, and InputError if it cannot be decoded."""
-    if find_spec("pyarrow") is None:
-        raise NotServedError("the console needs pyarrow for Parquet files: run `pip install 'loggos[sql]'`")
+    require_extra("the console's preview of Parquet", "sql", "pyarrow", error=NotServedError)
     command = [sys.executable, "-P", "-m", parquet_decoder.__name__, str(file.seek(0, os.SEEK_END))]
     with (
         _DECODERS,

@@ -35,8 +35,8 @@ def show_editor(request: Request) -> View:
     """Show the editor. It is never refreshed, because that would remove the result."""
     try:
         require_extra()
-    except SqlError:
-        raise NotServedError("this page needs DuckDB on the console's machine: `pip install 'loggos[sql]'`") from None
+    except SqlError as error:
+        raise NotServedError(str(error)) from None
     tables = _all_tables(request)
     variables = {"tables": _matching(request, tables), "examples": examples(tables), "limits": PAGE_LIMITS}
     return View("sql/editor.html", "SQL", variables, refresh_s=0)

@@ -12,7 +12,7 @@ from loggos.client.kafka_admin import Topic
 from loggos.protocols.kafka.client import Kafka, raise_for_error
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.batch_header import CODECS, HEADER_BYTES, BatchHeader, CorruptRecordsError, batches
-from loggos.streams.log.compression import decompress, has_codecs
+from loggos.streams.log.compression import decompress
 
 FETCH_BYTES: Final = 256 << 10  # a broker returns a larger first batch whole
 EXPANDED_BYTES_MAX: Final = 16 << 20  # of one compressed batch: 16 times the largest batch of a default producer
@@ -33,8 +33,6 @@ class Batch(NamedTuple):
             return self.body
         if codec == CODECS.index("gzip"):
             return memoryview(_gunzip(self.body))
-        if not has_codecs():
-            raise CorruptRecordsError("the console needs `pip install 'loggos[streams]'` for Snappy, LZ4 and Zstandard")
         return memoryview(decompress(self.body, codec, EXPANDED_BYTES_MAX))
 
 

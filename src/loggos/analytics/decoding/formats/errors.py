@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from loggos.base.errors import ClientError
+from loggos.base.extras import missing_extra
 
 
 class FormatError(ClientError):
@@ -20,4 +21,4 @@ def needing_extra() -> Iterator[None]:
     try:
         yield
     except ImportError as error:
-        raise FormatError(f"Avro, Protobuf and schema registries need `pip install 'loggos[formats]'`: {error}") from None
+        raise FormatError(missing_extra("reading Avro, Protobuf or a schema registry", "formats")) from error

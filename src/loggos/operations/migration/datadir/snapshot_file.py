@@ -21,7 +21,7 @@ from loggos.coordination.zookeeper.codec import INT32, INT64, Acl
 from loggos.operations.migration.datadir.data_tree import DIGEST_VERSION, MISSING_ACL, DataTree, shown
 from loggos.operations.migration.datadir.listing import FILE_HEADER, DataFile, header_problem
 from loggos.streams.log.batch_header import CODECS, CorruptRecordsError
-from loggos.streams.log.compression import XERIAL_HEADER_BYTES, XERIAL_MAGIC, decompress, has_codecs
+from loggos.streams.log.compression import XERIAL_HEADER_BYTES, XERIAL_MAGIC, decompress, has_codecs, missing_codecs
 
 _SESSION: Final = struct.Struct(">qi")  # id, timeout
 _NODE: Final = struct.Struct(">qqqqqiiiqq")  # ACL id, czxid, mzxid, ctime, mtime, version, cversion, aversion, owner, pzxid
@@ -116,7 +116,7 @@ def _decompressed(file: io.BufferedIOBase, snapshot: DataFile) -> io.BufferedIOB
     if snapshot.path.suffix != ".snappy":
         return file
     if not has_codecs():
-        raise ConfigError(f"cannot read {snapshot.path} without the library for Snappy: pip install 'loggos[streams]'")
+        raise ConfigError(missing_codecs(f"reading {snapshot.path}"))
     return io.BufferedReader(_SnappyStream(file))
 
 

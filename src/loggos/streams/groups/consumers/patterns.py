@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
+from loggos.base.extras import missing_extra
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.table_rows import TopicId
@@ -24,12 +25,12 @@ PATTERN_NAMES: Final = 20  # topic names matched before yielding to the event lo
 def compile_pattern(pattern: str) -> Callable[[str], bool]:
     """Return a function that tests whether a whole name matches the pattern.
 
-    Raises KafkaError if the pattern is invalid or RE2 is not installed.
+    Raises KafkaError if the pattern is invalid or RE2 is not installed. Only on Linux is RE2 part of every installation.
     """
     try:
         import re2
     except ImportError:
-        message = "this broker cannot match patterns: pip install 'loggos[streams]' on its host, or list the topics"
+        message = missing_extra("on this broker, a subscription by pattern", "streams")
         raise KafkaError(Code.INVALID_REGULAR_EXPRESSION, message) from None
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         message = f"the pattern has {len(pattern)} characters; at most {PATTERN_CHARACTERS_MAX} are allowed"
