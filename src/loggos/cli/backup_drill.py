@@ -59,6 +59,8 @@ def drill(
         print(json.dumps({"location": location, "drills": [{"database": db, **_keys(each)} for db, each in drills.items()]}))
     else:
         print(*[_verdict(*each) for each in drills.items()] or ["There is no database to drill."], sep="\n")
+        if drills:
+            print("A drill's copy runs with its subscriptions and scheduled jobs off.")
     for each, result in sorted(drills.items(), key=lambda item: not item[1].is_damage):
         if result.error:
             advice = failure_remedy(each) if result.is_damage else "fix the cause, and run it again"

@@ -65,7 +65,8 @@ def restore(
         if submission.refusals:
             raise CommandError(Situation.REJECTED, submission.refusals[0].reason)
         if not options.as_json:
-            print(f"Restoring {name} as of {utc_text(time_ms) if time_ms else 'its last commit'} into {spec.name}.", flush=True)
+            print(f"Restoring {name} as of {utc_text(time_ms) if time_ms else 'its last commit'} into {spec.name}.")
+            print("The copy starts with its subscriptions and scheduled jobs off.", flush=True)
         if not options.detach:
             revisions = {each.name: each.revision for each in submission.workloads}
             with _showing_progress(api.copy(), spec.name):
@@ -107,7 +108,9 @@ def _showing_progress(api: FleetClient, name: str) -> Iterator[None]:
 
 
 def _warnings_of(cluster: ClusterChoice, name: str) -> tuple[str, ...]:
-    """Wait for a restored database's primary, whose task is ready before its promotion, and return what it runs without.
+    """Wait for a restored database's primary, whose task is ready before its promotion, and return its notices.
+
+    They say which extensions it runs without, and what the restore has turned off.
 
     The restore has succeeded even if the admin port cannot be reached.
     """
@@ -115,8 +118,9 @@ def _warnings_of(cluster: ClusterChoice, name: str) -> tuple[str, ...]:
         admin = status_client(cluster)
         view = poll(lambda: find_database(admin, name), FAILOVER_S, 0.5, until=lambda found: found.primary is not None)
     except LoggosError as error:
-        return (f"{name} is restored, but its extensions were not checked: {error}. See `loggos db show {name}`.",)
-    return view.warnings if view.primary else (f"{name} has no primary yet. See `loggos db show {name}`.", *view.warnings)
+        return (f"{name} is restored, but its status is unknown: {error}. See `loggos db show {name}`.",)
+    notices = (*view.warnings, *view.suspended)
+    return notices if view.primary else (f"{name} has no primary yet. See `loggos db show {name}`.", *notices)
 
 
 def base_backup(

@@ -12,9 +12,10 @@ from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import InputError
 from loggos.cli.moments import parse_moment
-from loggos.fleet.postgres.archive import SEGMENT_BYTES, BaseBackup, Contents, has_gap, needed_backups, reaches
+from loggos.fleet.postgres.archive import BaseBackup, Contents, needed_backups
 from loggos.fleet.postgres.generations import Generation, Generations, other_holders
 from loggos.fleet.postgres.programs import DatabaseError
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, key_of, reaches
 
 SEGMENT = gzip.compress(bytes(SEGMENT_BYTES), 1)
 TAR = bytes(cramjam.snappy.compress(random.Random(0).randbytes(70_000)))
@@ -63,7 +64,9 @@ def test_a_replay_from_the_first_segment_follows_the_newest_history(segments, la
     histories = {f"{timeline:08X}.history": text for timeline, text in texts.items() if timeline <= last_history}
     pairs = [map(int, each.split(":")) for each in segments.split()]
     names = [f"{timeline:08X}{at // 256:08X}{at % 256:08X}" for timeline, at in pairs]
-    assert has_gap([*names, *histories], names[0], histories.get) == expected
+    files = dict.fromkeys(names, SEGMENT) | {name: gzip.compress(text) for name, text in histories.items()}
+    found = contents({f"1/{key_of(name)}": data for name, data in files.items()})
+    assert found.has_wal_from(BaseBackup(1, "A", 1, names[0])) != expected
 
 
 def info(status, first):

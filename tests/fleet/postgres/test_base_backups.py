@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from loggos.fleet.postgres.recovery_plan import plan_recovery
 from tests.fleet.postgres.kit import apply, needs_postgres
 from tests.fleet.postgres.test_recovery import Primary, explained, flush, lose_volumes, refusal
 from tests.fleet.running import running_fleet
@@ -33,7 +34,8 @@ def test_a_base_backup_without_data_is_replaced_and_the_last_undamaged_one_is_ke
             table.write(b"damage")
         assert f"damaged pages in {file}" in primary.maintained(4).damage
         assert primary.maintained(6).base_backups == 2
-        assert primary.archive.sources() == [sound]
+        with primary.archive.contents() as contents:
+            assert plan_recovery(contents, 1).backups[0] == sound
 
         primary.sql("INSERT INTO public.t VALUES (0)")
         flush(fleet)

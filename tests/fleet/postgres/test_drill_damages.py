@@ -14,7 +14,6 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 
 import boto3
 import msgspec
@@ -23,7 +22,7 @@ import snappy
 
 from loggos.base.users import process_user
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
-from loggos.fleet.postgres.archive import Archive
+from loggos.fleet.postgres.archive import Archive, Contents
 from loggos.fleet.postgres.drill_task import Message, Report, Request
 from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.programs import find_programs
@@ -201,9 +200,9 @@ class Site:
     def drill(self, changes, query=QUERY, disk_bytes=0, settings=()):
         """Do what the driver does, and return the report. A change to None removes an object."""
         objects = {key: data for key, data in (self.objects | changes).items() if data is not None}
-        stored = SimpleNamespace(sizes={key: len(data) for key, data in objects.items()}, read=lambda key: [objects[key]])
+        stored = Contents({key: len(data) for key, data in objects.items()}, lambda key, start: objects[key][start:])
         try:
-            base, keys = needed_objects(stored, f"1 {self.last}")
+            base, keys = needed_objects(stored, 1, f"1 {self.last}")
         except BackupError as error:
             return Report(str(error), is_damage=True)
         assert base.size_bytes > 1 << 20

@@ -5,6 +5,7 @@ from __future__ import annotations
 import getpass
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -149,12 +150,13 @@ class Relay:
     """Forwards TCP connections to a port. Each entry of `faults` is (kind, bytes), and strikes once after that much traffic.
 
     "cut" ends a connection, "stall" leaves it open and silent, "down" ends all connections until `is_down` is cleared, "flip"
-    changes a bit, and "busy" responds with HTTP status 503.
+    changes a bit, and "busy" responds with HTTP status 503. `requests` has the method and the target of each request.
     """
 
     def __init__(self, target):
         self.faults = deque()
         self.is_down = False
+        self.requests = []
         self._target = target
         self._passed = 0
         self._lock = threading.Lock()
@@ -190,6 +192,8 @@ class Relay:
     def _forward(self, source, sink):
         with suppress(OSError):
             while data := source.recv(65_536):
+                if request := re.match(rb"([A-Z]+ /\S*) HTTP/1.1\r\n", data):
+                    self.requests.append(request[1].decode())
                 fault = self._fault(len(data))
                 if fault == "stall":
                     return

@@ -7,15 +7,15 @@ from msgspec.structs import replace
 
 from loggos.client import connect
 from loggos.client.admin_api import AdminClient
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
 from loggos.fleet.postgres.names import namespace_of
-from loggos.operations.offsite.replay import key_of, segments_in
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, key_of, segments_in
 from loggos.operations.offsite.status import read_losses
 from loggos.security.profile import load_profile
 from tests.cli.kit import loggos
 from tests.waiting import wait_for
 
 PASSPHRASE = {"LOGGOS_BACKUP_PASSPHRASE": "a passphrase for the tail"}
+TAR = b"\x01\x08\x00\x00" + bytes(8)  # a whole frame of Snappy
 
 
 def segment(position, timeline=1):
@@ -80,8 +80,12 @@ class Site:
     def found(self, first, database="db", generation=1):
         """Begin a generation whose base backup needs the segment `first`."""
         self.archive(first, database, generation)
-        self.put(f"/postgres.{database}/{generation}/base/20260131T140500/backup.info", backup_info(first))
+        self.back_up(first, database, generation)
         self.publish(database, "generation", founded=generation)
+
+    def back_up(self, first, database="db", generation=1, name="20260131T140500"):
+        self.put(f"/postgres.{database}/{generation}/base/{name}/data.tar.snappy", TAR)
+        self.put(f"/postgres.{database}/{generation}/base/{name}/backup.info", backup_info(first))
 
     def archive(self, name, database="db", generation=1, content=None):
         self.put(f"/postgres.{database}/{generation}/{key_of(name)}", content or f"the WAL {name}".encode() * 500)

@@ -3,12 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, key_of, replay_path
 from loggos.operations.backup.schedule import HOUR_MS, Failure
 from loggos.operations.backup.state_machine import BackupRow
-from loggos.operations.offsite.duty import merged
+from loggos.operations.offsite.duty import StoreChecks, merged
 from loggos.operations.offsite.job import Report
-from loggos.operations.offsite.replay import key_of, recovery_path, replay_path
 from loggos.operations.offsite.status import (
     STALL_MS,
     Progress,
@@ -22,12 +21,12 @@ from loggos.operations.offsite.status import (
     safe_ms,
 )
 from loggos.operations.offsite.survey import primary_position
-from tests.operations.offsite.kit import backup_info, history, segment
+from tests.operations.offsite.kit import history, segment
 
 HISTORY = "00000002.history"
 NOW_MS = 100 * HOUR_MS
 SOURCE = Source("db", "/postgres.db/1", folder=7, revision=1, newest=segment(5), wal_files=5, lsn=6 * SEGMENT_BYTES)
-SHIPPED = Shipped(7, 1, SOURCE.chance, segment(5), NOW_MS - 42_000)
+SHIPPED = Shipped(7, 1, SOURCE.chance, segment(5), NOW_MS - 42_000, judged="b")
 
 
 def names(text):
@@ -51,15 +50,6 @@ def test_a_replay_follows_the_forks_and_stops_at_a_gap(archived, first, expected
     assert replay_path(set(map(key_of, names(archived))), *names(first), lambda key: history(256)) == names(expected)
 
 
-def test_a_base_backup_of_a_deposed_primary_gives_way_to_the_one_before():
-    files = dict.fromkeys(map(key_of, names("1:255 1:256 1:257 h 2:256")), history(256))
-    files["base/2/backup.info"] = backup_info(segment(257))
-    assert recovery_path(files, files.get) == []
-    files["base/1/backup.info"] = backup_info(segment(255))
-    files["base/3/backup.info"] = b"status=STARTED\n"
-    assert recovery_path(files, files.get) == names("1:255 h 2:256")
-
-
 def state(source=SOURCE, shipped=SHIPPED, age_ms=0, files=0, is_drilling=False, **fields):
     survey = Survey([source], [BackupRow("b", "store", NOW_MS - age_ms, is_complete=True)], files, is_drilling)
     return survey, Progress(databases={"db": shipped} if shipped else {}, **fields), "store", NOW_MS
@@ -74,6 +64,9 @@ def state(source=SOURCE, shipped=SHIPPED, age_ms=0, files=0, is_drilling=False, 
         (state(files=1, age_ms=HOUR_MS), [Task.INTERIM]),
         (state(files=1, age_ms=HOUR_MS, is_drilling=True), []),
         (state(shipped=None), [Task.INTERIM]),
+        (state(shipped=replace(SHIPPED, judged="a")), [Task.SHIP]),
+        (state(shipped=replace(SHIPPED, obstacle="no base backup")), []),
+        (state(replace(SOURCE, base_bytes=1), replace(SHIPPED, obstacle="no base backup")), [Task.INTERIM]),
         (state(replace(SOURCE, folder=8, newest=segment(6))), [Task.INTERIM]),
         (state(replace(SOURCE, revision=2, newest=segment(6))), [Task.SHIP, Task.INTERIM]),
         (state(replace(SOURCE, newest=segment(7)), replace(SHIPPED, gap_at=5)), []),
@@ -103,6 +96,7 @@ def test_nothing_follows_before_the_first_backup():
         (state(replace(SOURCE, folder=8)), "unknown"),
         (state(shipped=None), "unknown"),
         (state(rival="b2"), "unknown"),
+        (state(shipped=replace(SHIPPED, obstacle="no base backup")), "unknown"),
     ],
 )
 def test_only_evidence_shows_that_nothing_would_be_lost(given, expected):
@@ -164,3 +158,18 @@ def test_a_task_that_ends_late_undoes_nothing():
     assert after.databases == {"db": replace(SHIPPED, revision=2)}
     assert merged(after, Task.SHIP, late(segment=segment(6))).databases["db"].revision == 2
     assert merged(after, Task.SHIP, late(folder=6, segment=segment(9))) == after
+
+
+def test_the_store_is_checked_at_first_after_trouble_and_once_in_a_while():
+    checks = StoreChecks(300)
+    shipped = Report(key_id=b"key")
+    checked = []
+    for now_s in range(0, 700, 45):
+        checked += [now_s] * checks.begin(now_s)
+        checks.end(shipped)
+    assert (checked, checks.key_id) == ([0, 315, 630], b"key")
+    assert not checks.is_due(929) and checks.is_due(930), "the last file has followed the last check"
+    assert checks.begin(930) and not checks.is_due(9_999), "an idle cluster makes no requests"
+    for trouble in Report(error="refused"), Report(Progress(rival="b2"), key_id=b"key"):
+        checks.end(trouble)
+        assert checks.key_id is None and checks.begin(931)

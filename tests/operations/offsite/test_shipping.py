@@ -1,22 +1,25 @@
 """Real clusters ship archives of ordinary files to a folder, and are restored from it."""
 
 import shutil
+import statistics
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from itertools import pairwise
 
 import pytest
 
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.fleet.postgres.wal import SEGMENT_BYTES
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.tail import is_interim, tail_files
-from loggos.operations.databases.drill import BackupDrills
+from loggos.operations.databases.drill import BackupDrills, needed_objects
 from loggos.operations.monitor.duties import SPEED_VARIABLE
 from loggos.operations.offsite.archives import latest_backup, stored_archives, tail_problems
 from loggos.operations.offsite.status import OFFSITE
 from tests.chaos.releases import released
 from tests.cli.kit import environment, loggos
+from tests.operations.backup.store_servers import Relay, S3Server
 from tests.operations.backup.test_restored_fleet import machine_at
 from tests.operations.offsite.kit import PASSPHRASE, Site, history, segment
 from tests.skip_ledger import has_released_commit
@@ -146,7 +149,7 @@ def check_damage(original, tmp_path, first):
 
 def test_a_restored_copy_and_its_original_never_mix(machine, tmp_path):
     folder = tmp_path / "store"
-    original = start(machine("original"))
+    original = start(machine("original"), **{SPEED_VARIABLE: "15"})  # it finds the copy at its next check of the store
     original.found(segment(255))
     schedule(original, folder)
     original.await_shipped(segment(255))
@@ -205,3 +208,59 @@ def test_another_node_continues(machine, tmp_path):
     site.archive(segment(position + 1))
     site.await_shipped(segment(position + 1))
     assert stored(tmp_path / "store").last_segment == segment(position + 1)
+
+
+@pytest.mark.parametrize("writer", ["this release", "a7fb2078"])
+def test_an_abandoned_generation_in_a_backup_hides_no_later_commit(machine, tmp_path, writer):
+    folder = tmp_path / "store"
+    code = {} if writer == "this release" else {"PYTHONPATH": str(released(tmp_path / "released", writer))}
+    site = start(machine("only"), **code)
+    site.found(segment(1))
+    site.archive(segment(9), generation=2)  # an upgrade has failed just after its base backup
+    site.back_up(segment(9), generation=2)
+    schedule(site, folder)
+    site.await_shipped(segment(1))
+    site.archive(segment(2))
+    site.await_shipped(segment(2))
+    assert (stored(folder).generation, stored(folder).last_segment) == (1, segment(2))
+    base, _ = needed_objects(stored(folder).contents, stored(folder).generation, "")
+    assert base.generation == 1
+    assert start(machine("restored"), "--restore", folder, "--rehearsal").segments() == [segment(1), segment(2)]
+
+
+def test_a_backup_of_a_damaged_archive_ends_the_promise_until_a_base_backup_follows(machine, tmp_path):
+    folder = tmp_path / "store"
+    site = start(machine("only"))
+    site.found(segment(1))
+    schedule(site, folder)
+    site.archive(segment(2))
+    site.publish("db", "1/status", optime=3 * SEGMENT_BYTES)
+    assert site.await_shipped(segment(2)).text == "nothing"
+
+    site.put("/postgres.db/1/base/20260131T140500/data.tar.snappy", b"")
+    site.cli("backup", "schedule", "run")
+    assert "data.tar.snappy is incomplete" in wait_for(site.problem)["cause"]
+    assert site.loss().text == "unknown"
+    assert "database db cannot be recovered" in report_of_restore(folder, tmp_path / "damaged")
+
+    site.back_up(segment(2), name="20260201T140500")
+    assert site.await_shipped(segment(2)).text == "nothing"
+    assert (stored(folder).obstacle, stored(folder).last_segment) == ("", segment(2))
+
+
+def test_a_wal_file_takes_one_request(machine, tmp_path):
+    (tmp_path / "server").mkdir()
+    with S3Server(tmp_path / "server").running() as server, closing(Relay(server.port)) as relay:
+        site = start(machine("only"))
+        site.found(segment(1))
+        words = ("backup", "schedule", "s3://backups/site", "--drill-every", "off")
+        loggos(*words, LOGGOS_PROFILE=site.profile_path, **PASSPHRASE, **server.variables(relay.port))
+        site.await_shipped(segment(1))
+        for position in range(2, 8):
+            site.archive(segment(position))
+            site.await_shipped(segment(position))
+        url, options = server.access("site")
+        repository = Repository(url, options=options, passphrase=PASSPHRASE["LOGGOS_BACKUP_PASSPHRASE"])
+        assert len([repository.read_checked(file.path) for file in tail_files(repository)]) == 6
+    uploads = [at for at, request in enumerate(relay.requests) if request.startswith("PUT /backups/site/wal/")]
+    assert statistics.median(later - earlier for earlier, later in pairwise(uploads)) == 1, relay.requests

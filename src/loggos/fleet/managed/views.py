@@ -97,12 +97,13 @@ class DatabaseView(msgspec.Struct, frozen=True):
     has_archive: bool = True
     upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
     is_rotating: bool = False  # its former credentials may still work
+    suspended: tuple[str, ...] = ()  # for a restored copy: what was turned off, and how to turn it on
 
     @property
     def notices(self) -> tuple[str, ...]:
         """The sentences that an owner should read, apart from failures."""
         rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress." * self.is_rotating
-        return tuple(filter(None, (*self.waiting, *self.warnings, self.upgrade, rotation, self.unchecked)))
+        return tuple(filter(None, (*self.waiting, *self.warnings, *self.suspended, self.upgrade, rotation, self.unchecked)))
 
     @property
     def primary(self) -> InstanceView | None:

@@ -9,7 +9,6 @@ Barman is licensed under the GPL, so it is run and never imported.
 
 from __future__ import annotations
 
-import gzip
 import math
 import os
 import re
@@ -17,8 +16,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
-import zlib
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from functools import partial
@@ -28,17 +26,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from loggos.fleet.postgres.programs import DatabaseError
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
 
 ARCHIVE_TIMEOUT_S: Final = 45  # the longest that a commit waits for its WAL segment to be closed
 READ_TIMEOUT_S: Final = 30
 FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
 FETCH_AHEAD: Final = 16
 SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
-_WAL_FILE: Final = re.compile(r"/([0-9A-F]{24}|[0-9A-F]{8}\.history)\.gz$")
-FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")  # in a history: an ancestor, and the LSN at which it ends
-SEGMENT_BYTES: Final = 16 << 20
-_SEGMENT_HEADER_BYTES: Final = 40
-_SEGMENTS_PER_LOG: Final = 256
 _SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")  # a gzip file ends with the length of its content
 _FRAME_BYTES_MAX: Final = 80_000  # of Snappy's framing format
 _MANIFEST: Final = "contents.json"
@@ -87,6 +81,15 @@ class Contents:
         self._read = read
         self._verified = set() if verified is None else verified
 
+    def generations(self) -> list[int]:
+        """Return the generations that have stored anything, in order."""
+        folders = {key.partition("/")[0] for key in self.sizes}
+        return sorted(int(name) for name in folders if name.isdecimal())
+
+    def of(self, generation: int) -> Contents:
+        """Return the objects of one generation."""
+        return Contents({key: size for key, size in self.sizes.items() if key.startswith(f"{generation}/")}, self._read)
+
     def backups(self) -> list[BaseBackup]:
         """Return all base backups, also those that were never finished, the oldest first."""
         return [self._backup(key) for key in sorted(self.sizes) if key.endswith("/backup.info")]
@@ -96,18 +99,22 @@ class Contents:
         whole = [backup for backup in self.backups() if backup.end_ms and not backup.defect]
         return bool(whole) and self.has_wal_from(whole[-1]) and reaches(self.sizes, lsn)
 
+    def wal_from(self, backup: BaseBackup) -> list[str]:
+        """Return the segments and histories that follow a base backup without a gap, or nothing if they end within it."""
+        prefix = f"{backup.generation}/"
+        keys = {key.removeprefix(prefix) for key in self.sizes if key.startswith(prefix)}
+        path = replay_path(keys, backup.first_segment, lambda key: self._read(prefix + key, 0))
+        starts_there = path[:1] == [backup.first_segment]  # not if a deposed primary has taken it after the fork
+        return path if starts_there and path[-1] >= backup.last_segment else []
+
     def has_wal_from(self, backup: BaseBackup) -> bool:
-        """Return whether one generation's WAL leads from a base backup to the newest segment."""
+        """Return whether one generation's WAL leads from a base backup to the newest segment, and each segment is whole."""
         keys = wal_keys(self.sizes)
         self._verified &= self.sizes.items()
-        needed = [name for name in keys if name.isalnum() and name >= backup.first_segment]
-        files = {name for name in needed if self._is_whole_segment(keys[name])} | {name for name in keys if not name.isalnum()}
-        if not needed or max(needed) not in files or max(needed) < backup.last_segment:
+        segments = list(filter(str.isalnum, self.wal_from(backup)))
+        if not segments or segments[-1] != max(filter(str.isalnum, keys)):
             return False
-        try:
-            return not has_gap(files, backup.first_segment, lambda name: gzip.decompress(self._read(keys[name], 0)))
-        except (EOFError, gzip.BadGzipFile, zlib.error):
-            return False
+        return all(self._is_whole_segment(keys[name]) for name in segments)
 
     def _tail(self, key: str, length: int) -> bytes:
         return self._read(key, max(self.sizes[key] - length, 0)) if self.sizes[key] else b""
@@ -196,29 +203,26 @@ class Archive:
             sizes = {key.removeprefix(folder): size for key, size in self._keys(s3, folder).items() if ".tar" in key}
             s3.put_object(Bucket=self.bucket, Key=folder + _MANIFEST, Body=msgspec.json.encode(_Manifest(sizes, damage)))
 
-    def abandon(self, generation: int) -> None:
-        """Delete the base backups of a generation that was never founded, so that no recovery chooses it."""
+    def abandon(self, generations: Container[int]) -> None:
+        """Delete the base backups of generations that were never founded, so that no restore to their time chooses them."""
         with self._client() as s3:
-            self._delete(s3, f"{generation}/base/")
+            for generation in self._generations(s3):
+                if generation in generations:
+                    self._delete(s3, f"{generation}/base/")
 
     def download(self, backup: BaseBackup, directory: Path) -> None:
         """Unpack a base backup into an empty directory."""
         self._run(self._barman("restore", backup.generation, backup.id, str(directory)), {})
 
-    def backups(self) -> list[BaseBackup]:
-        """Return the complete base backups of all generations, the oldest first."""
-        return [backup for backup in self._catalog() if backup.end_ms]
+    def backups(self, founded: float = math.inf) -> list[BaseBackup]:
+        """Return the complete base backups of all generations up to `founded`, the oldest first."""
+        return [backup for backup in self._catalog() if backup.end_ms and backup.generation <= founded]
 
-    def sources(self) -> list[BaseBackup]:
-        """Return the base backups for a recovery. One that is not sound is left out if WAL bridges it from one that is."""
-        chosen: list[BaseBackup] = []
-        for backup in self.backups():
-            if not backup.is_sound and chosen and chosen[-1].generation == backup.generation:
-                with self._client() as s3:
-                    if self._contents(s3, f"{backup.generation}/").has_wal_from(chosen[-1]):
-                        continue
-            chosen.append(backup)
-        return chosen
+    @contextmanager
+    def contents(self) -> Iterator[Contents]:
+        """Yield the objects of all generations, which can be read until the block ends."""
+        with self._client() as s3:
+            yield self._contents(s3, "")
 
     def segments(self, generation: int) -> list[str]:
         """Return the names of a generation's complete WAL segments, in order."""
@@ -226,7 +230,7 @@ class Archive:
 
     def prune(self, generation: int, since_ms: int) -> None:
         """Delete what no recovery to a time from `since_ms` on needs. `generation` is the caller's, which takes no backup."""
-        catalog = self._catalog()
+        catalog = [backup for backup in self._catalog() if backup.generation <= generation]
         kept = needed_backups([backup for backup in catalog if backup.end_ms], since_ms)
         generations = {backup.generation for backup in kept}
         if generation not in generations:
@@ -340,47 +344,8 @@ def parse_backup(key: str, info: bytes) -> BaseBackup:
     return BaseBackup(int(generation), name)
 
 
-def wal_keys(keys: Collection[str]) -> dict[str, str]:
-    """Return the keys of the segments and histories among `keys`, by PostgreSQL's names."""
-    return {found[1]: key for key in keys if (found := _WAL_FILE.search(key))}
-
-
-def reaches(keys: Collection[str], lsn: int) -> bool:
-    """Return whether the newest segment among a generation's objects has the last record before `lsn`, or is a later one.
-
-    A clean shutdown archives everything but its own checkpoint, which is the first record of the next segment.
-    """
-    newest = max(filter(str.isalnum, wal_keys(keys)), default="")
-    return bool(newest) and lsn <= (position(newest) + 1) * SEGMENT_BYTES + _SEGMENT_HEADER_BYTES
-
-
 def needed_backups(backups: Sequence[BaseBackup], since_ms: int) -> Sequence[BaseBackup]:
     """Return the backups from the last whole one that had ended by `since_ms` on, and the last one from before any damage."""
     first = max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms and not backup.defect), default=0)
     sound = [backup for backup in backups[: first + 1] if backup.is_sound]
     return [*sound[-1:], *(backup for backup in backups[first:] if backup not in sound)]
-
-
-def position(segment: str) -> int:
-    """Return the number of a segment, whatever its timeline."""
-    return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
-
-
-def has_gap(files: Collection[str], first: str, read: Callable[[str], bytes]) -> bool:
-    """Return whether a replay from the segment `first` would miss the newest one. `read` returns a history file's text."""
-    segments = set(filter(str.isalnum, files))
-    newest = max([first, *segments])
-    timeline = int(first[:8], 16)
-    histories = [f"{each + 1:08X}.history" for each in range(timeline, int(newest[:8], 16))]
-    # After a crash, Patroni clears the queue of files to archive. PostgreSQL queues the segments again, but no history.
-    if any(name not in files for name in histories):
-        return True
-    # The segment of a fork belongs to the later timeline. A deposed primary may archive its own, and further ones.
-    forks = FORK.findall(read(histories[-1])) if histories else ()
-    ends = {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(offset, 16) // SEGMENT_BYTES for parent, log, offset in forks}
-    ends[int(newest[:8], 16)] = position(newest) + 1
-    if ends.get(timeline, 0) <= position(first):
-        return True
-    archived = {(int(name[:8], 16), position(name)) for name in segments}
-    positions = range(position(first), position(newest) + 1)
-    return any((min(each for each, end in ends.items() if at < end), at) not in archived for at in positions)

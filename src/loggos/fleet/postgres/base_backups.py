@@ -13,11 +13,12 @@ from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
 from loggos.fleet.managed.archive_status import ArchiveStatus, utc_text
-from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup
+from loggos.fleet.postgres.archive import Archive, BaseBackup
 from loggos.fleet.postgres.damage import NAMED_MAX, damaged_files
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.rules import RETENTION_DAYS
+from loggos.fleet.postgres.wal import SEGMENT_BYTES
 
 DAY_MS: Final = 86_400_000  # between base backups
 STATUS_S: Final = 15
@@ -73,17 +74,17 @@ class BaseBackups:
         archive = self._archive
         generation = int(self._instance.scope)
         try:
-            backups = archive.backups()
+            backups = archive.backups(generation)
             self._catalog = replace(status_of(backups), failure=self._catalog.failure)
             if self._needs_backup(self._newest(backups), now_ms, wanted_ms):
                 archive.back_up(generation, self._instance.server.libpq("postgres"))
-                backups = archive.backups()
+                backups = archive.backups(generation)
             self._served_ms = wanted_ms
             if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
                 archive.record(newest, ", ".join(damaged_files(self._instance)[:NAMED_MAX]))
                 self._checked_ms = now_ms
             archive.prune(generation, now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS)
-            self._catalog = status_of(archive.backups())
+            self._catalog = status_of(archive.backups(generation))
         except (DatabaseError, OSError) as error:
             logger.warning("base backups: %s", error)
             if not self._catalog.failure:  # Its node may only be restarting.

@@ -13,17 +13,20 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.managed.archive_status import STATUS_ZNODE
+from loggos.fleet.managed.archive_status import STATUS_ZNODE, utc_text
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.base_backups import status_of
 from loggos.fleet.postgres.configuration import tunable_settings
-from loggos.fleet.postgres.generations import Generation, Generations
+from loggos.fleet.postgres.copies import suspend_activities
+from loggos.fleet.postgres.generation_record import Generation
+from loggos.fleet.postgres.generations import Generations
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.logins import verifier
 from loggos.fleet.postgres.modules import create_extensions, module_warnings, modules_of, with_installed_modules
-from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE, archive_bucket
+from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, SUSPENDED_ZNODE, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.recovery import recover, running
+from loggos.fleet.postgres.recovery_plan import plan_recovery
 from loggos.fleet.postgres.roles import reconcile, reconcile_internal
 
 if TYPE_CHECKING:
@@ -58,13 +61,17 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
         is_recovered = generation.number > 1 or instance.postgres.restore_from
         return replace(instance, added_modules=()) if is_recovered else instance
     instance = _fill(instance, generation, archive, staging)
+    if generation.founded:
+        archive.abandon(range(generation.founded + 1, generation.number))
+    elif generation.is_copy:
+        _suspend(instance, staging, publish)
     failures = first_backup(instance, archive, staging)
     if not zookeeper.retry(generations.hold, generation.number):
         raise DatabaseError("another replica has created the database meanwhile")
     staging.rename(instance.data)
     _sync(instance.volume)
     publish(WARNINGS_ZNODE, module_warnings(instance, failures))
-    publish(STATUS_ZNODE, status_of(archive.backups()))
+    publish(STATUS_ZNODE, status_of(archive.backups(generation.number)))
     return instance
 
 
@@ -94,13 +101,13 @@ def write_label(instance: Instance, generation: int) -> None:
 
 def _fill(instance: Instance, generation: Generation, archive: Archive, directory: Path) -> Instance:
     """Recover from the database's archive or its source's. Run initdb only if it has never had any data."""
-    backups = archive.sources()
     postgres = instance.postgres
-    if backups and backups[-1].generation >= generation.founded:
-        return recover(replace(instance, added_modules=()), archive, backups, directory, 0)
+    with archive.contents() as contents:
+        plan = plan_recovery(contents, generation.founded)
+    if plan.backups:
+        return recover(replace(instance, added_modules=()), archive, plan, directory, 0)
     if postgres.restore_from and not generation.founded:
-        source = Archive(archive_bucket(postgres.restore_from))
-        return recover(replace(instance, added_modules=()), source, source.sources(), directory, postgres.restore_ms)
+        return _restore_source(replace(instance, added_modules=()), directory)
     if generation.founded:
         raise DatabaseError(
             f"no volume has the data, and /{archive.bucket}/{generation.founded} has no base backup: bring that folder back "
@@ -111,6 +118,27 @@ def _fill(instance: Instance, generation: Generation, archive: Archive, director
     instance = checked(replace(instance, added_modules=modules_of(instance.postgres)))
     initialize(instance, directory)
     return instance
+
+
+def _restore_source(instance: Instance, directory: Path) -> Instance:
+    source = Archive(archive_bucket(instance.postgres.restore_from))
+    until_ms = instance.postgres.restore_ms
+    with source.contents() as contents:
+        plan = plan_recovery(contents, instance.source_generation, until_ms)
+    if plan.backups:
+        return recover(instance, source, plan, directory, until_ms)
+    if until_ms:
+        raise DatabaseError(f"/{source.bucket} has no base backup from before {utc_text(until_ms)}: choose a later time")
+    raise DatabaseError(f"/{source.bucket} has no base backup that leads to its last commit: give an earlier --time")
+
+
+def _suspend(instance: Instance, directory: Path, publish: Callable[[str, object], None]) -> None:
+    """Keep a copy from acting in its original's place, before any base backup has it."""
+    set_passwords(instance, directory)
+    with running(instance, directory, {}):
+        notices = suspend_activities(instance.server, instance.name)
+    if notices:  # An interrupted attempt may have turned them off, and published that.
+        publish(SUSPENDED_ZNODE, notices)
 
 
 def checked(instance: Instance) -> Instance:

@@ -21,6 +21,7 @@ import msgspec
 from kazoo.exceptions import BadVersionError, NoNodeError
 from msgspec.structs import replace
 
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, Generation
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.programs import DatabaseError
 
@@ -32,15 +33,6 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.5
 
 logger = logging.getLogger("loggos.fleet.postgres")
-
-
-class Generation(msgspec.Struct, frozen=True):
-    """A database's latest generation."""
-
-    number: int = 0
-    holders: tuple[int, ...] = ()  # ids of volumes
-    founded: int = 0  # the latest generation that may have accepted commits
-    is_copy: bool = False  # so it must not start empty, even if an apply interrupts its restore
 
 
 class SyncRecord(msgspec.Struct, frozen=True):
@@ -76,7 +68,7 @@ class Generations:
         self._zookeeper = zookeeper
         self._name = instance.name
         self._namespace = instance.namespace
-        self._path = f"{instance.namespace}/generation"
+        self._path = f"{instance.namespace}/{GENERATION_ZNODE}"
         self._own = instance.volume_id
         self._volumes = instance.volume_ids
         self._left_over = instance.left_over

@@ -30,6 +30,7 @@ class Instance(msgspec.Struct, frozen=True):
     left_over: dict[int, int] = {}  # the replica of each of these volumes that the database has too few replicas to use
     added_modules: tuple[str, ...] = ()  # those that the database has not run with yet (modules.py)
     is_first_rollout: bool = False  # so no earlier revision could take over if this one fails
+    source_generation: int = 0  # the founded generation of the database of which this is a copy
     version: int = 0  # the launcher determines this and the rest
     scope: str = "1"
     missing_modules: tuple[str, ...] = ()

@@ -16,6 +16,7 @@ from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.postgres import names
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.sessions import complete_session
 from loggos.fleet.runner.layout import Layout
@@ -70,6 +71,13 @@ class DatabaseStep:
             return int(await self._read_znode(f"{names.namespace_of(name)}/{names.VERSION_ZNODE}") or 0)
         except ApiError as error:
             raise LaunchError(f"the major version of {name} is unknown: {error}", is_passing=True) from None
+
+    async def _founded(self, name: str) -> int:
+        """Return the generation that takes a database's commits, which the task of its copy may not read. Raises LaunchError."""
+        try:
+            return founded_generation(await self._read_znode(f"{names.namespace_of(name)}/{GENERATION_ZNODE}"))
+        except ApiError as error:
+            raise LaunchError(f"the generation of {name} is unknown: {error}", is_passing=True) from None
 
     async def credentials(self, name: str) -> Credentials:
         """Return a database's credentials, which the first call in the cluster generates. Raises LaunchError."""
@@ -139,6 +147,7 @@ class DatabaseStep:
             left_over={each.id: each.replica for each in volumes if each.replica >= workload.replicas},
             added_modules=tuple(name for name in modules_of(spec.postgres) if name not in proven),
             is_first_rollout=stable is None,
+            source_generation=await self._founded(spec.postgres.restore_from) if spec.postgres.restore_from else 0,
             is_secured=bool(self._keys()),
         )
         files = {

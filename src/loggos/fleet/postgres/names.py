@@ -15,9 +15,11 @@ KEEPER: Final = "loggos"  # a second superuser, which can sign in only through a
 API_USER: Final = "patroni"
 API_PORT: Final = "patroni"
 VOLUME: Final = "data"
+NAMESPACES: Final = "/loggos/postgres"  # the parent of each database's namespace
 # Znodes below a database's namespace.
 VERSION_ZNODE: Final = "version"  # the major version of its data
 WARNINGS_ZNODE: Final = "warnings"  # a JSON list with a sentence for each module that its primary runs without
+SUSPENDED_ZNODE: Final = "suspended"  # a JSON list with a notice for each activity that its restore has turned off (copies.py)
 # Files in an instance's $LOGGOS_SECRETS.
 INSTANCE_FILE: Final = ".instance.json"
 CERTIFICATE_FILE: Final = ".instance.pem"
@@ -39,7 +41,7 @@ def authority_file(database: str) -> str:
 
 def namespace_of(database: str) -> str:
     """Return the znode below which a database's instances keep their state."""
-    return f"/loggos/postgres/{database}"
+    return f"{NAMESPACES}/{database}"
 
 
 def member_name(replica: int) -> str:

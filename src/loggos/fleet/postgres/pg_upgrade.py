@@ -102,8 +102,9 @@ def _options(folder: Path) -> str:
 @contextmanager
 def _serving(programs: Path, data: Path, folder: Path, variables: Mapping[str, str]) -> Iterator[None]:
     log = folder / "server.log"
+    options = f"{_options(folder)} -c max_worker_processes=0"  # so that no scheduled job runs in data that may be discarded
     try:
-        run([programs / "pg_ctl", "start", "-D", data, "-l", log, "-o", _options(folder)], env=variables)
+        run([programs / "pg_ctl", "start", "-D", data, "-l", log, "-o", options], env=variables)
     except DatabaseError as error:
         reason = last_error(log.read_text(errors="replace")) if log.exists() else error
         raise DatabaseError(f"PostgreSQL does not start: {reason}") from None

@@ -13,7 +13,7 @@ from typing import Final
 
 import psutil
 
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.fleet.postgres.wal import SEGMENT_BYTES
 
 _LOCK_FILE: Final = "postmaster.pid"
 _RECOVERY_TITLE: Final = re.compile(r"postgres: .*startup +(waiting for|recovering) ([0-9A-F]{24})")

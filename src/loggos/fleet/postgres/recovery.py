@@ -12,7 +12,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
@@ -21,12 +21,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from loggos.fleet.managed.archive_status import utc_text
-from loggos.fleet.postgres.archive import SEGMENT_BYTES, SPOOL, Archive, BaseBackup, last_error
+from loggos.fleet.postgres.archive import SPOOL, Archive, BaseBackup, last_error
 from loggos.fleet.postgres.configuration import parameters
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import with_installed_modules
 from loggos.fleet.postgres.names import SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError
+from loggos.fleet.postgres.recovery_plan import RecoveryPlan
+from loggos.fleet.postgres.wal import SEGMENT_BYTES
 
 _LOG: Final = Path("staging.log")  # in the task's working directory
 _LOG_LINES: Final = 20  # of it are copied into the task's log
@@ -53,21 +55,18 @@ def _log_progress(step: str, done_bytes: int, total_bytes: int) -> None:
     logger.warning("%s: %d of %d MiB", step, done_bytes >> 20, total_bytes >> 20)  # `loggos db restore` shows these lines
 
 
-def recover(instance: Instance, archive: Archive, backups: Sequence[BaseBackup], directory: Path, until_ms: int) -> Instance:
+def recover(instance: Instance, archive: Archive, plan: RecoveryPlan, directory: Path, until_ms: int) -> Instance:
     """Leave a stopped primary with the commits up to `until_ms`, or with all for 0, and return the instance with its version.
 
-    Raises DatabaseError.
+    The plan must have a base backup. Raises DatabaseError.
     """
-    usable = [backup for backup in backups if not until_ms or backup.end_ms <= until_ms]
-    if not usable:
-        raise DatabaseError(f"/{archive.bucket} has no base backup from before {utc_text(until_ms)}: choose a later time")
-    # The newest one may be damaged, or a deposed primary may have finished it. An earlier generation would lack commits.
-    if len(usable) > 1 and usable[-2].generation == usable[-1].generation:
+    *earlier_choices, last_choice = plan.backups
+    for backup in earlier_choices:
         try:
-            return recover_from(instance, archive, usable[-1], directory, until_ms)
+            return recover_from(instance, archive, backup, directory, until_ms)
         except DatabaseError as error:
-            logger.warning("cannot recover from base backup %s: %s", usable.pop().id, error)
-    return recover_from(instance, archive, usable[-1], directory, until_ms)
+            logger.warning("cannot recover from base backup %s: %s", backup.id, error)
+    return recover_from(instance, archive, last_choice, directory, until_ms)
 
 
 def recover_from(
@@ -210,8 +209,8 @@ def running(instance: Instance, directory: Path, settings: dict[str, str]) -> It
         rules.flush()
         own = {"listen_addresses": instance.server.host, "port": str(instance.server.port), "hba_file": rules.name}
         readable = {"lc_messages": "C", "log_destination": "stderr", "logging_collector": "off", "log_min_messages": "warning"}
-        # A subscription must not consume changes on behalf of a directory that may still be discarded.
-        quiet = {"max_logical_replication_workers": "0", "log_timezone": "UTC"}
+        # No subscription or scheduled job may act on behalf of a directory that may still be discarded, or is a copy.
+        quiet = {"max_logical_replication_workers": "0", "max_worker_processes": "0", "log_timezone": "UTC"}
         options = [f"--{name}={value}" for name, value in (parameters(instance) | own | readable | quiet | settings).items()]
         server = subprocess.Popen([instance.bin / "postgres", "-D", directory, *options], stdout=log, stderr=log)
         try:

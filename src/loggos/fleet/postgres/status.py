@@ -17,7 +17,7 @@ from loggos.base.sizes import format_size
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
 from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
-from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
+from loggos.fleet.postgres.names import SUSPENDED_ZNODE, WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
 from loggos.fleet.rules.managed_parts import Trouble, Znodes
 from loggos.fleet.rules.volumes import why_waiting
@@ -104,6 +104,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
         waiting=tuple(why_waiting(fleet, workload)),
         warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
+        suspended=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{SUSPENDED_ZNODE}", list))),
         upgrade=_decoded(tree, f"{namespace_of(name)}/{UPGRADE_ZNODE}", Upgrade).within(volumes).notice(name),
     )
     state = _state(found, workload, scope, wall_ms)

@@ -24,7 +24,8 @@ from loggos.fleet.postgres import pg_upgrade
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.bootstrap import checked, first_backup, write_label
 from loggos.fleet.postgres.configuration import LOOP_S, tunable_settings
-from loggos.fleet.postgres.generations import Generation, SyncRecord
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, Generation
+from loggos.fleet.postgres.generations import SyncRecord
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.leases import end_leases
 from loggos.fleet.postgres.modules import modules_of
@@ -191,6 +192,8 @@ class Upgrader:
         self._await_others(record)
         number = max(record.generation, record.next_generation, self._archive.last_generation()) + 1
         self._advance(WORKING, next_generation=number, saved_ms=_now_ms())
+        self._require_generation(record)  # so no recovery has taken one of the numbers below this one
+        self._archive.abandon(range(record.generation + 1, number))
         instance = checked(replace(self._instance, version=record.target, scope=str(number), added_modules=()))
         shutil.rmtree(self._later, ignore_errors=True)
         if record.is_revert:
@@ -222,20 +225,25 @@ class Upgrader:
         if any(self._instance.data.glob("pg_wal/archive_status/*.ready")):
             raise DatabaseError("its last WAL was not archived")
 
+    def _require_generation(self, record: Upgrade) -> int:
+        """Return the version of the generation's znode. Raises DatabaseError if another generation has begun."""
+        data, status = self._zookeeper.get(f"{self._instance.namespace}/{GENERATION_ZNODE}")
+        if msgspec.json.decode(data, type=Generation).number != record.generation:
+            raise DatabaseError("the database was recovered from its archive meanwhile")
+        return int(status.version)
+
     def _commit(self) -> None:
         namespace = self._instance.namespace
         record, version = self._read()
-        generation, status = self._zookeeper.get(f"{namespace}/generation")
         if record.started_ms != self._attempt_ms or record.phase != WORKING:
             raise DatabaseError("the other replicas have given it up")
-        if msgspec.json.decode(generation, type=Generation).number != record.generation:
-            raise DatabaseError("the database was recovered from its archive meanwhile")
+        generation_version = self._require_generation(record)
         way_back = None if record.is_revert else WayBack(record.source, self._own, record.paused_ms)
         founded = Generation(record.next_generation, (self._own,), record.next_generation)
         done = replace(record, phase=DONE, way_back=way_back, step="exchanging the data")
         transaction = self._zookeeper.transaction()
         transaction.set_data(self._path, msgspec.json.encode(done), version)
-        transaction.set_data(f"{namespace}/generation", msgspec.json.encode(founded), status.version)
+        transaction.set_data(f"{namespace}/{GENERATION_ZNODE}", msgspec.json.encode(founded), generation_version)
         transaction.set_data(f"{namespace}/{VERSION_ZNODE}", b"%d\n" % record.target)
         if any(isinstance(result, Exception) for result in transaction.commit()):
             self._commit()  # One of the znodes has changed.
@@ -262,7 +270,7 @@ class Upgrader:
         if record.way_back is None or record.way_back.volume != self._own:
             shutil.rmtree(self._earlier, ignore_errors=True)
         if record.phase == FAILED and scope == record.generation < record.next_generation != self._abandoned:
-            self._archive.abandon(record.next_generation)
+            self._archive.abandon([record.next_generation])
             self._abandoned = record.next_generation
 
     def _attempt(self, step: Callable[[Upgrade], None], record: Upgrade) -> None:

@@ -72,6 +72,17 @@ class Repository(Store):
         if self._key_for_writing() is None:
             self.check_passphrase()
 
+    @property
+    def key_id(self) -> bytes:
+        """The public id of the key with which it writes, or nothing if it is not encrypted."""
+        key = self._key_for_writing()
+        return key.id if key else b""
+
+    def use_key(self, key_id: bytes) -> None:
+        """Write with the `key_id` that this passphrase has had in this store, which spares the requests that find it."""
+        if self._keyring is not None:
+            self._key = self._keyring.find(key_id)
+
     def _key_for_writing(self) -> Key | None:
         if self._key is None and self._keyring is not None:
             self._key = repository_keys.key_for_writing(self, self._keyring)

@@ -15,9 +15,11 @@ from loggos.base.errors import InputError, LoggosError, NotReadyError
 from loggos.fleet.agent.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, STATUS_ZNODE, ArchiveStatus, utc_text
-from loggos.fleet.postgres.archive import Contents, reaches
+from loggos.fleet.postgres.archive import Contents
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.postgres.wal import reaches
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.specs.workloads import WorkloadSpec, scoped
 from loggos.fleet.state.table_rows import VolumeState
@@ -169,9 +171,7 @@ class ArchiveApi:
             await self.flush(name, patience_s)
 
     async def _founded(self, name: str) -> int:
-        from loggos.fleet.postgres.generations import Generation
-
-        return msgspec.json.decode(await published(self._agent, name, "generation") or b"{}", type=Generation).founded
+        return founded_generation(await published(self._agent, name, GENERATION_ZNODE))
 
     async def _check_stopped(self, name: str) -> None:
         """Compare the archive with the primary's last LSN, which Patroni records in each loop and at shutdown."""

@@ -22,12 +22,11 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.base.sizes import format_size
 from loggos.client.fleet.api import FleetClient
-from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.fleet.machine.state_machine import FleetStateMachine
-from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
-from loggos.fleet.postgres.archive import FETCH_AHEAD, SEGMENT_BYTES, BaseBackup, parse_backup
+from loggos.fleet.postgres.archive import FETCH_AHEAD, BaseBackup, Contents
 from loggos.fleet.postgres.drill_task import READY, Message, Report, Request
-from loggos.fleet.postgres.names import archive_bucket, namespace_of
+from loggos.fleet.postgres.names import archive_bucket
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, wal_keys
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.operations.backup.drills import Drill, drilled_databases
@@ -100,9 +99,7 @@ class BackupDrills:
         archive = stored_archives(self._repository, self.manifest, with_tail=self.is_newest).get(archive_bucket(spec.name))
         if archive is None:
             raise BackupError("the backup lacks its archive")
-        znodes = self._reader.load(CoordinationStateMachine()).tree.nodes
-        flushed = znodes.get(f"{namespace_of(spec.name)}/{FLUSHED_ZNODE}".encode())
-        base, keys = needed_objects(archive, (flushed.data or b"").decode() if flushed else "")
+        base, keys = needed_objects(archive.contents, archive.generation, archive.flushed)
         fs = LoggosFileSystem(fleet.cluster, profile=fleet.profile or False)
         _require_room(fs, sum(archive.sizes[key] for key in keys))
         disk_bytes = base.size_bytes + 2 * FETCH_AHEAD * SEGMENT_BYTES  # for the WAL that is fetched and replayed
@@ -128,24 +125,22 @@ class BackupDrills:
         return report if report.error else replace(report, recovery_ms=copy_ms + report.recovery_ms)
 
 
-def needed_objects(archive: StoredArchive, flushed: str) -> tuple[BaseBackup, list[str]]:
-    """Return the newest base backup, and the keys of all that its recovery reads. Raises BackupError.
+def needed_objects(contents: Contents, generation: int, flushed: str) -> tuple[BaseBackup, list[str]]:
+    """Return a generation's newest base backup, and the keys of all that its recovery reads. Raises BackupError.
 
     `flushed` has the generation and the WAL segment that the database had completed when the backup began, or is empty.
     """
-    infos = (key for key in archive.sizes if key.endswith("/backup.info"))
-    backups = sorted(each for key in infos if (each := parse_backup(key, b"".join(archive.read(key)))).end_ms)
+    own = contents.of(generation)
+    backups = [backup for backup in own.backups() if backup.end_ms]
     if not backups:
         raise BackupError("its archive has no complete base backup")
     base = backups[-1]
-    wal = {key: key.rpartition("/")[2].removesuffix(".gz") for key in archive.sizes if key.startswith(f"{base.generation}/wals/")}
-    generation, _, segment = flushed.partition(" ")
-    if flushed and int(generation) > base.generation:
-        raise BackupError(f"its archive has no complete base backup of generation {generation}")
+    wal = {key: name for name, key in wal_keys(own.sizes).items()}
+    flushed_generation, _, segment = flushed.partition(" ")
     end = max((name[8:] for name in wal.values() if name.isalnum()), default="")  # on any timeline
-    if flushed and int(generation) == base.generation and segment[8:] > end:
+    if flushed_generation == str(generation) and segment[8:] > end:
         raise BackupError(f"the archive ends too early, because the WAL segment {segment} is missing")
-    keys = [key for key in archive.sizes if key.startswith(f"{base.generation}/base/{base.id}/")]
+    keys = [key for key in own.sizes if key.startswith(f"{generation}/base/{base.id}/")]
     if any(key.rpartition("/")[2][0].isdigit() for key in keys):  # Barman would unpack those where the live ones are.
         raise _UnfinishedError("it has a tablespace, which a drill cannot restore without touching the original")
     return base, keys + [key for key, name in wal.items() if not name.isalnum() or name >= base.first_segment]

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
+from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.files.namespace.inodes import Directory, File
 from loggos.files.namespace.tree import InodeTree
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
-from loggos.fleet.postgres.names import archive_bucket
+from loggos.fleet.postgres.archive import Contents
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
+from loggos.fleet.postgres.names import NAMESPACES, archive_bucket, namespace_of
+from loggos.fleet.postgres.recovery_plan import RecoveryPlan, choose_generation, plan_recovery
+from loggos.fleet.postgres.wal import key_of, wal_keys
 from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
@@ -21,7 +27,6 @@ from loggos.operations.backup.tail import TailFile, tail_files
 from loggos.operations.backup.transfers import in_order
 from loggos.operations.backup.verify_and_prune import Progress, Verifier, no_progress
 from loggos.operations.offsite import status
-from loggos.operations.offsite.replay import Read, first_segments, key_of, recovery_path, segments_in
 from loggos.operations.offsite.survey import DRILL_PREFIX, buckets_in
 from loggos.operations.partial_restore.files import BackedUpFiles
 from loggos.operations.partial_restore.source import BackupReader
@@ -64,16 +69,43 @@ class _Files(BackedUpFiles):
         return self._machine.tree
 
 
+class _Record(NamedTuple):
+    """What a backup's znodes say about a database. `flushed` is the text of FLUSHED_ZNODE."""
+
+    database: str
+    founded: int = 0
+    flushed: str = ""
+
+
+def _records(backup: BackupReader) -> dict[str, _Record]:
+    """Return the record of each database, by the bucket of its archive."""
+    znodes = backup.load(CoordinationStateMachine()).tree.nodes
+
+    def data(name: str, znode: str) -> bytes:
+        found = znodes.get(f"{namespace_of(name)}/{znode}".encode())
+        return (found.data or b"") if found else b""
+
+    parent = znodes.get(NAMESPACES.encode())
+    children = parent.children if parent else None
+    names = [path.rpartition(b"/")[2].decode() for path in children or ()]
+    return {
+        archive_bucket(name): _Record(name, founded_generation(data(name, GENERATION_ZNODE)), data(name, FLUSHED_ZNODE).decode())
+        for name in names
+    }
+
+
 class StoredArchive:
     """A database's archive in a backup. `sizes` has the keys of its files, without those of the tail.
 
     Once `tail` has ended, a recovery reaches `last_segment` of `generation` and about the time `until_ms`. `gap` says why it
-    does not reach what the store has beyond that.
+    does not reach what the store has beyond that, and `obstacle` why it cannot succeed at all.
     """
 
-    def __init__(self, files: BackedUpFiles, repository: Repository, bucket: str, database: str) -> None:
-        self.database = database
+    def __init__(self, files: BackedUpFiles, repository: Repository, bucket: str, record: _Record) -> None:
+        self.database = record.database
+        self.flushed = record.flushed
         self.gap = ""
+        self.obstacle = ""
         self.last_segment = ""
         self.until_ms = 0
         self.following: dict[TailFile, int] = {}
@@ -83,17 +115,14 @@ class StoredArchive:
         found = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
         self.inodes = {key: node for key, node in found.items() if isinstance(node, File)}
         self.sizes = {key: node.length for key, node in self.inodes.items()}
+        self.contents = Contents(self.sizes, self._read_from)
+        self.generation = choose_generation(self.contents, record.founded)
         folders = {int(key): node.id for key, node in found.items() if key.isdecimal() and isinstance(node, Directory)}
-        self.folders = set(folders.values())
-        has_base = (each for each in sorted(folders, reverse=True) if first_segments(self._keys(each), self._reader(each)))
-        self.generation = next(has_base, 0)
         self.folder = folders.get(self.generation, 0)
+        self.folders = {folder for generation, folder in folders.items() if generation <= self.generation}
 
-    def _keys(self, generation: int) -> set[str]:
-        return {key.partition("/")[2] for key in self.sizes if key.startswith(f"{generation}/")}
-
-    def _reader(self, generation: int) -> Read:
-        return lambda key: b"".join(self.read(f"{generation}/{key}"))
+    def _read_from(self, key: str, start: int) -> bytes:
+        return b"".join(self._files.read(self.inodes[key], start))
 
     def read(self, key: str) -> Iterator[bytes]:
         """Yield the content of one of the backup's files. Raises BackupError."""
@@ -109,36 +138,45 @@ class StoredArchive:
             return str(error)
         return STAMP.unpack_from(data)[0], data[STAMP.size :]
 
+    def _plan(self, segments: Iterable[str], histories: Mapping[str, bytes]) -> RecoveryPlan:
+        """Return the plan for the archive with these files of the tail. A plan does not read segments."""
+        added = dict.fromkeys([*segments, *histories], 0)
+        read = lambda key, start: histories[key][start:] if key in histories else self._read_from(key, start)
+        return plan_recovery(Contents(self.sizes | added, read), self.generation)
+
+    def _key(self, name: str) -> str:
+        return f"{self.generation}/{key_of(name)}"
+
     def tail(self) -> Iterator[tuple[str, bytes]]:
         """Yield the key and the content of each file that continues the WAL. Raises BackupError, but not for a gap."""
-        own = self._keys(self.generation)
-        later = {key: file for file in sorted(self.following) if (key := key_of(file.name)) not in own}
+        later = {key: file for file in sorted(self.following) if (key := self._key(file.name)) not in self.sizes}
         fetched = {key: self._fetch(file) for key, file in later.items() if not file.name.isalnum()}
         histories = {key: each[1] for key, each in fetched.items() if not isinstance(each, str)}
-        usable = own | (later.keys() - fetched.keys()) | histories.keys()
-        path = recovery_path(usable, lambda key: histories[key] if key in histories else self._reader(self.generation)(key))
-        files = [later[key] for name in path if (key := key_of(name)) in later]
+        plan = self._plan(later.keys() - fetched.keys(), histories)
+        self.obstacle = plan.obstacle
+        files = [later[key] for name in plan.wal if (key := self._key(name)) in later]
         contents = in_order(self._fetch, files, self.following.__getitem__)
         reason = next((each for each in fetched.values() if isinstance(each, str)), _MISSING)
         waiting = []  # A history without a segment of its timeline would end a recovery at the fork.
-        for name in path:
-            key = key_of(name)
+        for name in plan.wal:
+            key = self._key(name)
             until_ms = 0
             if key in later:
                 if isinstance(content := next(contents), str):
                     reason = content
                     break
                 until_ms = content[0]
-                waiting.append((f"{self.generation}/{key}", content[1]))
+                waiting.append((key, content[1]))
             elif name.isalnum():
                 # The time of archiving is later than the segment's last commit if the archiving was behind.
-                until_ms = self.known_ms.get(name) or self.inodes[f"{self.generation}/{key}"].modified_ms
+                until_ms = self.known_ms.get(name) or self.inodes[key].modified_ms
             if name.isalnum():
                 self.last_segment = name
                 self.until_ms = until_ms or self.until_ms
                 yield from waiting
                 waiting = []
-        if (newest := max(segments_in({*own, *later}), default="")) > self.last_segment:
+        stored = wal_keys([*self.contents.of(self.generation).sizes, *later])
+        if (newest := max(filter(str.isalnum, stored), default="")) > self.last_segment:
             self.gap = (
                 f"the WAL of {self.database} has a gap between {self.last_segment or 'its base backup'} and {newest}: {reason}"
             )
@@ -154,12 +192,12 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
     backup = BackupReader(repository, manifest)
     rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
     progresses = [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
-    names = {archive_bucket(name): name for each in progresses for name in each.databases}
     files = _Files(backup)
+    buckets = [bucket for bucket in buckets_in(files.tree) if not bucket.startswith(DRILL_PREFIX)]
+    known = _records(backup) if buckets else {}
     archives = {
-        bucket: StoredArchive(files, repository, bucket, names.get(bucket) or bucket.removeprefix(ARCHIVE_PREFIX))
-        for bucket in buckets_in(files.tree)
-        if not bucket.startswith(DRILL_PREFIX)
+        bucket: StoredArchive(files, repository, bucket, known.get(bucket) or _Record(bucket.removeprefix(ARCHIVE_PREFIX)))
+        for bucket in buckets
     }
     try:
         later = {file: size for file, size in tail_files(repository).items() if file.after >= manifest.name} if with_tail else {}

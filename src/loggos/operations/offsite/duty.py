@@ -34,6 +34,7 @@ _SHIP_PATIENCE_S: Final = 300.0
 _SAMPLES_MAX: Final = 1_200  # an hour of a busy database
 _LSN_AGE_MS: Final = 2_000  # Patroni records the primary's position once a second
 _IDLE_RECORD_MS: Final = 30_000  # between two records that an idle database is still safe
+_CHECK_STORE_S: Final = 300.0  # between two listings of the store, which providers charge for
 _NOT_DONE: Final = (AdminError, ConnectError, OutcomeUnknown)
 
 
@@ -87,11 +88,40 @@ def merged(progress: Progress, task: Task, report: Report) -> Progress:
         is_further = done.segment > present.segment or (task is Task.SHIP and done.segment == present.segment)
         if is_further:
             present = replace(present, segment=done.segment, gap_at=done.gap_at, safe_ms=max(done.safe_ms, present.safe_ms))
-        databases[name] = replace(present, revision=done.revision, chance=done.chance) if task is Task.INTERIM else present
+        if task is Task.INTERIM:
+            databases[name] = replace(present, revision=done.revision, chance=done.chance)
+        else:
+            databases[name] = replace(present, judged=done.judged, obstacle=done.obstacle)
     if report.error:
         return replace(progress, databases=databases)
     files = report.progress.files if task is Task.INTERIM else progress.files
     return replace(progress, databases=databases, files=files, rival=report.progress.rival)
+
+
+class StoreChecks:
+    """Decides when shipping also checks the store: at first, after trouble, and `interval_s` after a check if files followed."""
+
+    def __init__(self, interval_s: float) -> None:
+        self.key_id: bytes | None = None
+        self._interval_s = interval_s
+        self._checked_s = 0.0
+        self._has_unchecked_files = False
+
+    def is_due(self, now_s: float) -> bool:
+        """Return whether the store must be checked even if there is nothing to ship."""
+        return self._has_unchecked_files and now_s - self._checked_s >= self._interval_s
+
+    def begin(self, now_s: float) -> bool:
+        """Record that shipping begins, and return whether it checks the store."""
+        is_checking = self.key_id is None or now_s - self._checked_s >= self._interval_s
+        if is_checking:
+            self._checked_s = now_s
+        self._has_unchecked_files = not is_checking
+        return is_checking
+
+    def end(self, report: Report) -> None:
+        """Record how shipping has ended. A failure has no key, and another cluster may have changed it."""
+        self.key_id = None if report.progress.rival else report.key_id
 
 
 class _Worker:
@@ -109,6 +139,7 @@ class _Worker:
         self._changed_s = time.monotonic()
         self._settled_s = self._changed_s  # the last time at which no task was waiting for a node
         self._postponed_s: dict[Task, float] = {}
+        self._checks = StoreChecks(context.scaled(_CHECK_STORE_S))
 
     def serves(self, setting: Setting | None) -> bool:
         """Return whether `setting` still is this worker's schedule."""
@@ -150,6 +181,8 @@ class _Worker:
             self._adopt(progress, context.put(OFFSITE, self._setting.name, progress, self._version))
         for task in ended:
             del self.processes[task]
+        if Task.SHIP in ended:
+            self._checks.end(ended[Task.SHIP])
         for task in due:
             self.processes[task] = JobProcess(self._job(task))
 
@@ -172,6 +205,8 @@ class _Worker:
         context = self._context
         now_s = time.monotonic()
         due = due_tasks(survey, progress, self._schedule.location, now_ms, context.scaled(HOUR_MS))
+        if Task.SHIP not in due and Task.SHIP not in progress.failures and self._checks.is_due(now_s):
+            due.append(Task.SHIP)
         if not due:
             self._settled_s = now_s
         # A check may be a day old, so a node whose check has failed still does what no other node begins.
@@ -205,4 +240,7 @@ class _Worker:
         access = msgspec.json.decode(self._setting.secret, type=Access)
         admin = (context.admin.consoles, context.admin.profile, context.view.assignment.authorization)
         samples = {folder: dict(seen) for folder, seen in self._samples.items()}
-        return Job(task, self._schedule, access, self._stored, samples, *admin, context.config.security.secrets)
+        job = Job(task, self._schedule, access, self._stored, samples, *admin, context.config.security.secrets)
+        if task is not Task.SHIP or self._stored.rival or Task.SHIP in self._stored.failures:  # which another node may have found
+            return job
+        return replace(job, key_id=self._checks.key_id, checks_store=self._checks.begin(time.monotonic()))

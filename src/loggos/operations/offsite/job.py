@@ -30,6 +30,8 @@ class Job(msgspec.Struct, frozen=True):
     profile: Profile | None
     authorization: str
     secrets: str
+    key_id: bytes | None = None  # from an earlier `Report`, or None to ask the store
+    checks_store: bool = True  # for backups that have vanished, and for those of another cluster
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -38,6 +40,7 @@ class Report(msgspec.Struct, frozen=True):
     progress: Progress = msgspec.field(default_factory=Progress)
     error: str = ""
     is_postponed: bool = False  # The error is only that a prune is running.
+    key_id: bytes | None = None  # of the repository, after shipping that has succeeded
 
 
 class JobProcess:

@@ -14,14 +14,13 @@ from loggos.files.namespace.inodes import File
 from loggos.files.restore import write_block
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
+from loggos.fleet.postgres.wal import key_of, segments_in
 from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.store import StoreError
-from loggos.operations.backup.tail import is_interim
 from loggos.operations.backup.verify_and_prune import Progress
 from loggos.operations.offsite.archives import StoredArchive, read_archives
-from loggos.operations.offsite.replay import key_of, segments_in
 from loggos.operations.offsite.survey import buckets_in
 
 
@@ -49,21 +48,28 @@ class TailRestore:
     def _add(self, files: FilesStateMachine, directory: Path) -> None:
         archives, self.warnings = read_archives(self._repository, self._manifest, with_tail=self._with_tail)
         for bucket, archive in archives.items():
-            if not archive.generation:
-                continue
-            model = next(node for key, node in archive.inodes.items() if key.startswith(f"{archive.generation}/base/"))
-            done_bytes = 0
-            total_bytes = sum(archive.following.values())
-            for key, content in archive.tail():
-                _add_file(files, directory, [bucket, *key.split("/")], content, replace(model, modified_ms=archive.until_ms))
-                done_bytes += len(content)
-                self._progress(f"restoring the WAL of {archive.database}", done_bytes, total_bytes)
-            if archive.until_ms:
-                self.until_ms[archive.database] = archive.until_ms
-            if archive.gap:
-                self.warnings.append(f"{archive.gap}. The commits after the gap are lost")
-                if is_interim(self._manifest.name) and archive.last_segment:
-                    _end_at_gap(files, bucket, archive, self._manifest.wall_ms)
+            if archive.generation:
+                self._add_tail(files, directory, bucket, archive)
+
+    def _add_tail(self, files: FilesStateMachine, directory: Path, bucket: str, archive: StoredArchive) -> None:
+        model = next((node for key, node in archive.inodes.items() if key.startswith(f"{archive.generation}/base/")), None)
+        done_bytes = 0
+        total_bytes = sum(archive.following.values())
+        for key, content in archive.tail():
+            assert model is not None, "no WAL follows without a base backup"
+            _add_file(files, directory, [bucket, *key.split("/")], content, replace(model, modified_ms=archive.until_ms))
+            done_bytes += len(content)
+            self._progress(f"restoring the WAL of {archive.database}", done_bytes, total_bytes)
+        if archive.obstacle:
+            advice = "See `loggos backup ls`, and name an earlier backup with --backup"
+            self.warnings.append(f"database {archive.database} cannot be recovered: {archive.obstacle}. {advice}")
+            return
+        if archive.until_ms:
+            self.until_ms[archive.database] = archive.until_ms
+        if archive.gap:
+            self.warnings.append(f"{archive.gap}. The commits after the gap are lost")
+            if archive.last_segment:
+                _end_at_gap(files, bucket, archive, self._manifest.wall_ms)
 
 
 def _add_file(files: FilesStateMachine, directory: Path, names: list[str], content: bytes, model: File) -> None:
@@ -82,7 +88,7 @@ def _add_file(files: FilesStateMachine, directory: Path, names: list[str], conte
 
 
 def _end_at_gap(files: FilesStateMachine, bucket: str, archive: StoredArchive, now_ms: int) -> None:
-    """Remove the WAL beyond a gap, with which the database would not start. No check preceded an interim backup."""
+    """Remove the WAL beyond a gap, with which the database would not start. The store keeps it."""
     prefix = f"{archive.generation}/"
     for segment in segments_in([key.removeprefix(prefix) for key in archive.sizes]):
         if segment > archive.last_segment:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.durations import duration
+from loggos.fleet.postgres.wal import covers
 from loggos.operations.backup.schedule import HOUR_MS, Failure
 from loggos.operations.backup.state_machine import BackupRow
-from loggos.operations.offsite.replay import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
 
@@ -46,6 +46,11 @@ class Source(msgspec.Struct, frozen=True):
     lsn: int = 0  # of the primary, or 0 if unknown
 
     @property
+    def generation(self) -> int:
+        """The number that `path` ends with."""
+        return int(self.path.rpartition("/")[2])
+
+    @property
     def chance(self) -> str:
         """A text that changes whenever a base backup may have come to lead past a gap."""
         return f"{self.newest[:8]}:{self.base_bytes}"
@@ -64,6 +69,10 @@ class Survey(msgspec.Struct, frozen=True):
     is_drilling: bool = False
     hosts: tuple[str, ...] = ()  # for ZooKeeper clients
 
+    def newest_backup(self, location: str) -> str:
+        """Return the name of the last complete backup at a location, or ""."""
+        return max((row.name for row in self.backups if row.location == location and row.is_complete), default="")
+
 
 class Shipped(msgspec.Struct, frozen=True):
     """The store can recover a database up to `segment`, with at least the commits before `safe_ms`.
@@ -77,6 +86,8 @@ class Shipped(msgspec.Struct, frozen=True):
     segment: str = ""
     safe_ms: int = 0
     gap_at: int = 0  # `Source.wal_files` when a gap was found after `segment`, or 0
+    judged: str = ""  # the last backup after which the recovery was planned, because a restore starts from the newest
+    obstacle: str = ""  # why that plan does not reach `segment`
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,11 +119,17 @@ def has_wal_to_ship(source: Source, shipped: Shipped | None) -> bool:
     return shipped is not None and "" < shipped.segment < source.newest and shipped.gap_at != source.wal_files
 
 
+def needs_judging(shipped: Shipped | None, newest_backup: str) -> bool:
+    """Return whether a backup has been taken since it was shown that the archive can be recovered."""
+    return shipped is not None and bool(shipped.segment) and shipped.judged != newest_backup
+
+
 def needs_backup(source: Source, shipped: Shipped | None) -> bool:
     """Return whether WAL alone cannot bring a database back as it is."""
     if shipped is None or shipped.revision != source.revision:
         return True
-    return bool(shipped.gap_at or not shipped.segment) and shipped.chance != source.chance
+    is_broken = bool(shipped.gap_at or shipped.obstacle) or not shipped.segment
+    return is_broken and shipped.chance != source.chance
 
 
 def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, interval_ms: float) -> list[Task]:
@@ -122,8 +139,10 @@ def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, in
         return []
     is_old = abs(now_ms - max(began_ms)) >= interval_ms * (2 if survey.is_drilling else 1)
     is_urgent = any(needs_backup(source, progress.of(source)) for source in survey.sources)
+    has_wal = any(has_wal_to_ship(source, progress.of(source)) for source in survey.sources)
+    is_unjudged = any(needs_judging(progress.of(source), survey.newest_backup(location)) for source in survey.sources)
     is_wanted = {
-        Task.SHIP: any(has_wal_to_ship(source, progress.of(source)) for source in survey.sources),
+        Task.SHIP: has_wal or is_unjudged,
         Task.INTERIM: is_urgent or (is_old and survey.files != progress.files),
     }
     waiting = {task for task, failure in progress.failures.items() if now_ms < failure.retry_ms < now_ms + HOUR_MS}
@@ -153,7 +172,7 @@ def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> It
     for source in survey.sources:
         shipped = progress.of(source)
         error = _error(progress, shipped)
-        if shipped is None or progress.rival:
+        if shipped is None or shipped.obstacle or progress.rival:
             yield Loss(location, source.database, error=error)
         elif covers(shipped.segment, source.lsn) and not source.has_left(shipped.segment):
             yield Loss(location, source.database, 0, now_ms, shipped.segment, error)
@@ -167,6 +186,8 @@ def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> It
 def _error(progress: Progress, shipped: Shipped | None) -> str:
     if progress.rival:
         return f"another cluster has taken the newest backup there, {progress.rival}, so a restore would return that cluster"
+    if shipped is not None and shipped.obstacle:
+        return f"a database cannot be restored from backup {shipped.judged}, so it waits for a base backup: {shipped.obstacle}"
     if shipped is not None and shipped.gap_at:
         return f"an archive has a gap after the segment {shipped.segment}, so its WAL waits for the next base backup"
     failures = (each for each in progress.failures.values() if each.count or each.retry_ms - each.wall_ms > STALL_MS)

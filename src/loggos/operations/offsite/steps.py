@@ -20,6 +20,9 @@ from loggos.client.admin_api import AdminClient
 from loggos.client.files.failover import NodeSelector
 from loggos.client.files.limits import TIMEOUT_S
 from loggos.client.files.webhdfs import WebHdfs
+from loggos.fleet.postgres.archive import Contents
+from loggos.fleet.postgres.recovery_plan import plan_recovery
+from loggos.fleet.postgres.wal import key_of, replay_path, segments_in
 from loggos.host.process_role import show_role
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
@@ -33,8 +36,7 @@ from loggos.operations.backup.take_backup import take_backup
 from loggos.operations.backup.transfers import in_order
 from loggos.operations.offsite.archives import STAMP
 from loggos.operations.offsite.job import Job, Report
-from loggos.operations.offsite.replay import key_of, recovery_path, replay_path, segments_in
-from loggos.operations.offsite.status import Progress, Shipped, Source, Survey, Task, has_wal_to_ship, safe_ms
+from loggos.operations.offsite.status import Progress, Shipped, Source, Survey, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.security.profile import node_profile
 from loggos.security.secrets_directory import SecretsDirectory
 
@@ -82,20 +84,43 @@ class _Steps:
     def _read(self, source: Source, key: str) -> bytes:
         return self._files.content(f"{source.path}/{key}")
 
-    def ship(self) -> Progress:
-        """Continue the tail of each database."""
-        self._repository.prepare_to_write()
-        newest = self._newest_backup()
+    def _contents(self, source: Source) -> Contents:
+        bucket = source.path.rpartition("/")[0]
+        keys = self._keys(source, "base") | self._keys(source, "wals")
+        sizes = {f"{source.generation}/{key}": size for key, size in keys.items()}
+        return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
+
+    def ship(self) -> Report:
+        """Continue the tail of each database. Without a check of the store, each file takes one request."""
+        repository = self._repository
+        if self._job.key_id is None:
+            repository.prepare_to_write()
+        else:
+            repository.use_key(self._job.key_id)
+        newest = self._newest_backup() if self._job.checks_store else ""
         errors = []
         for source in self._survey.sources:
-            if (shipped := self._job.progress.of(source)) and has_wal_to_ship(source, shipped):
-                try:
+            if (shipped := self._job.progress.of(source)) is None:
+                continue
+            try:
+                if needs_judging(shipped, self._survey.newest_backup(self._job.schedule.location)):
+                    shipped = self._done[source.database] = self._judged(source, shipped)
+                if has_wal_to_ship(source, shipped):
                     self._ship(source, shipped)
-                except OSError as error:  # of this archive alone
-                    errors.append(f"cannot read the archive of {source.database}: {error}")
+            except OSError as error:  # of this archive alone
+                errors.append(f"cannot read the archive of {source.database}: {error}")
         if errors:
             raise BackupError(errors[0])
-        return Progress(rival="" if self._is_own(newest) else newest)
+        rival = newest if newest and not self._is_own(newest) else ""
+        return Report(Progress(rival=rival), key_id=repository.key_id)
+
+    def _judged(self, source: Source, shipped: Shipped) -> Shipped:
+        """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
+        plan = plan_recovery(self._contents(source), source.generation)
+        obstacle = plan.obstacle
+        if not obstacle and plan.last_segment < shipped.segment:
+            obstacle = f"its archive has lost the WAL after the segment {plan.last_segment}"
+        return replace(shipped, judged=self._survey.newest_backup(self._job.schedule.location), obstacle=obstacle)
 
     def _ship(self, source: Source, shipped: Shipped) -> None:
         keys = self._keys(source, "wals", shipped.segment) | {key_of(shipped.segment): 0}
@@ -120,8 +145,10 @@ class _Steps:
             self._done[source.database] = replace(shipped, gap_at=source.wal_files)
 
     def _newest_backup(self) -> str:
-        self._repository.existing_names()  # Without a backup, nothing that follows one is of any use.
-        return self._repository.all_names()[-1]
+        names = self._repository.all_names()
+        if all(map(is_interim, names)):
+            self._repository.existing_names()  # which raises: without a backup, nothing that follows one is of any use
+        return max(names, default="")
 
     def _is_own(self, name: str) -> bool:
         return any(row.name == name for row in self._take_survey().backups)
@@ -146,8 +173,7 @@ class _Steps:
         shipped = self._job.progress.of(source)
         if shipped is not None and shipped.segment and not shipped.gap_at:
             return replace(shipped, revision=source.revision, chance=source.chance)
-        path = recovery_path(self._keys(source, "base") | self._keys(source, "wals"), partial(self._read, source))
-        segment = max(path[-1:], default="")
+        segment = plan_recovery(self._contents(source), source.generation).last_segment
         until_ms = safe_ms(self._job.samples.get(source.folder, {}), segment)
         return Shipped(source.folder, source.revision, source.chance, segment, until_ms)
 
@@ -168,7 +194,7 @@ def main() -> None:
     done: dict[str, Shipped] = {}
     try:
         steps = _Steps(job, done)
-        report = Report(steps.ship() if job.task is Task.SHIP else steps.take_interim())
+        report = steps.ship() if job.task is Task.SHIP else Report(steps.take_interim())
     except (LoggosError, OSError) as error:
         report = Report(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:  # its text may quote credentials, so only its place is reported

@@ -16,14 +16,14 @@ from loggos.files.namespace.inodes import Directory
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.managed.names import ARCHIVE_PREFIX
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.fleet.postgres.names import namespace_of
+from loggos.fleet.postgres.wal import SEGMENT_BYTES, segments_in
 from loggos.fleet.state.commands import FLEET
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule import row_name
 from loggos.operations.backup.state_machine import BACKUPS, BackupsStateMachine
 from loggos.operations.offsite import status
-from loggos.operations.offsite.replay import segments_in
 from loggos.operations.offsite.status import OFFSITE, Loss, Progress, Source, Survey
 from loggos.operations.settings import SETTINGS, SettingsStateMachine
 
@@ -68,7 +68,7 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
 def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
     database, revision = (owner.name, owner.stable) if owner else (bucket.removeprefix(ARCHIVE_PREFIX), 0)
     namespace = namespace_of(database)
-    generation = _number(_znode(registry, f"{namespace}/generation"), "founded")
+    generation = founded_generation(_znode(registry, f"{namespace}/{GENERATION_ZNODE}"))
     folder, wals, base = (tree.resolve([bucket, str(generation), *below]).node for below in ([], ["wals"], ["base"]))
     if not (isinstance(folder, Directory) and isinstance(wals, Directory) and isinstance(base, Directory)):
         return None

@@ -63,11 +63,12 @@ class BackedUpFiles:
             if isinstance(node, Directory):
                 pending += [(f"{path}/{name}", child) for name, child in self._machine.tree.page(node, "", node.children)]
 
-    def read(self, file: File) -> Iterator[bytes]:
-        """Yield the verified contents of a file."""
+    def read(self, file: File, skipped_bytes: int = 0) -> Iterator[bytes]:
+        """Yield the verified contents of a file, without its first `skipped_bytes`."""
         for block, offset, length in extents.unpack(file.extents):
-            for start in range(offset, offset + length, _READ_BYTES):
+            for start in range(offset + skipped_bytes, offset + length, _READ_BYTES):
                 yield self._read_block(block, start, min(start + _READ_BYTES, offset + length))
+            skipped_bytes = max(skipped_bytes - length, 0)
 
     def _read_block(self, block: int, start: int, end: int) -> bytes:
         chunk_bytes = self._machine.blocks.all[block].piece

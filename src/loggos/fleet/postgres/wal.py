@@ -9,11 +9,12 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
-from loggos.fleet.postgres.archive import FORK, SEGMENT_BYTES, position
-
+SEGMENT_BYTES: Final = 16 << 20
+_SEGMENT_HEADER_BYTES: Final = 40
 _SEGMENTS_PER_LOG: Final = 256
 _KEY: Final = re.compile(r"wals/(?:[0-9A-F]{16}/([0-9A-F]{24})|([0-9A-F]{8}\.history))\.gz")
-_BASE_BACKUPS_TRIED: Final = 2  # by a recovery
+_WAL_FILE: Final = re.compile(r"/([0-9A-F]{24}|[0-9A-F]{8}\.history)\.gz$")
+_FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")  # in a history: an ancestor, and the LSN at which it ends
 
 Read = Callable[[str], bytes]
 
@@ -28,6 +29,25 @@ def segments_in(keys: Collection[str]) -> list[str]:
     return sorted(found[1] for key in keys if (found := _KEY.fullmatch(key)) and found[1])
 
 
+def wal_keys(keys: Collection[str]) -> dict[str, str]:
+    """Return the keys of the segments and histories among `keys`, which may have any prefix, by PostgreSQL's names."""
+    return {found[1]: key for key in keys if (found := _WAL_FILE.search(key))}
+
+
+def position(segment: str) -> int:
+    """Return the number of a segment, whatever its timeline."""
+    return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
+
+
+def reaches(keys: Collection[str], lsn: int) -> bool:
+    """Return whether the newest segment among a generation's objects has the last record before `lsn`, or is a later one.
+
+    A clean shutdown archives everything but its own checkpoint, which is the first record of the next segment.
+    """
+    newest = max(filter(str.isalnum, wal_keys(keys)), default="")
+    return bool(newest) and lsn <= (position(newest) + 1) * SEGMENT_BYTES + _SEGMENT_HEADER_BYTES
+
+
 def covers(segment: str, lsn: int) -> bool:
     """Return whether the WAL up to `segment` has every commit of a primary whose position is `lsn`. 0 means unknown."""
     return bool(segment) and 0 < lsn <= (position(segment) + 1) * SEGMENT_BYTES
@@ -36,7 +56,7 @@ def covers(segment: str, lsn: int) -> bool:
 def _forks(history: bytes) -> dict[int, int]:
     """Return the position at which each ancestor in a compressed history ends, or nothing if that is damaged."""
     with suppress(EOFError, gzip.BadGzipFile, zlib.error):
-        found = FORK.findall(gzip.decompress(history))
+        found = _FORK.findall(gzip.decompress(history))
         return {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(at, 16) // SEGMENT_BYTES for parent, log, at in found}
     return {}
 
@@ -50,6 +70,7 @@ def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
     newest = int(max([first, *segments_in(keys)])[:8], 16)
     ends: dict[int, int] = {}
     for later in range(timeline + 1, newest + 1):
+        # After a crash, Patroni clears the queue of files to archive. PostgreSQL queues the segments again, but no history.
         if (key := key_of(f"{later:08X}.history")) not in keys:
             break
         if timeline in (forks := _forks(read(key))):
@@ -65,21 +86,3 @@ def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
         path += [*(f"{each + 1:08X}.history" for each in range(timeline, owner)), segment]
         timeline = owner
         at += 1
-
-
-def first_segments(keys: Collection[str], read: Read) -> list[str]:
-    """Return where the complete base backups that a recovery would try begin, the newest first."""
-    firsts = []
-    for key in sorted((key for key in keys if key.endswith("/backup.info")), reverse=True):
-        fields = dict(re.findall(r"(?m)^(\w+)=(.*)$", read(key).decode(errors="replace")))
-        if fields.get("status") == "DONE" and re.fullmatch("[0-9A-F]{24}", fields.get("begin_wal", "")):
-            firsts.append(fields["begin_wal"])
-        if len(firsts) == _BASE_BACKUPS_TRIED:
-            break
-    return firsts
-
-
-def recovery_path(keys: Collection[str], read: Read) -> list[str]:
-    """Return the `replay_path` that leads furthest from a base backup, or nothing if none can be recovered."""
-    paths = {first: replay_path(keys, first, read) for first in first_segments(keys, read)}
-    return max((path for first, path in paths.items() if path[:1] == [first]), key=lambda path: path[-1], default=[])
