@@ -89,7 +89,7 @@ def test_bad_intents(shop: Path, tmp_path: Path) -> None:
 
 def hours(path: Path, days: int = 14) -> Path:
     rows = [f"{1_700_006_400 + 3600 * hour},{800 + 300 * (hour % 24 in range(8, 20)) + hour % 7}" for hour in range(24 * days)]
-    path.write_text("time,requests\n" + "\n".join(rows) + "\n", encoding="utf-8")
+    path.write_text("time,requests (1/s)\n" + "\n".join(rows) + "\n", encoding="utf-8")
     return path
 
 
@@ -130,6 +130,36 @@ def test_whatever_was_measured_is_forecast_in_its_own_unit(tmp_path: Path, shop:
     path.write_text("time,disk_percent\n" + path.read_text("utf-8").partition("\n")[2], encoding="utf-8")
     assert " %, hold " in run("forecast", str(path), "--months", "0.2", "--lead-days", "0").output
     assert "disk_percent is in %, which is not a request rate" in bad("make", "--intent", str(shop), "--data", str(path))
+
+
+def test_a_column_without_a_unit_is_planned_once_the_user_gives_one(tmp_path: Path) -> None:
+    path = hours(tmp_path / "load.csv")
+    path.write_text(path.read_text("utf-8").replace(" (1/s)", ""), encoding="utf-8")
+    words = ("make", "--data", str(path), "--per-node", "270", "--months", "0.2")
+    assert "--csv unit=1/s if it is requests per second" in bad(*words)
+    assert "7 × machine" in run(*words, "--csv", "unit=1/s").stdout
+    assert "2 × machine" in run(*words, "--csv", "unit=count").stdout
+    assert "a sum of rates is not a rate" in bad(*words, "--csv", "unit=1/s", "--every", "1d:sum")
+    forecast = ("forecast", str(path), "--months", "0.2", "--json")
+    assert [json.loads(run(*forecast, *more).stdout)["unit"] for more in ((), ("--csv", "unit=count"))] == ["", "1/s"]
+
+
+def test_a_unit_can_be_given_for_the_series_of_a_server() -> None:
+    with server(prometheus) as (address, _):
+        words = ("observe", address, "--query", "load", "--days", "1", "--json")
+        assert json.loads(run(*words, "--csv", "unit=1/min").stdout)["series"][0]["unit"] == "1/min"
+        assert "only for tables" in bad(*words, "--csv", "decimal=,")
+
+
+def test_fit_takes_only_a_throughput(tmp_path: Path) -> None:
+    path = tmp_path / "test.csv"
+    rows = "\n1,20\n4,78\n8,130\n12,170\n16,190\n20,200\n"
+    for header in ("users,latency (ms)", "users,response_time", "rps,users"):
+        path.write_text(header + rows, encoding="utf-8")
+        assert "is not a throughput" in bad("fit", str(path))
+    for header in ("users,req/min", "threads,MB/s", "threads,Mbps"):
+        path.write_text(header + rows, encoding="utf-8")
+        assert run("fit", str(path)).exit_code == 0
 
 
 def test_data_with_several_series_ask_which(tmp_path: Path, shop: Path) -> None:

@@ -483,7 +483,8 @@ def show_forecast(found: Forecast, as_json: bool) -> None:
         peak["hold"] = found.peak.hold._asdict()
         peak["measured"] = found.measured._asdict() if found.measured else None
         scores = [{"model": score.model, "mase": score.mase} for score in found.scores]
-        print(dumps_finite({"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}))
+        answer = {"model": found.model, "beats_naive": found.beats_naive, "peak": peak, "scores": scores}
+        print(dumps_finite(answer | {"unit": found.median.unit}))
         return
     print(found.summary())
     rows = [(score.model, f"{score.mase:.3f}", str(score.origins)) for score in found.scores]

@@ -52,13 +52,16 @@ class DataOptions(OptionGroup):
 
 def load_observation(data: str, options: DataOptions, quiet: bool = False) -> Observation:
     """Load time series from a file or a Prometheus server, and print warnings about their quality on standard error."""
-    from loggos.planner.observe.format_detection import parse_csv_options, read_file
+    from loggos.planner.observe.format_detection import only_units, parse_csv_options, read_file
+    from loggos.planner.observe.stated_units import with_units
 
+    wanted = parse_csv_options(options.csv or ())
     if data.lower().startswith(("http://", "https://")):
-        found = query_server(data, options)
+        units = only_units(wanted, "the data come from a server")
+        found = with_units(query_server(data, options), units)
     else:
         reject_server_options(data, options)
-        found = read_file(data, parse_csv_options(options.csv or ()))
+        found = read_file(data, wanted)
     report_findings(found.findings, quiet)
     return found
 
@@ -125,6 +128,6 @@ def request_rate(
     rate, findings = rate_of(found, name, others)
     report_findings(findings, quiet)
     if every is not None:
-        rate, findings = resample_by_option(rate, every)
+        rate, findings = resample_by_option(rate, every, is_load=not others)
         report_findings(findings, quiet)
     return rate

@@ -199,7 +199,7 @@ def test_an_unknown_zone_is_refused() -> None:
         ("time,name\n1700000000,foo\n", "no column holds numbers"),
         ("time,x,x\n1700000000,1,2\n", "same name"),
         ("time load\n2024-03-01T12:00:00Z 5\n", "'2024-03-01T12:00:00Z 5' is a single cell: .*--csv 'delimiter= '"),
-        ("time,x\n2024-03-01,6.2 K\n", "'6.2 K' are not plain numbers"),
+        ("time,x\n2024-03-01,6.2 apples\n", "'6.2 apples' are not plain numbers"),
         ('time,x\n1700000000,"1\n' + "2\n" * 70_000, "quote"),
         ("time,x\n1700000000,1\n" + "1700000060,foo\n" * 5, "are not numbers"),
     ],

@@ -168,7 +168,7 @@ def test_a_point_without_a_value_is_none(tmp_path: Path) -> None:
         {"Timestamp": f"2026-01-05T13:0{place}:00Z", "Sum": value, "Unit": "COUNT"} for place, value in enumerate((1, None, 3))
     ]
     found = seen(tmp_path, json.dumps({"Label": "n", "Datapoints": points})).one("n Sum")
-    assert (found.values.tolist(), found.unit) == ([1.0, 3.0], "")
+    assert (found.values.tolist(), found.unit) == ([1.0, 3.0], "count")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

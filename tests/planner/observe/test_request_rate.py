@@ -8,7 +8,9 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.planner.observe.findings import Observation
 from loggos.planner.observe.promql_windows import check_window_coverage
-from loggos.planner.observe.request_rate import rate_period_s, request_rate, resample_by_option
+from loggos.planner.observe.request_rate import request_rate, resample_by_option
+from loggos.planner.observe.stated_units import with_units
+from loggos.planner.observe.units import rate_period_s
 from loggos.planner.types import Series
 
 TIMES = 1.7e9 + 60.0 * np.arange(20)
@@ -33,8 +35,8 @@ def test_a_rate_is_brought_to_the_second_and_that_is_said() -> None:
     assert rate.values[0] == 10 and rate.unit == "1/s" and "divided by 60" in str(said[0])
     rate, _ = request_rate(Observation((series(600, name="requests_per_minute"),)), None)
     assert rate.values[0] == 10
-    rate, said = request_rate(Observation((series(600),)), None)
-    assert rate.values[0] == 600 and "has no unit" in str(said[0])
+    with pytest.raises(InputError, match="load has no unit"):
+        request_rate(Observation((series(600),)), None)
 
 
 @pytest.mark.parametrize("unit", ["%", "ms", "B", "°C"])
@@ -49,8 +51,9 @@ def test_what_is_no_number_of_requests_is_refused(unit: str) -> None:
 def test_a_name_can_say_that_it_is_no_number_of_requests(name: str) -> None:
     with pytest.raises(InputError, match="by its name it is not a request rate"):
         request_rate(Observation((series(5, name=name),)), None)
-    assert request_rate(Observation((series(5, "1/s", name),)), None)[0].values[0] == 5
-    assert request_rate(Observation((series(5, name=f"{name} of requests"),)), None)[0].values[0] == 5
+    with pytest.raises(InputError, match="not a request rate"):
+        request_rate(Observation((series(5, name=f"{name} of requests"),)), None)
+    assert request_rate(with_units(Observation((series(5, name=name),)), {name: "1/s"}), None)[0].values[0] == 5
 
 
 @pytest.mark.parametrize("name", ["req/hour", "Anfragen pro Stunde", "requêtes par heure", "requests_per_h"])
@@ -74,7 +77,7 @@ def test_counters_are_known_by_what_they_do() -> None:
     rate, said = request_rate(Observation((series(counted),)), None)
     assert rate.values.tolist() == pytest.approx([100 / 60] * 19) and "treated as a counter" in str(said[0])
     gauge = series(100 + 50 * np.sin(np.arange(20)), name="open_connections_count")
-    assert request_rate(Observation((gauge,), metric_types={gauge.name: "counter"}), None)[0].values.max() > 100
+    assert request_rate(Observation((gauge,), metric_types={gauge.name: "counter"}), None, others=True)[0].values.max() > 100
 
 
 def test_other_steps_are_taken_as_said() -> None:

@@ -4,9 +4,10 @@
     text.py             reads a file's lines, with any encoding and line ends, and gzip
     streams.py          decompresses and decodes an open file, for jobs and SQL
     delimited.py        the CSV reader, which detects the delimiter, quoting and titles
-    row_dicts.py          rows as dicts of text, for jobs and SQL
+    row_dicts.py        rows as dicts of text, for jobs and SQL
     sheet.py            rows as columns of measurements with units, for the planner and the fleet
     number_formats.py   decimal marks, thousands separators and percent signs
+    cell_units.py       cells that carry a unit, such as "1.2K req/s"
 
 The caller decides what the columns mean. This package has no notion of times, series or nodes.
 """

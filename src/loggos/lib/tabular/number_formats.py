@@ -22,12 +22,6 @@ _CELL_MAX: Final = 64  # No number is longer. The limit protects the regular exp
 _PLAIN: Final = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _BLANKS: Final = str.maketrans("", "", " \t\u00a0\u2009\u202f'\u2019")  # thousands separators in some countries
 _ACCOUNTING_NEGATIVE: Final = re.compile(r"\(([\d.,]+)\)|([\d.,]+)-", re.ASCII)  # negative numbers in accounting
-_UNIT: Final = re.compile(r"[+-]?[\d.,]*\d\s*([^\d\s.,:+-][^\d:]{0,15})")
-_UNITS: Final = re.compile(
-    r"%|°[CF]|[kKMGTPmµun]?i?(?:B|b|bits?|bytes?|s|sec|seconds?|min|minutes?|h|hours?|Hz)(?:/s|ps)?|\w{0,12} ?/ ?\w{1,6}"
-    r"|rps|rpm|qps|count|number|utc|gmt|iso|local",
-    re.IGNORECASE,
-)
 _ANY_NUMBER: Final = re.compile(
     r"(?=.*\d)[+-]?[\d.,](?:[\d.,'\u2019 \t\u00a0\u2009\u202f]*\d)?[.,]?(?:[eE][+-]?\d+)?\s?%?", re.ASCII
 )
@@ -97,22 +91,6 @@ def _signed(text: str) -> str:
 def looks_like_number(cell: str) -> bool:
     """Return whether the cell is a number in any supported format."""
     return len(cell) <= _CELL_MAX and _ANY_NUMBER.fullmatch(_signed(normalize(cell))) is not None
-
-
-def is_unit(text: str) -> bool:
-    """Return whether the text looks like a unit, such as "ms" or "req/s"."""
-    return _UNITS.fullmatch(normalize(text).strip()) is not None
-
-
-def common_unit(cells: Iterable[str]) -> str:
-    """Return the unit that follows the number in every non-empty cell, as in "12.5 req/s", or "" if there is no common unit."""
-    units = {
-        found[1] if (found := _UNIT.fullmatch(normalize(cell).strip())) else ""
-        for cell in cells
-        if cell.strip().lower() not in MISSING
-    }
-    unit = units.pop() if len(units) == 1 else ""
-    return unit if is_unit(unit) else ""
 
 
 def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:

@@ -21,7 +21,7 @@ from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 from loggos.base.errors import InputError
-from loggos.lib.tabular import number_formats
+from loggos.lib.tabular import cell_units, number_formats
 from loggos.lib.tabular.delimited import (
     CsvReader,
     Dialect,
@@ -32,7 +32,7 @@ from loggos.lib.tabular.delimited import (
     is_number_or_date,
     sample_rows,
 )
-from loggos.lib.tabular.number_formats import NumberFormat
+from loggos.lib.tabular.number_formats import NumberFormat, NumericColumn
 
 TABLE_COLUMNS_MAX: Final = 1_000  # columns of one table
 SAMPLE_BYTES: Final = 8 << 20  # text that is examined before anything is decided
@@ -111,20 +111,40 @@ class Sheet:
         self._heading_cells = sample[heading].cells if heading is not None else []
         self.first = RowBlock([row.line for row in body], [row.cells for row in body])
         self.percentages: set[int] = set()  # the columns whose cells end in "%"
-        self._units = self._take_units()
+        self.units = self._take_units()  # by column, the unit that its cells carry
         self.marks = self._detect_number_format()
         if heading:
             self.assumptions.append(f"{heading} row(s) above the heading in line {self.line} are taken as a title")
 
     def without_unit(self, index: int, cells: Sequence[str]) -> Sequence[str]:
-        """Strip the unit, as in "12 ms", from the cells of the column `index`, if the whole column carries the same unit."""
-        unit = self._units.get(index)
-        return cells if unit is None else [number_formats.normalize(cell).strip().removesuffix(unit) for cell in cells]
+        """Strip the unit, as in "12 ms", from the cells of the column `index`, if that column's cells carry units."""
+        return [cell_units.split_cell(cell)[0] for cell in cells] if index in self.units else cells
+
+    def numbers(self, index: int, cells: Sequence[str]) -> NumericColumn:
+        """Parse cells of the column `index` as numbers in that column's unit. A cell in an unrelated unit is invalid."""
+        unit = self.units.get(index, "")
+        plain = [cell.removesuffix(unit) for cell in cells] if unit else cells
+        values, unparsed = number_formats.parse_column(plain, self.marks)
+        bad = []
+        for at in unparsed:
+            text, own_unit = cell_units.split_cell(cells[at])
+            number = self.marks.number(text)
+            factor = cell_units.conversion_factor(own_unit, unit)
+            if number is None or factor is None:
+                bad.append(at)
+            else:
+                values[at] = number * factor
+        return NumericColumn(values, bad)
+
+    def first_cells(self, index: int) -> list[str]:
+        """Return the first cells of the column `index` that have a value, however far down in the sample they begin."""
+        cells = (row[index].strip() for row in self.first.rows if index < len(row))
+        return list(islice((cell for cell in cells if cell.lower() not in number_formats.MISSING), _SAMPLE_ROWS))
 
     @property
     def is_plain(self) -> bool:
         """Whether the table's numbers use a decimal point and carry no unit, so that `float` can parse them."""
-        return self.marks.decimal == "." and not self._units
+        return self.marks.decimal == "." and not self.units
 
     # --- rows -------------------------------------------------------------------------------------------------------------------
 
@@ -239,19 +259,19 @@ class Sheet:
         return all(row.filled < most for row in sample[:index]) or sample[index].line > sample[index - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
-        """Find the columns whose cells all carry the same unit, as in "12 ms", and return those units by column index.
+        """Find the columns whose cells carry a unit, as in "12 ms", and return those units by column index.
 
         Each unit is also appended to its column's name, as in "latency (ms)".
         """
         units = {}
-        rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
-        for index, cells in enumerate(zip(*rows, strict=True)):
-            unit = number_formats.common_unit(cells)
+        for index, name in enumerate(self.names):
+            cells = self.first_cells(index)
+            unit = cell_units.column_unit(cells)
             if unit == "%":
                 self.percentages.add(index)
-            elif unit and not any(map(is_date, map(str.strip, cells))):
+            elif unit is not None and not any(map(is_date, cells)):
                 units[index] = unit
-                if not self.names[index].endswith((")", "]")):
+                if unit and not name.endswith((")", "]")):
                     self.names[index] += f" ({unit})"
         return units
 
@@ -272,7 +292,10 @@ class Sheet:
         width = len(self.names)
         rows = self.first.rows
         even = [row for row in rows if len(row) == width]
-        columns = [self.without_unit(index, cells) for index, cells in enumerate(zip(*even, strict=True))]
+        columns: list[Sequence[str]] = []
+        for index, cells in enumerate(zip(*even, strict=True)):
+            # Beside "900", "1.125" suggests a mark of thousands, but "1.125K" does not.
+            columns += _numbers_by_unit(cells) if index in self.units else [cells]
         marks = number_formats.detect_number_format(
             [cells for cells in columns if any(map(number_formats.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))]
         )
@@ -312,9 +335,20 @@ class _Row:
         One such column is enough, because other column names, such as "50%", may look like numbers.
         """
         return any(
-            not is_number_or_date(cell) and cell.lower() not in number_formats.MISSING and is_number_or_date(datum)
+            not _is_datum(cell) and cell.lower() not in number_formats.MISSING and _is_datum(datum)
             for cell, datum in zip(map(str.strip, self.cells), map(str.strip, below.cells), strict=False)
         )
+
+
+def _numbers_by_unit(cells: Iterable[str]) -> list[list[str]]:
+    numbers: dict[str, list[str]] = {}
+    for number, unit in map(cell_units.split_cell, cells):
+        numbers.setdefault(unit, []).append(number)
+    return list(numbers.values())
+
+
+def _is_datum(cell: str) -> bool:
+    return is_number_or_date(cell) or bool(cell_units.split_cell(cell)[1])
 
 
 def _join_units(sample: list[_Row]) -> None:
@@ -323,7 +357,7 @@ def _join_units(sample: list[_Row]) -> None:
         above, row, below = sample[index - 1 : index + 2]
         if above.filled < 2 or not above.is_header_above(below):
             continue
-        if all(not cell.strip("- ") or number_formats.is_unit(cell) for cell in row.cells):
+        if all(not cell.strip("- ") or cell_units.is_unit(cell) for cell in row.cells):
             pairs = zip(above.cells, row.cells, strict=False)
             above.cells = [_with_unit(name.strip(), unit.strip("- ")) for name, unit in pairs]
             del sample[index]

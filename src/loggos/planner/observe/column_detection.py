@@ -2,7 +2,8 @@
 
 The time column has a name such as "time" or "date", or else is the first whose cells parse as times. Every other numeric column
 is a series. In a long-format table, where several rows share a time, the fewest columns that distinguish those rows become
-labels. Text columns are preferred to integer columns.
+labels. Text columns are preferred to integer columns. Beside a column such as "value", the columns that name its metric or its
+unit are always labels.
 """
 
 from __future__ import annotations
@@ -14,17 +15,21 @@ from typing import Final, NamedTuple
 
 from loggos.base.errors import InputError
 from loggos.lib.tabular import number_formats
+from loggos.lib.tabular.cell_units import is_unit
 from loggos.lib.tabular.sheet import Sheet
 from loggos.planner.observe.dates import are_serial_dates, parse_timestamp
+from loggos.planner.observe.quantities import GENERIC_NAMES, METRIC_LABELS
+from loggos.planner.observe.queries import parse_query
 from loggos.planner.observe.timestamps import detect_epoch_unit
 
 TIME_NAMES: Final = (
     "time", "timestamp", "date", "datetime", "ts", "when", "_time", "@timestamp", "epoch", "clock", "unix_time", "date_time",
     "timegenerated", "zeit", "zeitstempel", "datum", "uhrzeit", "date/time", "date time", "start_time", "starttime",
 )  # fmt: skip
+UNIT_LABEL: Final = "unit"
 _SAMPLE_ROWS: Final = 1_000
 _CLOCK: Final = re.compile(r"\d{1,2}:\d{2}(?::\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?", re.ASCII)
-_UNIT_IN_NAME: Final = re.compile(r"^(.*?)\s*[(\[]\s*([^()\[\]]{1,16})\s*[)\]]$")
+_UNIT_IN_NAME: Final = re.compile(r"^(.*?)\s*[(\[]\s*([^()\[\]]{1,24})\s*[)\]]$")
 _UNIT_SUFFIXES: Final = (
     ("_milliseconds", "ms"), ("_seconds", "s"), ("_ms", "ms"), ("_bytes", "B"), ("_ratio", "1"), ("_percent", "%"),
     ("_celsius", "°C"), ("_per_second", "1/s"), ("_rps", "1/s"), ("_qps", "1/s"),
@@ -37,7 +42,9 @@ def split_unit(column: str) -> tuple[str, str]:
     It recognises forms such as "latency (ms)", "cpu [%]", "%user" and "busy_seconds". Only a unit in brackets is removed from the
     name.
     """
-    if match := _UNIT_IN_NAME.match(column):
+    match = _UNIT_IN_NAME.match(column)
+    is_query = match is not None and parse_query(column) is not None and not is_unit(match[2])  # such as "sum(requests)"
+    if match and not is_query:
         return match[1], match[2].strip()
     if column.startswith("%"):
         return column, "%"
@@ -91,6 +98,9 @@ class ColumnDetector:
         labels = labels or detected_labels
         values = [index for index in numeric if index not in labels] if chosen is None else chosen
         rest = [index for index in range(len(self._names)) if index not in (*time_columns, *labels, *values)]
+        if all(split_unit(self._names[index])[0].lower() in GENERIC_NAMES for index in values):
+            labels = labels + [index for index in rest if self._names[index].lower() in (*METRIC_LABELS, UNIT_LABEL)]
+            rest = [index for index in rest if index not in labels]
         if not values:
             mixed = next((cells[0] for cells in map(self._cells, rest) if cells and cells[0][0].isdigit()), None)
             if mixed is not None:
@@ -117,7 +127,8 @@ class ColumnDetector:
 
     def _is_numeric(self, index: int) -> bool:
         number = self._sheet.marks.number
-        return any(number(cell) is not None for cell in self._sheet.without_unit(index, self._cells(index)))
+        cells = self._cells(index) + self._sheet.first_cells(index)
+        return any(number(cell) is not None for cell in self._sheet.without_unit(index, cells))
 
     def _find_time_column(self, named: RequestedColumns, where: str) -> int:
         if named.time is not None:

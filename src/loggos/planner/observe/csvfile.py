@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -21,11 +21,14 @@ from loggos.base.limits import OBSERVE_LINE_BYTES_MAX, OBSERVE_POINTS_MAX, OBSER
 from loggos.lib.tabular import number_formats
 from loggos.lib.tabular.sheet import CsvHints, PlainRows, RowBlock, Sheet
 from loggos.lib.tabular.text import TextLines
-from loggos.planner.observe.column_detection import ColumnDetector, ColumnLayout, RequestedColumns, split_unit
+from loggos.planner.observe.column_detection import UNIT_LABEL, ColumnDetector, ColumnLayout, RequestedColumns, split_unit
 from loggos.planner.observe.csv_fast_path import parse_plain_columns
 from loggos.planner.observe.dates import DateOrder
-from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity, series_label
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
+from loggos.planner.observe.quantities import GENERIC_NAMES
+from loggos.planner.observe.sar_cloudwatch import cloudwatch_unit
 from loggos.planner.observe.series_builder import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
+from loggos.planner.observe.stated_units import with_units
 from loggos.planner.observe.timecolumn import TimeColumnParser
 from loggos.planner.observe.timestamps import UNIT_SECONDS
 from loggos.planner.types import Floats, Series
@@ -38,9 +41,9 @@ _Number = TypeVar("_Number", bound=np.generic)
 class CsvFormat:
     """The user's settings for reading a CSV file of measurements. Whatever is not set is detected.
 
-    `units` maps column names to units. `zone` applies to times without a zone. `time_unit` is "s", "ms", "us" or "ns", for epoch
-    times. `decimal` is "," for numbers such as 1,5. `dates` is "day" or "month", whichever comes first in 03/04/2026.
-    `duplicates` selects how several values at one time are merged.
+    `units` maps column names to units, and "" to the unit of every load. `zone` applies to times without a zone. `time_unit` is
+    the unit of numeric times, such as "ms". `decimal` is "," for numbers such as 1,5. `dates` is "day" or "month", whichever
+    comes first in 03/04/2026. `duplicates` selects how several values at one time are merged.
     """
 
     delimiter: str | None = None
@@ -77,8 +80,8 @@ def read_csv(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
     if not lines.used_fallback_encoding:
         return found
     what = "the file is not valid UTF-8: assuming Windows-1252"
-    finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
-    return Observation(found.series, finding_log.findings(), found.metric_types)
+    note = Finding(FindingKind.FORMAT, Severity.NOTE, what, str(path), "save the file as UTF-8 if letters look wrong")
+    return replace(found, findings=(*found.findings, note))
 
 
 def parse_csv(
@@ -138,7 +141,13 @@ class _CsvReader:
             raise InputError(f"{self.source} holds no value that can be read; name the columns that do: --csv values=NAME")
         if times.naive:
             self._note_naive_times(series, times.naive)
-        return Observation(series, self.finding_log.findings())
+        found = Observation(series, self.finding_log.findings(), is_time_unit_assumed=times.is_unit_assumed)
+        return self._with_stated_units(found, sheet)
+
+    def _with_stated_units(self, found: Observation, sheet: Sheet) -> Observation:
+        names = {column: _name_and_unit(sheet, index)[0] for index, column in enumerate(sheet.names)}
+        units = {names.get(column, column): unit for column, unit in self.wanted.units.items()}
+        return with_units(found, units, unread=names.values())
 
     def _check_estimated_size(self, size_bytes: int, sheet: Sheet, layout: ColumnLayout) -> None:
         """Raise InputError if the CSV file would far exceed the limit on the number of values, judged by its size and first rows.
@@ -260,13 +269,13 @@ class _CsvReader:
         return RowBlock(lines, rows)
 
     def _parse_numbers(self, cells: Sequence[str], lines: Sequence[int], sheet: Sheet, column_index: int) -> Floats:
-        values, bad = number_formats.parse_column(sheet.without_unit(column_index, cells), sheet.marks)
+        values, bad = sheet.numbers(column_index, cells)
         self.cells += len(cells)
         self.bad_cells += len(bad)
         for at in bad:
             name = split_unit(sheet.names[column_index])[0]
             where = f"{self.source}:{lines[at]}"
-            advice = "remove units; for a decimal comma, use --csv decimal=,"
+            advice = "use one unit in a column; for a decimal comma, use --csv decimal=,"
             self.finding_log.add(
                 FindingKind.BAD_VALUE, Severity.SERIOUS, f"{name}: {cells[at][:40]!r} is not a number: skipped", where, advice
             )
@@ -319,10 +328,9 @@ class _CsvReader:
     def _build_series(
         self, sheet: Sheet, column_index: int, labels: Labels, times: Floats, values: Floats, line_numbers: NDArray[np.int64]
     ) -> Series | None:
-        column = sheet.names[column_index]
-        name, unit = split_unit(column)
-        unit = unit or ("%" if column_index in sheet.percentages else "")
-        unit = self.wanted.units.get(column, self.wanted.units.get(name, unit))
+        name, unit = _name_and_unit(sheet, column_index)
+        if not unit and name.lower() in GENERIC_NAMES:
+            unit = next((cloudwatch_unit(value) for label, value in labels if label.lower() == UNIT_LABEL), "")
         shown = series_label(name, dict(labels))
         kept = np.abs(values) <= VALUE_MAX  # also false for NaN
         for at in np.flatnonzero(~kept).tolist():
@@ -362,6 +370,16 @@ class _CsvReader:
             what = "one hour is missing on a Sunday night: this looks like local time across a change to daylight saving"
             advice = "name the zone (--csv zone=Europe/Berlin), or export times in UTC"
             self.finding_log.add(FindingKind.DAYLIGHT_SAVING, Severity.WARNING, what, self.source, advice)
+
+
+def _name_and_unit(sheet: Sheet, column_index: int) -> tuple[str, str]:
+    """Return a column's name and unit. The unit in its cells counts, and a different one in its header stays in the name."""
+    column = sheet.names[column_index]
+    name, unit = split_unit(column)
+    in_cells = "%" if column_index in sheet.percentages else sheet.units.get(column_index)
+    if in_cells and in_cells != unit:
+        return column, in_cells
+    return name, unit
 
 
 def _concatenate(parts: list[NDArray[_Number]]) -> NDArray[_Number]:

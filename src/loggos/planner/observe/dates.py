@@ -36,6 +36,7 @@ _MONTHS: Final = {
     )
     for name in names.split()
 }  # fmt: skip
+_COMPACT: Final = re.compile(r"((?:19|20)\d\d)(\d\d)(\d\d)(\d\d)?(\d\d)?(\d\d)?", re.ASCII)
 _CENTURY_FROM: Final = 70  # two-digit years from 70 to 99 are in the 1900s, as in POSIX
 
 
@@ -113,6 +114,18 @@ def _unevenness(cells: Sequence[str], order: DateOrder) -> float:
     if not len(steps):
         return 1.0
     return float(steps.max() / np.median(steps)) if steps.min() > 0 else float("inf")
+
+
+def expand_compact_date(cell: str) -> str:
+    """Rewrite a date without separators, such as 20260105 or 202601051300, as ISO 8601. Other text is returned unchanged."""
+    parts = _COMPACT.fullmatch(cell.strip())
+    return cell if parts is None else "{}-{}-{}T{}:{}:{}".format(*parts.groups("00"))
+
+
+def are_compact_dates(cells: Sequence[str]) -> bool:
+    """Return whether all numbers among these cells are valid dates without separators, and so are not epoch times."""
+    numbers = [cell for cell in cells if number_formats.looks_like_number(cell.strip())]
+    return bool(numbers) and all(parse_iso8601(expand_compact_date(cell)) for cell in numbers)
 
 
 def are_serial_dates(numbers: Sequence[float]) -> bool:

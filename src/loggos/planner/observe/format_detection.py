@@ -7,7 +7,7 @@ override what is detected.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,12 +16,15 @@ from loggos.lib.tabular.sheet import Sheet
 from loggos.lib.tabular.text import first_lines, read_small_text
 from loggos.planner.observe.accesslog import is_access_log, read_access_log
 from loggos.planner.observe.csvfile import CsvFormat, read_csv
+from loggos.planner.observe.datadog import is_datadog, read_datadog
 from loggos.planner.observe.findings import Observation
 from loggos.planner.observe.jsonfile import is_json
 from loggos.planner.observe.loadgenerators import is_k6_json, is_summary, read_k6_json, read_summary, reader_for_header
 from loggos.planner.observe.prometheus_responses import read_dump
 from loggos.planner.observe.prometheus_text import parse_sample, read_exposition
 from loggos.planner.observe.sar_cloudwatch import is_cloudwatch, is_sar, read_cloudwatch, read_sar
+from loggos.planner.observe.stated_units import EVERY_LOAD, with_units
+from loggos.planner.observe.units import is_load_unit
 
 _SNIFF_LINES: Final = 50
 _PROMTOOL: Final = re.compile(r"=>\s*$|=> \S+ @\[[0-9.]+\]\s*$|^\S+ @\[[0-9.]+\]\s*$")
@@ -37,15 +40,14 @@ FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
     """Read a file of measurements into time series, detecting its format: CSV, an access log, Prometheus data and others.
 
-    `wanted` holds the user's CSV settings. Raises InputError if there are such settings and the file is not CSV.
+    `wanted` holds the user's CSV settings. Raises InputError if the file is not CSV, and they set more than units.
     """
     path = Path(path)
     begin = first_lines(path, _SNIFF_LINES)
     for kind, matches, read in FORMATS:
         if begin and matches(begin):
-            if wanted is not None:
-                raise InputError(f"--csv: only for tables, and {path} is {kind}: leave it out")
-            return read(path)
+            units = only_units(wanted, f"{path} is {kind}")
+            return with_units(read(path), units)
     if wanted is None and begin:
         try:
             names = Sheet(iter(begin), str(path)).names
@@ -54,6 +56,15 @@ def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
         if (read_rows := reader_for_header(names)) is not None:
             return read_rows(path)
     return read_csv(path, wanted)
+
+
+def only_units(wanted: CsvFormat | None, reason: str) -> Mapping[str, str]:
+    """Return the units in `wanted` for a source that is not a table, as `reason` says. Raises InputError if it sets more."""
+    if wanted is None:
+        return {}
+    if wanted != CsvFormat(units=wanted.units):
+        raise InputError(f"--csv: only for tables, and {reason}: leave out every key but unit")
+    return wanted.units
 
 
 def _is_exposition(first_lines: list[str]) -> bool:
@@ -66,6 +77,7 @@ def _is_exposition(first_lines: list[str]) -> bool:
 # Each format other than a table: its name, a test of the first lines, and its reader.
 FORMATS: Final[tuple[tuple[str, Callable[[list[str]], bool], Callable[[Path], Observation]], ...]] = (
     ("a CloudWatch response", is_cloudwatch, read_cloudwatch),
+    ("a Datadog response", is_datadog, read_datadog),
     ("k6 output", is_k6_json, read_k6_json),
     ("JSON", is_json, read_dump),
     ("promtool output", lambda begin: any(_PROMTOOL.search(line) for line in begin), read_dump),
@@ -99,7 +111,7 @@ def parse_csv_options(arguments: Sequence[str]) -> CsvFormat | None:
             options["header"] = _BOOLEANS[value.lower()]
         else:
             column, colon, unit = value.rpartition(":")
-            if not colon:
-                raise InputError(f"--csv {word}: write unit=COLUMN:UNIT, such as unit=requests:1/min")
-            units[column] = unit
+            if not colon and not is_load_unit(unit):
+                raise InputError(f"--csv {word}: write unit=1/s, 1/min, count or counter, or for one series unit=COLUMN:UNIT")
+            units[column or EVERY_LOAD] = unit
     return CsvFormat(**options, units=units)

@@ -15,12 +15,17 @@ _PART: Final = re.compile(r"(\d+)(ms|[smhdwy])", re.ASCII)
 _SECONDS: Final = {"ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0, "w": 604_800.0, "y": 31_536_000.0}
 
 
+def windows_s(query: str) -> list[float]:
+    """Return the length of each range in a PromQL query, such as 300 for [5m]."""
+    return [sum(int(count) * _SECONDS[unit] for count, unit in _PART.findall(found[1])) for found in _WINDOW.finditer(query)]
+
+
 def check_window_coverage(query: str, step_s: float) -> tuple[Finding, ...]:
     """Return a warning if the longest range selector in a PromQL query, such as [5m], is shorter than the query's step.
 
     Such a query misses the bursts between its windows. The result is a tuple, which is empty if there is no problem.
     """
-    windows = [sum(int(count) * _SECONDS[unit] for count, unit in _PART.findall(found[1])) for found in _WINDOW.finditer(query)]
+    windows = windows_s(query)
     if not windows or max(windows) >= 0.99 * step_s:
         return ()
     widest = max(windows)

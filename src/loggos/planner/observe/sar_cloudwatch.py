@@ -25,6 +25,7 @@ from loggos.planner.observe.dates import detect_date_order, parse_timestamp
 from loggos.planner.observe.findings import FindingKind, FindingLog, Observation, Severity
 from loggos.planner.observe.jsonfile import decode_json, read_json_document
 from loggos.planner.observe.series_builder import SeriesBuilder, SeriesKey
+from loggos.planner.observe.units import COUNT
 
 _HEAD: Final = re.compile(r"^\S+ \S+ \(([^)]*)\)\s+(\d{1,4}[-/.]\d{1,2}[-/.]\d{1,4})\s", re.ASCII)
 _ROW: Final = re.compile(r"^(\d{2}:\d{2}:\d{2})(?: ([AP]M))?\s+(.*)$", re.ASCII)
@@ -127,19 +128,21 @@ def is_cloudwatch(first_lines: Sequence[str]) -> bool:
 def read_cloudwatch(path: Path) -> Observation:
     """Read a saved CloudWatch response into one time series per metric and statistic.
 
-    The statistic Sum stays a count per period; it is not converted to a rate.
+    The Sum of a count stays a count per period, with the unit "count".
     """
     finding_log = FindingLog()
     source = str(path)
     builder = SeriesBuilder(source, finding_log)
     answer = decode_json(read_json_document(path), _CloudWatchResponse, source, "CloudWatch response")
-    for result in answer.MetricDataResults or ():
-        key = SeriesKey(result.Label or result.Id, "", ())
+    results = answer.MetricDataResults or []
+    for result in results:
+        is_label_shared = any(other.Label == result.Label and other.Id != result.Id for other in results)
+        key = SeriesKey(result.Label or result.Id, "", (("id", result.Id),) if result.Label and is_label_shared else ())
         _add_points(builder, key, zip(result.Timestamps, result.Values, strict=False), source, finding_log)
     points = [point for point in answer.Datapoints or () if "Timestamp" in point]
     for name in sorted({name for point in points for name in point if name not in ("Timestamp", "Unit")}):
         unit = str(next((point["Unit"] for point in points if point.get("Unit")), "")).strip()
-        key = SeriesKey(f"{answer.Label or ''} {name}".strip(), _UNITS.get(unit.lower(), unit), ())
+        key = SeriesKey(f"{answer.Label or ''} {name}".strip(), _statistic_unit(name, unit), ())
         _add_points(builder, key, [(point["Timestamp"], point.get(name)) for point in points], source, finding_log)
     series = builder.series()
     if not series:
@@ -148,8 +151,23 @@ def read_cloudwatch(path: Path) -> Observation:
 
 
 _UNITS: Final = {
-    "none": "", "count": "", "percent": "%", "seconds": "s", "milliseconds": "ms", "bytes": "B", "count/second": "1/s",
+    "none": "", "count": COUNT, "percent": "%", "seconds": "s", "milliseconds": "ms", "bytes": "B", "count/second": "1/s",
 }  # fmt: skip
+
+
+def cloudwatch_unit(name: str) -> str:
+    """Return the planner's spelling of one of CloudWatch's units, such as "1/s" for "Count/Second"."""
+    return _UNITS.get(name.lower(), name)
+
+
+def _statistic_unit(statistic: str, metric_unit: str) -> str:
+    """Return the unit of a statistic, or "" if it is open. CloudWatch reports the metric's unit for every statistic."""
+    unit = cloudwatch_unit(metric_unit)
+    if statistic.lower() == "samplecount":
+        return ""
+    if statistic.lower() == "sum":
+        return {"": COUNT, "1/s": "summed rates"}.get(unit, unit)
+    return "" if unit == COUNT else unit
 
 
 def _add_points(

@@ -12,15 +12,26 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from loggos.base.errors import InputError
 from loggos.lib.tabular import number_formats
 from loggos.lib.tabular.number_formats import NumberFormat
-from loggos.planner.observe.dates import SERIAL_EPOCH_S, DateOrder, are_serial_dates, detect_date_order, parse_timestamp
+from loggos.planner.observe.dates import (
+    SERIAL_EPOCH_S,
+    DateOrder,
+    are_compact_dates,
+    are_serial_dates,
+    detect_date_order,
+    expand_compact_date,
+    parse_timestamp,
+)
 from loggos.planner.observe.findings import FindingKind, FindingLog, Severity
 from loggos.planner.observe.series_builder import TIME_MAX_S, Labels
 from loggos.planner.observe.timestamps import EPOCH_UNITS, UNIT_SECONDS, LocalClock, detect_epoch_unit
+from loggos.planner.observe.units import unit_seconds
 from loggos.planner.types import Floats
 
 _MEMO_MAX = 1 << 16  # cached timestamps; long-format tables repeat each one many times
+_RECENT_S = (1e9, 4e9)  # the years 2001 to 2096
 _ISO_BYTES = b"0123456789-:. TZ\n"
 _SAMPLE_CELLS = 1_000  # cells read to decide whether the times are numbers
 
@@ -28,7 +39,10 @@ _SAMPLE_CELLS = 1_000  # cells read to decide whether the times are numbers
 class TimeColumnParser:
     """Converts the time column of a CSV file to seconds since the epoch, detecting its format from the first cells.
 
-    `unit` is the unit of numeric times, if it is known. The attribute `naive` counts the times that had no zone.
+    `unit` is the unit of numeric times, if it is known. The attribute `naive` counts the times that had no zone, and
+    `is_unit_assumed` is true if they are numbers of an unknown unit.
+
+    Raises InputError if the numbers contradict the unit in the header.
     """
 
     def __init__(
@@ -43,6 +57,10 @@ class TimeColumnParser:
         self._memo: dict[str, float] = {}
         self._is_unit_explicit = is_unit_explicit
         self.naive = 0
+        self.is_unit_assumed = False
+        self._are_compact = unit not in UNIT_SECONDS and are_compact_dates(cells[:_SAMPLE_CELLS])
+        if self._are_compact:
+            cells = [expand_compact_date(cell) for cell in cells]
         sample = cells[:_SAMPLE_CELLS]
         are_numbers = sum(marks.number(cell) is not None for cell in sample) * 2 >= len(sample)
         numbers = [value for cell in cells if (value := marks.number(cell)) is not None] if are_numbers else []
@@ -54,8 +72,11 @@ class TimeColumnParser:
             self._order = detect_date_order([cell for cell in cells if cell.strip()], source)
 
     def _detect_scale(self, numbers: list[float], unit: str | None) -> tuple[float, float]:
-        if unit in UNIT_SECONDS:
-            return UNIT_SECONDS[unit], 0.0
+        unit_s = UNIT_SECONDS.get(unit or "") or unit_seconds((unit or "").lower())
+        if unit_s is not None:
+            self._check_header_unit(numbers[0], unit_s)
+            is_serial = unit_s == 86_400 and are_serial_dates(numbers)
+            return unit_s, SERIAL_EPOCH_S if is_serial else 0.0
         if (found := detect_epoch_unit(numbers)) is not None:
             return UNIT_SECONDS[found], 0.0
         if are_serial_dates(numbers):
@@ -67,13 +88,25 @@ class TimeColumnParser:
         what = "times are too small for seconds since 1970: assuming elapsed seconds"
         advice = "seasons by hour of day or day of week cannot be known; name the unit (--csv time_unit=ms) or give full times"
         self._finding_log.add(FindingKind.TIME_ZONE, Severity.WARNING, what, self._source, advice)
+        self.is_unit_assumed = True
         return 1.0, 0.0
+
+    def _check_header_unit(self, first: float, unit_s: float) -> None:
+        """Raise InputError if the first time is a recent date in another unit than the one that the header names."""
+        recent = next((name for name, _, _, seconds in EPOCH_UNITS if _RECENT_S[0] <= first * seconds < _RECENT_S[1]), None)
+        if recent is not None and UNIT_SECONDS[recent] != unit_s and not self._is_unit_explicit:
+            raise InputError(
+                f"{self._source}: in which unit are the times? {first:.0f} is a date in {recent} since 1970, but the header "
+                f"names another unit: add --csv time_unit={recent}, or the header's unit"
+            )
 
     def read(self, cells: Sequence[str], lines: Sequence[int], labels: Sequence[Labels] | None = None) -> Floats:
         """Convert a batch of time cells to seconds since the epoch, with NaN for an invalid one. `lines` are their line numbers.
 
         `labels` identifies each row's series, so that a local hour that occurs twice can be resolved per series.
         """
+        if self._are_compact:
+            cells = [expand_compact_date(cell) for cell in cells]
         if self._scale is not None:
             scale, origin_s = self._scale
             numbers = np.frombuffer(number_formats.parse_column(cells, self._number_format).values)

@@ -38,7 +38,7 @@ _TEXT_MAX = 64  # no timestamp is longer; this keeps oversized cells away from t
 
 # For each unit of epoch time: its name, the range of values that fall in the years 1973 to 5138, and its length in seconds.
 EPOCH_UNITS = (("s", 1e8, 1e11, 1.0), ("ms", 1e11, 1e14, 1e-3), ("us", 1e14, 1e17, 1e-6), ("ns", 1e17, 1e20, 1e-9))
-UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
+UNIT_SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6, "ns": 1e-9, "min": 60.0, "h": HOUR_S, "d": 86_400.0}
 
 
 class Timestamp(NamedTuple):

@@ -1,0 +1,63 @@
+"""Reads a saved response of Datadog's API for metric queries. The CSV that its dashboards export is an ordinary table.
+
+Source: Datadog API reference, Metrics, "Query timeseries points" (GET /api/v1/query).
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.planner.observe.findings import FindingLog, Observation
+from loggos.planner.observe.jsonfile import decode_json, is_json, read_json_document
+from loggos.planner.observe.series_builder import SeriesBuilder, SeriesKey
+
+_OWN_KEYS: Final = re.compile(r'"(?:pointlist|res_type|resp_version)"\s*:')
+_UNITS: Final = {"percent": "%", "byte": "B", "second": "s", "millisecond": "ms", "minute": "min", "hour": "h"}
+
+
+class _Unit(msgspec.Struct):
+    name: str = ""
+
+
+class _Series(msgspec.Struct):
+    """One series of a response. `unit` holds the unit of the values, and for a rate then that of its period."""
+
+    metric: str = ""
+    expression: str = ""
+    scope: str = "*"
+    unit: list[_Unit | None] | None = None
+    pointlist: list[tuple[float, float | None]] = []  # times are in milliseconds
+
+
+class _Response(msgspec.Struct):
+    series: list[_Series] = []
+    error: str | None = None
+
+
+def is_datadog(first_lines: Sequence[str]) -> bool:
+    """Return whether a file with these first lines is a response of Datadog's API."""
+    return is_json(first_lines) and _OWN_KEYS.search("".join(first_lines)) is not None
+
+
+def read_datadog(path: Path) -> Observation:
+    """Read a saved response into time series that are named by their queries. Raises InputError if it holds no points."""
+    finding_log = FindingLog()
+    source = str(path)
+    builder = SeriesBuilder(source, finding_log)
+    response = decode_json(read_json_document(path), _Response, source, "response of Datadog's API")
+    for one in response.series:
+        unit = "/".join(_UNITS.get(part.name, part.name) for part in one.unit or () if part is not None)
+        key = SeriesKey(one.expression or f"{one.metric}{{{one.scope}}}", unit, ())
+        for time_ms, value in one.pointlist:
+            builder.add(key, time_ms / 1_000, math.nan if value is None else value, 0)
+    series = builder.series()
+    if not series:
+        raise InputError(f"{source} holds no points: {response.error or 'check the query and its time range'}")
+    return Observation(series, finding_log.findings())

@@ -1,0 +1,194 @@
+"""Decides what a series measures and over which period, from its unit, its name and its values.
+
+The period comes from the unit ("req/min"), the name ("requests per day") or the query ("rate(…)"). If none of them states it, or
+two disagree, it is open, and the user is asked. A unit that the user has stated overrides the file.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import Final
+
+import numpy as np
+
+from loggos.planner.observe import units
+from loggos.planner.observe.findings import Observation, looks_like_gauge
+from loggos.planner.observe.queries import Query, parse_query
+from loggos.planner.types import Series
+
+GENERIC_NAMES: Final = ("value", "values", "_value", "sum", "average", "minimum", "maximum")
+METRIC_LABELS: Final = ("query", "metric", "metric_name", "metricname", "__name__", "series", "_measurement", "_field")
+
+# Words for other quantities. A name with a word of the last group may still count requests, as "users_api_requests" does.
+_FAILURES: Final = frozenset(("error", "errors", "failure", "failures", "failed", "timeouts", "throttles", "throttled"))
+_MEASURES: Final = frozenset((
+    "cpu", "mem", "memory", "ram", "latency", "duration", "time", "seconds", "milliseconds", "ms", "temperature", "temperatur",
+    "ratio", "percent", "percentage", "pct", "utilization", "utilisation", "size", "bytes", "byte", "bits", "kb", "mb", "gb",
+    "kib", "mib", "gib", "kbit", "mbit", "gbit", "bps", "kbps", "mbps", "gbps", "cost",
+    "dollars", "euros", "active", "concurrent", "flight", "inflight", "pending", "queued",
+))  # fmt: skip
+_SUBJECTS: Final = frozenset((
+    "connection", "connections", "users", "visitors", "sessions", "threads", "cores", "healthy", "disk", "network", "packets",
+    "usage", "depth", "lag", "revenue",
+))  # fmt: skip
+_BYTES: Final = re.compile(r"[kKMG]i?B\b|\bB/")
+_OBSERVATIONS: Final = re.compile(r"(?:[_.](?:duration|latency|time|size|seconds|milliseconds|ms|bytes))+[_.]count$")
+_STATISTIC: Final = re.compile(r"\b(?:average|avg|mean|median|min|minimum|max|maximum|peak|p\d+|sample ?count|rate)\b")
+_SCALED: Final = re.compile(r"\b(?:thousands?|millions?|k|[km]req|mio|x?1?000s?)\b")
+_COUNT_WORDS: Final = frozenset(("count", "counts", "sum", "number", "anzahl"))
+_REQUESTS_PER: Final = re.compile(r"\breq(?:uests?|s)? ?(?:/|per )")
+_POINTS_MIN: Final = 10  # fewer counts may rise throughout by chance
+
+
+class Form(Enum):
+    """How a series' values relate to time."""
+
+    RATE = "rate"  # events in a stated period
+    COUNT = "count"  # events between two consecutive times
+    COUNTER = "counter"  # a running total
+    OPEN = "open"
+
+
+@dataclass(frozen=True, slots=True)
+class Quantity:
+    """What a series measures. A RATE is divided by `period_s` for events per second.
+
+    `doubt` says why the form is OPEN, and `other` why the series is not a number of requests; both follow the series' name in a
+    message. `is_requests` is true if the name or the unit has a word for requests.
+    """
+
+    form: Form
+    period_s: float = 1.0
+    doubt: str = ""
+    other: str = ""
+    is_requests: bool = False
+
+
+def title_of(series: Series) -> str:
+    """Return the name of what a series measures. For a column such as "value", a column such as "query" may hold that name."""
+    if series.name.lower() not in GENERIC_NAMES:
+        return series.name
+    names = [value for label, value in series.labels.items() if label.lower() in METRIC_LABELS]
+    if names and "value" not in series.name.lower():
+        names.append(series.name)
+    return " ".join(names) or series.name
+
+
+def has_statistic(name: str) -> bool:
+    """Return whether a name has a word such as "average" or "p99", which makes its values something else than a total."""
+    return _STATISTIC.search(units.without_period(name)) is not None
+
+
+def quantity_of(series: Series, observation: Observation) -> Quantity:
+    """Return what a series of this observation measures."""
+    title = title_of(series)
+    query = parse_query(title)
+    subject = title if query is None else " ".join(query.metrics)
+    is_requests = units.names_requests(subject) or units.names_requests(series.unit)
+    if (series.name, title) in observation.stated:
+        return replace(_of_unit(series.unit), is_requests=is_requests)
+    by_unit = _of_unit(series.unit)
+    found = _with_form(series, observation, by_unit, query)
+    other = by_unit.other or _other_by_name(series, query)
+    if found.form is Form.COUNT and not is_requests:
+        found = Quantity(Form.OPEN, doubt="is a count, but its name does not say that it counts requests")
+    return replace(found, other=other, is_requests=is_requests)
+
+
+def _of_unit(unit: str) -> Quantity:
+    if period_s := units.rate_period_s(unit):
+        return Quantity(Form.RATE, period_s)
+    if unit.lower() in (units.COUNT, "#", "number", "sum"):
+        return Quantity(Form.COUNT)
+    if unit.lower() == units.COUNTER:
+        return Quantity(Form.COUNTER)
+    if units.names_events(unit):
+        return Quantity(Form.OPEN, doubt=f"is in {unit}, without a period" if unit.strip("1") else "has no unit")
+    return Quantity(Form.OPEN, other=f"is in {unit}, which")
+
+
+def _with_form(series: Series, observation: Observation, by_unit: Quantity, query: Query | None) -> Quantity:
+    title = title_of(series)
+    by_name = _of_name(title) if query is None else _of_query(query)
+    if by_unit.form is Form.RATE:
+        is_contradicted = by_name.form is not Form.OPEN and (by_name.form, by_name.period_s) != (Form.RATE, by_unit.period_s)
+        is_explicit = query is not None or units.period_in_name_s(title) is not None
+        if is_contradicted and is_explicit:
+            return Quantity(Form.OPEN, doubt=f"is in {series.unit}, but its name says otherwise")
+        return by_unit
+    if by_unit.other:
+        return Quantity(Form.COUNTER) if _is_counter(series, observation, query) else by_unit
+    if _SCALED.search(units.spaced(title)) and query is None:
+        return Quantity(Form.OPEN, doubt="is scaled, as in 1,000 requests per day, whose unit would be k/d")
+    if by_name.form is not Form.OPEN:
+        return by_name
+    if by_unit.form is Form.COUNTER or (by_unit.form is Form.OPEN and _is_counter(series, observation, query)):
+        return Quantity(Form.COUNTER)
+    if query is not None or has_statistic(title):
+        return Quantity(Form.OPEN, doubt="does not state its period")
+    if by_unit.form is Form.COUNT or _is_named_count(series, observation):
+        return _of_counts(series, is_sum="sum" in units.words_of(title))
+    return by_unit
+
+
+def _of_name(title: str) -> Quantity:
+    if period_s := units.period_in_name_s(title):
+        return Quantity(Form.RATE, period_s)
+    periods = [word for word in units.words_of(title) if word in units.PERIOD_WORDS]
+    is_total = units.names_requests(title) and not has_statistic(title)  # a "daily peak" is not the total of a day
+    return _of_unit(periods[0] if periods and is_total else "")
+
+
+def _of_query(query: Query) -> Quantity:
+    if query.is_raw and len(query.metrics) == 1:
+        return _of_name(query.metrics[0])
+    return _of_unit(query.unit)
+
+
+def _is_counter(series: Series, observation: Observation, query: Query | None) -> bool:
+    if query is None:
+        return observation.is_counter(replace(series, name=title_of(series)))
+    is_declared = bool(query.metrics) and all(name.endswith(("_total", "_count")) for name in query.metrics)
+    if query.is_raw and is_declared and "." not in "".join(query.metrics):  # Datadog's dotted names are never running totals
+        return not looks_like_gauge(series)
+    return query.is_raw and observation.is_counter(series)
+
+
+def _is_named_count(series: Series, observation: Observation) -> bool:
+    """Return whether the name says "count" and the values agree: a mean or a rate of such a metric has fractions."""
+    if series.name in observation.metric_types:  # Prometheus samples a metric, whatever its name
+        return False
+    has_count_word = not _COUNT_WORDS.isdisjoint(units.words_of(title_of(series)))
+    return has_count_word and bool(np.all(series.values == np.round(series.values)))
+
+
+def _of_counts(series: Series, *, is_sum: bool) -> Quantity:
+    steps = np.diff(series.values)
+    never_falls = len(series.values) >= _POINTS_MIN and bool(steps.min() >= 0 < steps.max())
+    if never_falls and not is_sum:
+        return Quantity(Form.OPEN, doubt="never falls, so it may be a running total")
+    return Quantity(Form.COUNT)
+
+
+def _other_by_name(series: Series, query: Query | None) -> str:
+    title = title_of(series)
+    names = [title] if query is None else query.metrics
+    subject = " ".join(_OBSERVATIONS.sub("", name) for name in names)  # a histogram's _count counts what it has timed
+    words = units.words_of(units.without_period(subject))
+    is_named_rate = not units.REQUEST_RATES.keys().isdisjoint(words) or _REQUESTS_PER.search(units.spaced(subject)) is not None
+    is_request_rate = is_named_rate or units.names_requests(series.unit)
+    words += units.words_of(units.without_period(series.unit))
+    excluded = set(_FAILURES)
+    if not is_request_rate:
+        excluded |= _MEASURES
+    if not is_request_rate and not units.names_requests(subject):
+        excluded |= _SUBJECTS
+    is_share = "per" in words and not series.labels  # such as RequestCountPerTarget
+    is_data = not is_request_rate and _BYTES.search(subject) is not None
+    if is_share:
+        return "is a share of the load, which"
+    if is_data or not excluded.isdisjoint(words):
+        return "has no unit, and by its name it" if not series.unit else "by its name"
+    return ""

@@ -1,0 +1,72 @@
+"""Derives the unit of a series from the PromQL or Datadog query that exports use as its name.
+
+A query states a unit only if every part of it is known to keep or to set the unit. Arithmetic or an unknown function leaves it
+open.
+
+Sources: Prometheus, "Query functions" and "Recording rules"; Datadog, "Metric Type Modifiers" and "Rollup".
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from loggos.planner.observe.promql_windows import windows_s
+from loggos.planner.observe.units import COUNT, rate_unit
+
+_FILTERS: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\{(?:"(?:[^"\\]|\\.)*"|[^{}"])*\}|\b(?:by|without)\s*\([^()]*\)')
+_CALL: Final = re.compile(r"(\w+)\s*\(")
+_METRIC: Final = re.compile(r"(?<![\w\[])[A-Za-z_][\w.:]*+(?!\s*\()")
+_NAME_LABEL: Final = re.compile(r'__name__="([^"]*)"')
+_DATADOG_AGGREGATOR: Final = re.compile(r"\b(?:sum|avg|min|max):")
+_RECORDED_RATE: Final = re.compile(r":(?:\w+_)?i?rate(?:\d+[smhd])?(?::sum)?$")
+_OF_ONE_HOST: Final = re.compile(r"(?:avg|min|max)\s*(?::|\(|by\b|without\b)")
+_SETS_UNIT: Final = {  # Datadog's per_… come first, because they may enclose as_count()
+    "per_second": "1/s", "per_minute": "1/min", "per_hour": "1/h", "as_rate": "1/s", "as_count": COUNT, "rate": "1/s",
+    "irate": "1/s",
+}  # fmt: skip
+_KEEPS_UNIT: Final = frozenset((
+    "sum", "avg", "min", "max", "topk", "avg_over_time", "min_over_time", "max_over_time", "quantile_over_time", "round", "ceil",
+    "floor", "abs", "clamp_min", "vector", "label_replace", "histogram_count", "rollup", "fill", "default_zero",
+))  # fmt: skip
+FUNCTIONS: Final = frozenset((*_SETS_UNIT, *_KEEPS_UNIT, "increase", "histogram_quantile"))
+
+
+class Query(NamedTuple):
+    """What a query says about its result.
+
+    `unit` is "" if the query leaves it open. `is_raw` is true if the values are in the metrics' own unit. `is_of_one_host` is
+    true for an average or an extreme over several series, which is less than their sum.
+    """
+
+    metrics: list[str]
+    unit: str
+    is_raw: bool
+    is_of_one_host: bool
+
+
+def parse_query(text: str) -> Query | None:
+    """Return what a query says about its result, or None if the text is an ordinary name."""
+    bare = _FILTERS.sub(" ", text)
+    calls = set(_CALL.findall(bare))
+    has_call = any(f"{name}(" in text for name in FUNCTIONS)
+    if not has_call and "{" not in text and not _RECORDED_RATE.search(text):
+        return None
+    operands = re.sub(r"\.\w+\([^()]*\)", " ", _DATADOG_AGGREGATOR.sub("", bare))
+    metrics = [name for name in _METRIC.findall(operands) if name not in ("by", "or", "offset")] + _NAME_LABEL.findall(text)
+    if "histogram_count" in calls or 'le="+Inf"' in text:  # either gives the number of observations
+        metrics = [f"{name.removesuffix('_bucket')}_count" for name in metrics]
+    is_understood = calls <= FUNCTIONS - {"histogram_quantile"} and not re.search(r"[*/%^]|\.rollup\(\s*(?!sum|\d)", bare)
+    unit = _unit(bare, calls, metrics) if is_understood else ""
+    is_raw = is_understood and calls <= _KEEPS_UNIT and not unit
+    return Query(metrics, unit, is_raw, _OF_ONE_HOST.match(text) is not None)
+
+
+def _unit(bare: str, calls: set[str], metrics: list[str]) -> str:
+    if "increase" in calls:
+        windows = set(windows_s(re.sub(r"\[[^][:]*:[^][]*\]", "", bare)))  # without the ranges of subqueries
+        is_uniform = len(windows) == 1 and not calls & _SETS_UNIT.keys()
+        return rate_unit(windows.pop()) if is_uniform else ""
+    if metrics and all(map(_RECORDED_RATE.search, metrics)):
+        return "1/s"
+    return next((unit for name, unit in _SETS_UNIT.items() if name in calls), "")

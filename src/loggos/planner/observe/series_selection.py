@@ -1,0 +1,123 @@
+"""Chooses the series that make up the load, among all that a file or a query result holds.
+
+Series are parts of one load if they differ only in their labels, or if their names differ only as those of hosts do. Anything
+else is added up only if the user asks for it with a pattern.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.planner.observe.findings import Observation, series_label
+from loggos.planner.observe.quantities import Form, Quantity, quantity_of, title_of
+from loggos.planner.observe.queries import parse_query
+from loggos.planner.observe.units import spaced
+from loggos.planner.types import Series
+
+_TOTALS: Final = ("aggregated", "total", "all", "sum")
+_LISTED_CHARS_MAX: Final = 400
+_LABEL_VALUE: Final = re.compile(r'(?<!__name__)="(?:[^"\\]|\\.)*"|:[^,{}"]*(?=[^{}"]*\})')  # of Prometheus, and of Datadog
+# The id of a Kubernetes pod or of an EC2 instance, a number, or a last letter as in "web-a".
+_HOST_ID: Final = re.compile(r"(?:-[0-9a-f]{8,10})?-[bcdfghj-np-tv-xz24-9]{5}$|\bi-[0-9a-f]{8,}|\d+|(?<=[-_])[a-z]$")
+# Names that are numbered, but not by host: unnamed columns, queries, percentiles, years, periods and averaging windows.
+_NOT_A_HOST: Final = re.compile(
+    r"\b(?:column|value|series|query|metric|[mepq]|run|test|day|week|month|year) ?\d|(?:^| )20\d\d\b|\b\d+ ?(?:[smhdw]|min)\b"
+)
+
+
+def select_series(observation: Observation, name: str | None) -> tuple[Series, ...]:
+    """Return the series that together are the load called `name`. Several are chosen by a pattern such as "web-*".
+
+    If `name` is None, the data must have only one load, or only one that counts requests. Raises InputError otherwise.
+    """
+    candidates = observation.series
+    if name is not None:
+        candidates = tuple(series for series in candidates if is_called(series, name)) or (observation.one(name),)
+        if _is_pattern(name):
+            return candidates
+    loads = _loads(candidates, observation)
+    if len(loads) > 1:
+        loads = _likeliest(loads, observation)
+    if len(loads) == 1:
+        return tuple(loads[0])
+    raise which_series_error(candidates)
+
+
+def which_series_error(candidates: Sequence[Series]) -> InputError:
+    """Return the error that asks the user to choose among these series."""
+    return InputError(
+        f"the data hold {len(candidates)} series: {listed(map(title_of, candidates))}; name one with --series, "
+        "or add up several with a pattern, such as --series '*'"
+    )
+
+
+def is_called(series: Series, name: str) -> bool:
+    """Return whether a series has this name, with or without its labels or its unit. A "*" in `name` stands for any text."""
+    spellings = (
+        series.name,
+        title_of(series),
+        series_label(series.name, series.labels),
+        f"{series.name} ({series.unit})",
+        f"{series.name} [{series.unit}]",
+    )
+    if name in spellings or not _is_pattern(name):
+        return name in spellings
+    pattern = re.compile(".*".join(map(re.escape, name.split("*"))))
+    return any(map(pattern.fullmatch, spellings[:3]))
+
+
+def _is_pattern(name: str) -> bool:
+    return "*" in name.replace("{*}", "")  # that is Datadog's filter for all hosts
+
+
+def listed(names: Iterable[str]) -> str:
+    """Return the distinct names as a list for a message."""
+    return ", ".join(dict.fromkeys(names))[:_LISTED_CHARS_MAX] or "none"
+
+
+def total_or_all(parts: tuple[Series, ...]) -> tuple[Series, ...]:
+    """Return only the series with a name or a label such as "total" if there is exactly one, and otherwise all `parts`.
+
+    Adding a total to its own parts would count every request twice.
+    """
+    totals = [one for one in parts if any(word.lower() in _TOTALS for word in (title_of(one), *one.labels.values()))]
+    return tuple(totals) if len(totals) == 1 else parts
+
+
+def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[Series]]:
+    """Group the series that are parts of the same load. A total joins the hosts that it is the total of."""
+    groups: dict[str, list[Series]] = {}
+    summable = {_without_host(title_of(series)) for series in candidates if not quantity_of(series, observation).other}
+    for series in candidates:
+        title = title_of(series)
+        key = _without_host(title)
+        groups.setdefault(key if key in summable else title, []).append(series)
+    totals = [key for key in groups if key.lower() in _TOTALS]
+    others = [group for key, group in groups.items() if key not in totals]
+    if len(totals) == len(others) == 1 and len(set(map(title_of, others[0]))) > 1:
+        return [list(candidates)]
+    return list(groups.values())
+
+
+def _likeliest(loads: list[list[Series]], observation: Observation) -> list[list[Series]]:
+    """Return the loads that count requests, and among several those that say so most clearly."""
+    described = [(load, quantity_of(load[0], observation)) for load in loads]
+    ranked = [(_clarity(load[0], quantity), load) for load, quantity in described if quantity.is_requests and not quantity.other]
+    best = max((clarity for clarity, _ in ranked), default=None)
+    return [load for clarity, load in ranked if clarity == best]
+
+
+def _clarity(series: Series, quantity: Quantity) -> tuple[bool, bool]:
+    is_named_requests = title_of(series).lower().startswith(("req", "http_req", "hits"))
+    return is_named_requests and quantity.form is Form.RATE, is_named_requests and quantity.form is Form.COUNT
+
+
+def _without_host(title: str) -> str:
+    if parse_query(title) is not None:
+        return _LABEL_VALUE.sub("", title)
+    if _NOT_A_HOST.search(spaced(title)):
+        return title
+    return _HOST_ID.sub("0", title)

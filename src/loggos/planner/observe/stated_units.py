@@ -1,0 +1,52 @@
+"""Applies the units that the user gives with `--csv unit=…` to the series of any source."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.planner.observe.findings import Finding, FindingKind, Observation, Severity
+from loggos.planner.observe.quantities import Form, Quantity, quantity_of, title_of
+from loggos.planner.observe.series_selection import is_called, listed
+from loggos.planner.types import Series
+
+EVERY_LOAD: Final = ""  # in the place of a name: every series that is not known to measure something else than requests
+
+
+def with_units(observation: Observation, units: Mapping[str, str], unread: Collection[str] = ()) -> Observation:
+    """Return the observation with these units, which are given by the names of its series, and a warning for each conflict.
+
+    Raises InputError for a name that is neither that of a series nor among the `unread` columns.
+    """
+    for name, unit in units.items():
+        if name != EVERY_LOAD and name not in unread and not any(is_called(series, name) for series in observation.series):
+            names = listed(map(title_of, observation.series))
+            raise InputError(f"--csv unit={name}:{unit}: there is no series {name}: use one of {names}")
+    if not units:
+        return observation
+    chosen = [_stated_unit(series, observation, units) for series in observation.series]
+    pairs = list(zip(observation.series, chosen, strict=True))
+    result = replace(
+        observation,
+        series=tuple(series if unit is None else replace(series, unit=unit) for series, unit in pairs),
+        stated=frozenset((series.name, title_of(series)) for series, unit in pairs if unit is not None),
+    )
+    conflicts: dict[Finding, None] = {}
+    for before, after in zip(observation.series, result.series, strict=True):
+        if _is_overridden(quantity_of(before, observation), quantity_of(after, result)):
+            what = f"{title_of(before)} is read in {after.unit} as --csv says, although the data state another unit"
+            conflicts[Finding(FindingKind.FORMAT, Severity.WARNING, what, before.source)] = None
+    return replace(result, findings=(*result.findings, *conflicts))
+
+
+def _stated_unit(series: Series, observation: Observation, units: Mapping[str, str]) -> str | None:
+    for name, unit in units.items():
+        if name != EVERY_LOAD and is_called(series, name):
+            return unit
+    return None if quantity_of(series, observation).other else units.get(EVERY_LOAD)
+
+
+def _is_overridden(before: Quantity, after: Quantity) -> bool:
+    return before.form is Form.RATE and (after.form, after.period_s) != (Form.RATE, before.period_s)

@@ -1,0 +1,116 @@
+"""Parses the units of a load: rates such as "req/s", "rpm" and "1/5min", and the words for requests and for periods of time."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+COUNT: Final = "count"  # the unit of a series in which each value counts the events between two consecutive times
+COUNTER: Final = "counter"  # the unit of a running total
+
+_DAY_S: Final = 86_400.0
+_SECONDS_PER_UNIT: Final = {
+    "s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
+    "hr": 3_600.0, "d": _DAY_S, "day": _DAY_S, "w": 7 * _DAY_S, "week": 7 * _DAY_S, "month": 365.25 * _DAY_S / 12,
+    "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": _DAY_S, "seconde": 1.0, "heure": 3_600.0, "jour": _DAY_S,
+    "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0, "ms": 0.001,
+}  # fmt: skip
+REQUEST_RATES: Final = {"rps": 1.0, "qps": 1.0, "tps": 1.0, "reqps": 1.0, "rpm": 60.0, "qpm": 60.0, "tpm": 60.0, "rph": 3_600.0}
+PERIOD_WORDS: Final = {"hourly": 3_600.0, "daily": _DAY_S, "weekly": 7 * _DAY_S, "monthly": _SECONDS_PER_UNIT["month"]}
+_RATES: Final = REQUEST_RATES | PERIOD_WORDS | {"hz": 1.0, "ops": 1.0, "cpm": 60.0}
+_REQUEST_WORD: Final = re.compile(
+    r"\w*requests?|reqs?|hits?|calls?|query|queries|invocations?|(?:page)?views?|anfragen|aufrufe|requêtes|peticiones|solicitudes"
+)
+_EVENT_WORD: Final = re.compile(
+    r"1|#|[cnr]|counts?|ops?|operations?|events?|evts?|msgs?|messages?|transactions?|trans|txn?|jobs?|tasks?|orders?|pages?"
+    r"|responses?|reads?|writes?|rd|wr|io|rec|records?|rows?|items?|http|api"
+)
+# A whole word such as "logins". The symbols of amounts, such as "Mbit" and "EUR", are shorter.
+_OTHER_EVENTS: Final = re.compile(r"(?!.*(?:bytes?|bits?)$)[^\W\d]{5,}")
+_MULTIPLES: Final = {"k": 1e3, "K": 1e3, "thousand": 1e3, "thousands": 1e3, "M": 1e6, "million": 1e6, "millions": 1e6}
+_MULTIPLE: Final = re.compile(r"(thousands?|millions?|[kKM])(?:\b|(?=req))")
+_PER: Final = r"(?:/|\b(?:per|pro|par|por)\b)\s*(\d+)?\s*([a-z]+)"
+_RATE: Final = re.compile(rf"(.*?){_PER}\.?")
+_RATE_IN_NAME: Final = re.compile(rf"{_PER}(?![\w/])")
+_WORD_START: Final = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z]{2})")
+
+
+def unit_seconds(unit: str) -> float | None:
+    """Return the length of a unit of time, such as "min" or "hours", or None if it is not one."""
+    # The exact spelling comes first, because "ms" is not the plural of "m".
+    return _SECONDS_PER_UNIT.get(unit) or _SECONDS_PER_UNIT.get(unit.removesuffix("s"))
+
+
+def spaced(name: str) -> str:
+    """Return a name in lower case, with spaces between the words of "RequestCount" and "request_count"."""
+    return _WORD_START.sub(" ", name).lower()
+
+
+def words_of(name: str) -> list[str]:
+    """Return the words of a name in lower case."""
+    return re.findall(r"\w+", spaced(name))
+
+
+def names_requests(text: str) -> bool:
+    """Return whether a name or a unit has a word for requests, as "RequestCount" and "qps" do."""
+    return any(word in REQUEST_RATES or _REQUEST_WORD.fullmatch(word) for word in words_of(text))
+
+
+def names_events(text: str) -> bool:
+    """Return whether each word of a unit, if it has any, names something that a server handles, unlike "MB" or "EUR"."""
+    return all(_REQUEST_WORD.fullmatch(word) or _EVENT_WORD.fullmatch(word) for word in text.lower().replace(".", " ").split())
+
+
+def rate_period_s(unit: str) -> float | None:
+    """Return the number by which a rate in this unit is divided for events per second, such as 60 for rpm and req/min.
+
+    Returns None if the unit is not a rate of events.
+    """
+    text = unit.strip()
+    factor = 1.0
+    if multiple := _MULTIPLE.match(text):
+        factor = _MULTIPLES[multiple[1]]
+        text = text[multiple.end() :]
+    text = text.replace("_", " ").strip().lower()
+    if text in _RATES:
+        return _RATES[text] / factor
+    match = _RATE.fullmatch(text)
+    if match is None or not (names_events(match[1]) or _OTHER_EVENTS.fullmatch(match[1].strip())):
+        return None
+    period_s = _period_s(match[2], match[3])
+    return period_s / factor if period_s else None
+
+
+def is_load_unit(unit: str) -> bool:
+    """Return whether values in this unit can be converted to requests per second."""
+    return unit.lower() in (COUNT, COUNTER) or rate_period_s(unit) is not None
+
+
+def period_in_name_s(name: str) -> float | None:
+    """Return the period in a name such as "requests_per_minute" or "peak rps", or None if it has none."""
+    for match in _RATE_IN_NAME.finditer(spaced(name)):
+        labels_duration = match[0].startswith("/") and match[2] == "ms"  # as in "latency/ms"
+        if not labels_duration and (period_s := _period_s(match[1], match[2])):
+            return period_s
+    return next((REQUEST_RATES[word] for word in words_of(name) if word in REQUEST_RATES), None)
+
+
+def without_period(name: str) -> str:
+    """Return a name in the form of `spaced`, without a period such as "per second"."""
+    return _RATE_IN_NAME.sub(lambda match: " " if unit_seconds(match[2]) else match[0], spaced(name))
+
+
+def _period_s(count: str | None, unit: str) -> float | None:
+    seconds = unit_seconds(unit)
+    return int(count or 1) * seconds if seconds else None
+
+
+def rate_unit(period_s: float) -> str:
+    """Return the unit of a rate with this period, such as "1/h" or "1/5min"."""
+    for name in ("month", "week", "d", "h", "min", "s", "ms"):
+        count = period_s / _SECONDS_PER_UNIT[name]
+        if count == 1:
+            return f"1/{name}"
+        if count.is_integer():
+            return f"1/{count:g}{name}"
+    return f"1/{period_s:g}s"
