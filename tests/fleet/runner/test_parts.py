@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 from dataclasses import replace
@@ -19,6 +20,7 @@ from loggos.fleet.runner.processes import read_process, rollup_bytes, send_signa
 from loggos.fleet.runner.protocol import launch_from_json, launch_to_json, status_from_json, status_to_json
 from loggos.fleet.runner.settings import PORTS
 from loggos.fleet.runner.shim import BACKOFF_MS_MAX, backoff_ms
+from loggos.node.ports import is_free
 from tests.reserved_ports import free_ports
 
 LAUNCH = Launch(7, "api", ("true",), cpu_milli=500, memory_mib=64, processes_max=10, stop_ms=1, files={"key": b"\xff"})
@@ -66,6 +68,17 @@ def test_two_runners_do_not_share_a_port_that_is_not_yet_bound():
             other.reserve(wanted)
     one.release(port)
     other.release(other.reserve(0))
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", *(["::1"] if is_free("::1", 0) else [])])
+def test_a_port_with_a_listener_of_either_family_is_not_given_to_a_task(host):
+    [port] = free_ports(1)
+    pool = PortPool(range(port, port + 1))
+    with socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET):
+        for wanted in (0, port):
+            with pytest.raises(OSError, match="port"):
+                pool.reserve(wanted)
+    pool.release(pool.reserve(0))
 
 
 def test_a_log_is_read_across_segments(tmp_path):

@@ -67,10 +67,25 @@ class PortPool:
         try:
             if sys.platform == "linux":
                 guard.bind(f"\0loggos-port-{port}")
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections in TIME_WAIT do not count
-                probe.bind(("", port))
+            _probe(socket.AF_INET, port)
+            _probe_ipv6(port)
         except OSError:
             guard.close()
             raise
         self._guards[port] = guard
+
+
+def _probe(family: socket.AddressFamily, port: int) -> None:
+    """Raise OSError if the port is in use on any address of this family."""
+    with socket.socket(family) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections in TIME_WAIT do not count
+        probe.bind(("", port))
+
+
+def _probe_ipv6(port: int) -> None:
+    """Raise OSError if the port is in use on an IPv6 address. Any other error means that the host has no IPv6."""
+    try:
+        _probe(socket.AF_INET6, port)
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            raise
