@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -29,7 +29,7 @@ from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Details, Listing, Status, Submission
 from loggos.fleet.managed.names import PROXY
-from loggos.fleet.specs.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
@@ -37,21 +37,6 @@ if TYPE_CHECKING:
     from loggos.fleet.state.applications import Environment
 
 _NOT_FOUND: Final = 404
-# The keys of a fleet file that set those fields of a specification that are named otherwise.
-_KEYS: Final = {
-    "count": "replicas",
-    "environment": "env",
-    "routes": "route",
-    "is_exclusive": "singleton",
-    "is_on_every_node": "every_node",
-    "is_gang": "gang",
-    "is_temporary": "temporary",
-    "needs_port": "port",
-    "is_uncompressed": "compress",
-    "is_sticky": "sticky",
-    "rate": "rate_limit",
-    "redirected": "redirect_from",
-}
 
 
 def apply(
@@ -110,7 +95,7 @@ def release_file(
     if read.environment and not options.as_json:
         _show_environment(read.application, read.environment)
     if not options.as_json:
-        _show_applied(submission, [queue.name for queue in read.queues], is_dry_run=is_dry_run)
+        _show_applied(submission, specs, [queue.name for queue in read.queues], is_dry_run=is_dry_run)
     if is_dry_run:
         from loggos.cli.fleet.fit import finish_dry_run
 
@@ -215,9 +200,22 @@ def _call_any_agent(api: FleetClient, arguments: dict[str, Any]) -> object:
     return _call_any_agent(api, {name: value for name, value in arguments.items() if name != unknown})
 
 
-def _show_applied(submission: Submission, queues: Sequence[str], *, is_dry_run: bool) -> None:
+def changed_keys(spec: WorkloadSpec, fields: Iterable[str]) -> list[str]:
+    """Return the keys of a fleet file that set these fields of a workload. A group such as "resources" keeps its name."""
+    from loggos.fleet.fleet_file.keys import COMMON_KEYS, SERVICE_KEYS, TASK_KEYS, own_keys
+
+    table = TASK_KEYS if spec.kind is Kind.TASK else SERVICE_KEYS
+    names = {"inherits_secrets": ["secrets"]}  # it is set by the absence of that key
+    for keys in (COMMON_KEYS, table.values(), own_keys(spec)):  # a workload's own table overrides the others
+        for field in {field for key in keys for field in key.fields}:
+            names[field] = [key.name for key in keys if field in key.fields]
+    return list(dict.fromkeys(name for field in fields for name in names.get(field, [field])))
+
+
+def _show_applied(submission: Submission, specs: Sequence[WorkloadSpec], queues: Sequence[str], *, is_dry_run: bool) -> None:
+    by_name = {spec.name: spec for spec in specs}
     for each in submission.workloads:
-        keys = ", ".join(dict.fromkeys(_KEYS.get(field, field) for field in each.changed))
+        keys = ", ".join(changed_keys(by_name[each.name], each.changed) if each.name in by_name else each.changed)
         verb = f"would be {each.action}" if is_dry_run and each.action != "unchanged" else each.action
         print(text.wrapped(f"{each.name}: {verb}, revision {each.revision}{f' (changed: {keys})' if keys else ''}", "", "  "))
         for line in applied_lines(each, is_dry_run=is_dry_run):
