@@ -123,3 +123,33 @@ def test_reservations_alone_do_not_show_that_a_machine_could_go(gap, reason):
     found = spending(usage, replace(state, **gap), {0: 40})
     assert {each.verdict for each in found.removals} == {"unknown"}
     assert reason in cost_sentences(found)[1]
+
+
+def sentence_with(keep, days=8):
+    """The advice on removing a node of four, from those hourly points for which `keep` is true."""
+    usage = months.usage(days, state=months.tables(4, None, (4,) * 4))
+    for key, points in usage.hourly.items():
+        usage.hourly[key] = [point for point in points if keep(key, point.time_s - usage.inputs.now_s, point.time_s // 3600 % 24)]
+    state = state_of(usage, Holdings(tuple(Member(node, is_voter=True) for node in (1, 2, 3, 4))))
+    return cost_sentences(spending(usage, state, {0: 40}))[1]
+
+
+@pytest.mark.parametrize(
+    ("keep", "what"),
+    [
+        (lambda key, ago_s, hour: ago_s > -4 * 3600, "api"),
+        (lambda key, ago_s, hour: hour < 6, "api"),
+        (lambda key, ago_s, hour: key.scope == "node" or ago_s > -2 * 3600, "api"),
+        (lambda key, ago_s, hour: key.metric != "memory", "api"),
+        (lambda key, ago_s, hour: key.scope != "node", "batch tasks"),
+    ],
+    ids=["a few hours", "only nights", "a young service", "no memory", "no nodes"],
+)
+def test_less_than_a_whole_day_does_not_show_that_a_machine_could_go(keep, what):
+    text = sentence_with(keep)
+    assert text.startswith("It is unknown whether a machine could go") and f"the use of {what}" in text and "whole day" in text
+
+
+@pytest.mark.parametrize(("days", "said"), [(1, "1 day"), (3, "3 days"), (30, "7 days")])
+def test_the_advice_says_how_much_history_it_rests_on(days, said):
+    assert f"Node 4 could go, at the highest load in {said} of history" in sentence_with(lambda *_: True, days)

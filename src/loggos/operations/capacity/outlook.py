@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from loggos.base.plurals import counted
 from loggos.base.sizes import format_size
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.operations.capacity.filling import Filling
 from loggos.operations.capacity.prices import Removal, Spending
 
@@ -63,7 +65,8 @@ def cost_sentences(spent: Spending) -> list[str]:
         return [*sentences, f"No machine{' with a price' * bool(spent.unpriced)} could go. Without node {best.node}, {best.why}."]
     if best.verdict == "unknown":
         return [*sentences, f"It is unknown whether a machine could go: {best.why}."]
-    sentences.append(f"Node {best.node} could go, at the highest load seen in the last week, which saves {_money(best.price)}.")
+    days = counted(round(spent.history_s / DAY_S), "day")
+    sentences.append(f"Node {best.node} could go, at the highest load in {days} of history, which saves {_money(best.price)}.")
     if best.reduces_replication:
         sentences.append("Its data would have fewer replicas, so `loggos members remove` needs --reduce-replication.")
     if best.next_loss == "survives":

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import isnan, nan
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from loggos.base.errors import InputError
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.series import TEMPORARY, Key
 from loggos.fleet.impact.engine import each_loss, what_if
 from loggos.fleet.impact.inputs import ClusterState, Scenario
@@ -22,8 +23,8 @@ from loggos.fleet.impact.results import Verdict
 from loggos.fleet.impact.wording import losses_sentence, outcome
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode
-from loggos.operations.capacity.state import RECENT_S
-from loggos.operations.capacity.usage import Usage
+from loggos.operations.capacity.state import COVERED_MIN_S, RECENT_S
+from loggos.operations.capacity.usage import HOUR_S, Usage, services_of
 
 LABEL: Final = "price"
 EVERY_NODE: Final = 0
@@ -54,13 +55,22 @@ class Removal(msgspec.Struct, frozen=True):
 
 
 class Spending(msgspec.Struct, frozen=True):
-    """The monthly cost of the nodes that have a price. The applications' costs and `idle` add up to `total`."""
+    """The monthly cost of the nodes that have a price. The applications' costs and `idle` add up to `total`.
+
+    `history_s` is the shortest time for which the use of a service, or that of the batch tasks, was recorded in the last week.
+    """
 
     total: float
     applications: list[ApplicationCost]
     idle: float
     removals: list[Removal]
     unpriced: list[int]
+    history_s: int = 0
+
+
+class _History(NamedTuple):
+    is_whole_day: bool  # it is that long, and has every hour of the day, so that it includes the daily peak
+    seen_s: int
 
 
 def parse_amount(text: str) -> float | None:
@@ -108,9 +118,33 @@ def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | Non
         for name, each in sorted(cents.items(), key=lambda item: (-item[1], item[0]))
     ]
     candidates = sorted(prices, key=lambda node: (-prices[node], -node))[:CANDIDATES_MAX] if len(nodes) > 1 else []
-    removals = [_removal(state, node, prices[node], len(nodes) - 1) for node in sorted(candidates)]
+    histories = _histories(usage)
+    brief = [name for name, history in histories.items() if not history.is_whole_day]
+    removals = [_removal(state, node, prices[node], len(nodes) - 1, brief) for node in sorted(candidates)]
     idle = (total_cents - sum(cents.values())) / 100
-    return Spending(total_cents / 100, applications, idle, removals, [node for node in nodes if node not in prices])
+    unpriced = [node for node in nodes if node not in prices]
+    history_s = min(history.seen_s for history in histories.values())
+    return Spending(total_cents / 100, applications, idle, removals, unpriced, history_s)
+
+
+def _histories(usage: Usage) -> dict[str, _History]:
+    """Return how much of the last week's use is recorded, for each service and for the batch tasks of all nodes."""
+    found = {}
+    for name in services_of(usage.inputs.tables):
+        found[name] = min(_history(usage, [Key("service", name, metric)]) for metric in ("cpu", "memory"))
+    of_nodes = [key for key in usage.hourly if (key.scope, key.metric) == ("node", "task_cpu")]
+    return found | {"batch tasks": _history(usage, of_nodes)}
+
+
+def _history(usage: Usage, keys: Iterable[Key]) -> _History:
+    covered_s: dict[int, float] = defaultdict(float)  # by hour
+    for key in keys:
+        for point in usage.hourly.get(key, ()):
+            if point.time_s + HOUR_S > usage.inputs.now_s - RECENT_S and point.covered_s >= COVERED_MIN_S:
+                covered_s[point.time_s] = max(covered_s[point.time_s], point.covered_s)
+    seen_s = round(sum(covered_s.values()))
+    hours_of_day = {time_s % DAY_S // HOUR_S for time_s in covered_s}
+    return _History(seen_s >= DAY_S and len(hours_of_day) == DAY_S // HOUR_S, seen_s)
 
 
 def _rounded(amounts: Mapping[str, float]) -> dict[str, int]:
@@ -154,7 +188,8 @@ def _mean_use(usage: Usage, spec: WorkloadSpec) -> tuple[float, float] | None:
     return (core_s / replica_s, byte_s / replica_s) if cpu and byte_s and replica_s else None
 
 
-def _removal(state: ClusterState, node: int, price: float, remaining: int) -> Removal:
+def _removal(state: ClusterState, node: int, price: float, remaining: int, brief: Sequence[str]) -> Removal:
+    """Judge the removal of a node. `brief` names the workloads whose history lacks a whole day."""
     scenario = Scenario(without=(node,), is_removal=True)
     impact = what_if(state, scenario)
     if impact.verdict != "survives":
@@ -164,6 +199,9 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int) -> Re
         return Removal(node, price, "fails", None, why)
     if impact.unknown:  # The engine has counted reservations where it lacks the use, which may be higher.
         return Removal(node, price, "unknown", None, "; ".join(impact.unknown))
+    if brief:
+        which = " and ".join(brief) if len(brief) <= 2 else f"{brief[0]} and {len(brief) - 1} other workloads"
+        return Removal(node, price, "unknown", None, f"the use of {which} has not been recorded for a whole day")
     losses = each_loss(state, scenario)
     verdicts = {each.verdict for each in losses} if remaining > 1 else {"fails"}
     next_loss: Verdict = "fails" if "fails" in verdicts else "survives" if verdicts == {"survives"} else "unknown"
