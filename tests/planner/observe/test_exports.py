@@ -150,6 +150,11 @@ def test_a_stated_unit_is_converted(tmp_path: Path, name: str) -> None:
 OPEN = {
     "a bare name": (table({"requests": times(1)}), "1/s"),
     "daily rows": (table({"Requests": times(86_400)}, DAY, "%Y-%m-%d"), "count"),
+    "a report below names and values": (
+        "Report,Metrics\nDistributionID,E1\nStartDateUTC,2026-01-05\nGranularity,ONE_HOUR\n\n"
+        + table({"Requests": times(3600), "BytesDownloaded": times(9000)}),
+        "count",
+    ),
     "no name": (table({"value": times(3600)}), "count"),
     "a daily peak": (table({"Daily peak requests": times(60)}, DAY), "1/min"),
     "a count with fractions": (table({"request_count": lambda rate: rate + 1e-7}), "1/s"),
@@ -175,7 +180,8 @@ def test_an_open_unit_is_asked_for_and_the_offered_option_answers(tmp_path: Path
         rates(tmp_path, text)
     assert f"unit={unit}" in re.findall(r"--csv (\S+)", str(caught.value))
     assert rates(tmp_path, text, f"unit={unit}") == pytest.approx(LOAD)
-    assert request_rate(read(tmp_path, text), "*", others=True)[0].unit != "1/s", "a forecast keeps the file's own unit"
+    series = "web-*" if name == "raw hosts" else None
+    assert request_rate(read(tmp_path, text), series, others=True)[0].unit != "1/s", "a forecast keeps the file's own unit"
 
 
 OTHER_NAMES = [

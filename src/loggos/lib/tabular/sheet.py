@@ -15,6 +15,7 @@ delimited.py splits the lines into cells.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice, repeat
@@ -235,7 +236,10 @@ class Sheet:
         if self._hints.header is not None:
             return 0 if self._hints.header else None
         data_above = 0
+        [(width, _)] = Counter(len(row.cells) for row in sample[:_SAMPLE_ROWS]).most_common(1)
         for index, row in enumerate(sample[:_SAMPLE_ROWS]):
+            if all(len(each.cells) == 2 < width for each in sample[index : index + 2]):
+                continue  # a preamble of names and values, such as "StartDateUTC,2026-01-05"
             is_above_data = index + 1 < len(sample) and row.is_header_above(sample[index + 1])
             if row.is_data and not is_above_data:
                 data_above += 1
@@ -295,7 +299,7 @@ class Sheet:
         columns: list[Sequence[str]] = []
         for index, cells in enumerate(zip(*even, strict=True)):
             # Beside "900", "1.125" suggests a mark of thousands, but "1.125K" does not.
-            columns += _numbers_by_unit(cells) if index in self.units else [cells]
+            columns += _numbers_by_unit(cells, self.units[index]) if index in self.units else [cells]
         marks = number_formats.detect_number_format(
             [cells for cells in columns if any(map(number_formats.looks_like_number, map(str.strip, cells[:_SAMPLE_ROWS])))]
         )
@@ -340,9 +344,14 @@ class _Row:
         )
 
 
-def _numbers_by_unit(cells: Iterable[str]) -> list[list[str]]:
-    numbers: dict[str, list[str]] = {}
-    for number, unit in map(cell_units.split_cell, cells):
+def _numbers_by_unit(cells: Iterable[str], usual: str) -> list[list[str]]:
+    """Return the numbers of a column's cells, grouped by their units. Most have the `usual` one, which is quick to strip."""
+    numbers: dict[str, list[str]] = {usual: []}
+    for cell in cells:
+        number = cell.removesuffix(usual).rstrip()
+        unit = usual
+        if not number[-1:].isdigit():
+            number, unit = cell_units.split_cell(cell)
         numbers.setdefault(unit, []).append(number)
     return list(numbers.values())
 
