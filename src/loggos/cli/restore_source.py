@@ -58,7 +58,7 @@ class RestoreSource:
         for warning in restore.tail.warnings:
             warn(warning)
         if self.is_rehearsal:
-            warn("the cluster is a rehearsal: it runs no workloads, alerts or schedules")
+            warn("the cluster is a rehearsal: it runs no workloads, alerts or schedules, and no database's subscriptions or jobs")
         if names := restore.unreadable:
             more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
             what = ", ".join(names[:_NAMES_SHOWN]) + more
