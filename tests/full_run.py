@@ -37,6 +37,7 @@ JOBS = {
         "databases": ("fleet/postgres/",),
         "failovers": ("fleet/postgres/test_failovers",),
         "recoveries": ("fleet/postgres/test_recovery", "fleet/postgres/test_drill", "fleet/postgres/test_base_backups"),
+        "interruptions": ("operations/offsite/test_interruptions",),
         "operations": ("operations/",),
         "backups": ("operations/backup/", "operations/scheduled_backups/", "operations/migration/", "operations/erasure/"),
         "procedures": ("docs/",),

@@ -69,8 +69,8 @@ def test_only_the_database_that_replaces_the_original_acts(tmp_path):
 
         done = fleet.cli("db", "restore", "db", "--as", "copy")
         print(done.stdout, done.stderr)
-        for told in 'subscriptions: "Moving in".', "pg_cron jobs: 1.", "pglogical subscriptions: other.":
-            assert told in " ".join(done.stderr.split())
+        for notice in 'subscriptions: "Moving in".', "pg_cron jobs: 1.", "pglogical subscriptions: other.":
+            assert notice in " ".join(done.stderr.split())
         copy = Primary(fleet, "copy")
         assert (copy.sql(ACTIVE), recovered.sql(ACTIVE)) == ("0|0|0", "1|1|1")
 

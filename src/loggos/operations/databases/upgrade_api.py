@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.fleet.agent.calls import FleetRight, Routes
-from loggos.fleet.postgres.generations import Generation
+from loggos.fleet.postgres.generation_record import Generation
 from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.rules import UPGRADE_LEVEL
 from loggos.fleet.postgres.upgrade_record import CHECKING, DONE, UPGRADE_ZNODE, Upgrade
