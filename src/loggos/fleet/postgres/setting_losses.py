@@ -7,6 +7,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from loggos.fleet.postgres.rules import ARCHIVE_TIMEOUT_S
+
 _SECONDS: Final = {"": 1, "us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3_600, "d": 86_400}
 # What a value in the fleet file can do.
 _RISKS: Final = {
@@ -37,8 +39,6 @@ def settings_loss(database: str, before: Mapping[str, str], after: Mapping[str, 
 
 def _archive_delay_s(settings: Mapping[str, str]) -> float:
     """Return how long a commit may wait for its WAL segment to be closed. An unusual spelling counts as no limit."""
-    from loggos.fleet.postgres.archive import ARCHIVE_TIMEOUT_S
-
     duration = re.fullmatch(r"\s*([0-9]+[.]?[0-9]*)\s*([a-z]*)\s*", settings.get("archive_timeout", str(ARCHIVE_TIMEOUT_S)))
     if duration is None or duration[2] not in _SECONDS:
         return math.inf
