@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Annotated, Final
 
@@ -16,12 +17,23 @@ from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.session import exec_command, run_database_session
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
+from loggos.fleet.managed.views import DatabaseView
 
 FAILOVER_S: Final = 35.0
+PROMOTION_S: Final = 5.0  # Patroni promotes an only instance one or two loops after `apply` has called it ready
 
 DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
 RoleOption = Annotated[str, Option("--role", metavar="NAME", show_default=False, help="Sign in as this role of the fleet file")]
 _Admin = Annotated[bool, Option("--admin", help="Sign in as the superuser. This needs the grant superuser, and is audited")]
+_Without = Annotated[
+    list[str] | None,
+    Option(
+        "--without",
+        metavar="NAMES",
+        show_default=False,
+        help="Leave out these extensions, or schemas that the dump lacks, and what needs them. Separate names by commas",
+    ),
+]
 
 
 def psql(
@@ -68,23 +80,26 @@ def dump(
 def import_dump(
     name: DatabaseName,
     file: Annotated[str, Argument(metavar="FILE", help="A dump of pg_dump: plain, custom or tar. - is standard input")],
+    without: _Without = None,
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
     """Load a dump from any PostgreSQL, whole or not at all.
 
     The application's role gets all objects, whatever their owners. The dump runs as the superuser, which needs that grant.
+    The command prints what may differ from the source, such as the order of text.
 
     Example: loggos db import notes.db latest.dump
     """
     if os.path.isdir(file):
-        raise InputError(f"{file} is a directory: run `pg_restore -f - {file} | loggos db import {name} -`")
+        raise InputError(f"{file} is a directory: run `pg_restore --create -f - {file} | loggos db import {name} -`")
     try:
         opened = nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")  # noqa: SIM115
     except OSError as error:
         raise InputError(f"cannot read {file}: {error.strerror}") from None
     with opened as source:
-        command = ["import", *(["--json"] if as_json else [])]
+        names = ",".join(without or ()).replace(",", " ").split()
+        command = ["import", *(f"--without={each}" for each in names), *(["--json"] if as_json else [])]
         run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
 
 
@@ -98,7 +113,15 @@ def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = F
         advice = f"run `loggos fleet start {name}`" if "." in name else "apply its fleet file to start it"
         raise CommandError(Situation.REJECTED, f"{name} is stopped: {advice}")
     if view.primary is None:
-        warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
-        if not poll(lambda: find_database(admin, name).primary, FAILOVER_S, 1):
-            raise CommandError(Situation.REJECTED, f"{name} has no primary: see `loggos fleet why {name}`")
+        await_primary(lambda: find_database(admin, name))
     return name
+
+
+def await_primary(read_view: Callable[[], DatabaseView], quiet_s: float = PROMOTION_S) -> None:
+    """Wait until a database has a primary, and say so only after `quiet_s`. Raises CommandError."""
+    view = poll(read_view, quiet_s, 0.25, until=lambda each: each.primary is not None)
+    if view.primary is not None:
+        return
+    warn(f"{view.name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
+    if not poll(lambda: read_view().primary, FAILOVER_S, 1):
+        raise CommandError(Situation.REJECTED, f"{view.name} has no primary: see `loggos fleet why {view.name}`")

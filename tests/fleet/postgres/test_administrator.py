@@ -98,6 +98,14 @@ def test_a_table_with_forced_row_security_goes_out_and_in(fleet, tmp_path):
     assert sql(fleet, "ALTER TABLE hidden NO FORCE ROW LEVEL SECURITY; TABLE hidden; DROP TABLE hidden") == ["7"]
 
 
+def test_an_import_leaves_out_the_extensions_that_its_error_names(fleet):
+    dump = "SET client_encoding = 'UTF8';\nCREATE EXTENSION IF NOT EXISTS aws_s3;\nCREATE EXTENSION IF NOT EXISTS pg_net;\n"
+    refused = fleet.cli("db", "import", "shop.db", "-", input=dump, check=False)
+    assert refused.returncode == 1 and refused.stderr.endswith("--without aws_s3,pg_net\n"), refused.stderr
+    done = fleet.cli("db", "import", "shop.db", "-", "--without", "aws_s3,pg_net", "--json", input=dump)
+    assert json.loads(done.stdout)["left_out"]["extensions"] == ["aws_s3", "pg_net"]
+
+
 def test_a_tunnel_serves_many_clients_until_its_grant_is_revoked(fleet, tmp_path):
     profile = add_user(fleet, tmp_path, "tom", "exec")
     with tunnel(fleet, "--profile", profile) as (url, process), psycopg.connect(url, autocommit=True) as idle:

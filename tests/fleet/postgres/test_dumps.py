@@ -2,25 +2,16 @@
 
 import gzip
 import io
-import os
-import shutil
-import signal
-import socket
 import subprocess
-import sys
-import tempfile
 from contextlib import ExitStack
-from pathlib import Path
-from types import SimpleNamespace
 
 import psycopg
 import pytest
 
+from loggos.fleet.postgres.dump_text import statements
 from loggos.fleet.postgres.dumps import Import, for_owner, rewritten
-from loggos.fleet.postgres.modules import create_extensions
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
-from tests.fleet.postgres.kit import needs_postgres
-from tests.waiting import wait_for
+from loggos.fleet.postgres.programs import DatabaseError
+from tests.fleet.postgres.plain import on_a_server, output, plain_server
 
 TEXTS = b"""CREATE FUNCTION f() RETURNS text AS $_$
 CREATE SCHEMA a;
@@ -38,6 +29,8 @@ it's \\\\.
 CREATE SCHEMA a;
 \\.
 """
+BEGINNING = b"-- PostgreSQL database dump\n"
+PREAMBLE = b"SET client_encoding = 'UTF8';\n"
 COMPLETE = b"-- PostgreSQL database dump complete\n"
 
 
@@ -47,64 +40,67 @@ def test_strings_bodies_and_rows_stay_as_they_are():
     assert TEXTS + b"SELECT 2;\n" in script
 
 
-@pytest.mark.parametrize("dump", [b"", TEXTS, b"\\connect other\n" + COMPLETE, b"SELECT 1 \\gexec\n" + COMPLETE])
+@pytest.mark.parametrize(
+    "dump",
+    [
+        b"",
+        TEXTS,
+        b"\\connect other\n" + COMPLETE,
+        b"SELECT 1 \\gexec\n" + COMPLETE,
+        BEGINNING + PREAMBLE + b"RESET ALL;\n",
+        BEGINNING + PREAMBLE + BEGINNING + PREAMBLE + COMPLETE,
+        b"\\restrict key\n" + PREAMBLE,
+        PREAMBLE + b"CREATE TABLE t (",
+        PREAMBLE + b"COPY t FROM stdin;\n1\n",
+        b"-- PostgreSQL database cluster dump\n" + BEGINNING + COMPLETE,
+        b"CREATE DATABASE a;\n\\connect a\nCREATE TABLE t ();\nCREATE DATABASE b;\n\\connect b\nCREATE TABLE u ();\n" + COMPLETE,
+    ],
+)
 def test_what_is_no_whole_dump_of_one_database_is_never_committed(dump):
     with pytest.raises(DatabaseError):
         list(Import().script(io.BytesIO(dump)))
 
 
-class Plain:
-    """A server with the roles of a database of Loggos."""
+@pytest.mark.parametrize(
+    ("dump", "is_proven"),
+    [
+        (PREAMBLE, False),
+        (PREAMBLE + BEGINNING + PREAMBLE + COMPLETE, False),
+        (PREAMBLE + PREAMBLE + b"RESET ALL;\n", False),
+        (PREAMBLE + b"RESET ALL;\n", True),
+        (b"\\restrict key\n" + PREAMBLE + b"\\unrestrict key\n", True),
+    ],
+)
+def test_a_dump_without_comments_loads_and_says_if_its_end_is_unknown(dump, is_proven):
+    loaded = Import()
+    list(loaded.script(io.BytesIO(dump)))
+    assert any("marks its end" in each for each in loaded.differences()) != is_proven
 
-    def __init__(self, port):
-        self.variables = {**os.environ, "PGHOST": "127.0.0.1", "PGPORT": str(port), "PATH": f"{find_programs()}:{os.defpath}"}
 
-    def sql(self, text, user="postgres", database="app", **variables):
-        return run(["psql", "-XAtq", "--set=ON_ERROR_STOP=1", "-U", user, database], text, self.variables | variables)
+@pytest.mark.parametrize(
+    "statement",
+    [
+        b"CREATE FUNCTION f() RETURNS int\n    BEGIN ATOMIC\n SELECT '; END;';\n SELECT CASE WHEN true THEN 1 END;\nEND;\n",
+        b"CREATE FUNCTION f() RETURNS text AS $$ BEGIN ATOMIC ( $$;\n",
+        b"CREATE RULE r AS\n ON INSERT TO t DO ( INSERT INTO a.b VALUES (')');\n INSERT INTO a.b VALUES (2);\n);\n",
+    ],
+)
+def test_a_body_or_a_rule_is_one_statement(statement):
+    assert list(statements(io.BytesIO(statement + b"SELECT 1;\n"))) == [statement, b"SELECT 1;\n"]
 
-    def session(self, user, *command, database="app", data=b""):
-        words = [sys.executable, "-m", "loggos.fleet.postgres.clients", *command]
-        variables = {**self.variables, "PGUSER": user, "PGDATABASE": database}
-        return subprocess.run(words, input=data, env=variables, capture_output=True, timeout=300)
 
-    def renew(self, *extensions, database="app"):
-        self.sql(f"DROP DATABASE IF EXISTS {database} (FORCE); CREATE DATABASE {database} OWNER app", database="postgres")
-        self.create(*extensions)
-
-    def create(self, *extensions):
-        as_launcher = lambda text, _: self.sql(text, PGOPTIONS="-c search_path=pg_catalog")
-        assert not create_extensions(SimpleNamespace(sql=as_launcher), extensions)
+def test_a_subscription_is_reported_as_disabled():
+    loaded = Import()
+    dump = b"CREATE SUBSCRIPTION feed CONNECTION 'host=a' PUBLICATION p WITH (connect = false, slot_name = 'feed');\n"
+    assert dump in b"".join(loaded.script(io.BytesIO(dump + COMPLETE)))
+    (difference,) = loaded.differences()
+    assert "disabled" in difference and "feed" in difference
 
 
 @pytest.fixture(scope="module")
 def server():
-    with tempfile.TemporaryDirectory() as folder, socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-        options = {"cwd": folder, "env": {"LC_ALL": "C"}, "user": "nobody" if os.geteuid() == 0 else None}
-        shutil.chown(folder, options["user"] or os.geteuid())
-        create = [find_programs() / "initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "data"]
-        subprocess.run(create, check=True, capture_output=True, **options)
-        free.close()
-        log = Path(folder, "log")
-        command = [find_programs() / "postgres", "-F", "-D", "data", "-k", "", "-h", "127.0.0.1", "-N", "12", "-p", str(port)]
-        with log.open("w") as output, subprocess.Popen(command, stderr=output, **options) as process:
-            try:
-                wait_for(lambda: "ready to accept connections" in log.read_text(), "PostgreSQL's start")
-                plain = Plain(port)
-                plain.sql("CREATE ROLE app LOGIN", database="postgres")
-                yield plain
-            finally:
-                process.send_signal(signal.SIGINT)
-
-
-def on_a_server(test):
-    return pytest.mark.slow(needs_postgres(test))
-
-
-def output(done):
-    assert done.returncode == 0, done.stderr.decode()
-    return done.stdout
+    with plain_server() as plain:
+        yield plain
 
 
 MAPS = """

@@ -7,7 +7,6 @@ The launch step puts it before such a command (sessions.py).
 
 from __future__ import annotations
 
-import gzip
 import io
 import json
 import os
@@ -16,15 +15,13 @@ import shutil
 import signal
 import subprocess
 import sys
-import threading
-import zlib
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import IO, Final, cast
+from typing import Final, cast
 
-from loggos.fleet.postgres.dumps import Import, for_owner, rewritten
+from loggos.fleet.postgres.dumps import for_owner, rewritten
+from loggos.fleet.postgres.importer import load
 from loggos.fleet.postgres.names import DATABASE, OWNER, SUPERUSER
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
+from loggos.fleet.postgres.programs import DatabaseError, run
 
 # With any schema of the owner in search_path, its functions and operators could take the place of the system's (CVE-2018-1058).
 _SETTINGS: Final = {"search_path": "", "session_authorization": SUPERUSER, "role": "none", "tcp_user_timeout": "0"}
@@ -35,6 +32,7 @@ SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AN
 """
 _WELCOME: Final = f"""You are the superuser. Your search_path is empty, so write public.orders for orders.
 What you create belongs to {SUPERUSER}, and the application cannot use it, unless you first run SET ROLE {OWNER}."""
+_WITHOUT: Final = "--without="
 # The first line ends a COPY that may be open.
 _FAILURE: Final = b"\\.\nDO $$BEGIN RAISE 'this dump is incomplete, because pg_dump failed'; END$$;\n"
 
@@ -65,50 +63,6 @@ def dump(command: Sequence[str]) -> int:
     return process.returncode
 
 
-def _as_sql(source: io.BufferedReader) -> IO[bytes]:
-    """Return the script of a dump in any format that is one file."""
-    if source.peek(2).startswith(b"\x1f\x8b"):
-        source = io.BufferedReader(cast(io.RawIOBase, gzip.open(source)))  # noqa: SIM115
-    if not source.peek(7).startswith((b"PGDMP", b"toc.dat")):
-        return source
-    form = "--format=custom" if source.peek(1).startswith(b"P") else "--format=tar"
-    # The newest reads the most versions of the format.
-    restore = subprocess.Popen([find_programs() / "pg_restore", form, "--file=-"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-
-    def feed() -> None:
-        with suppress(OSError, EOFError, zlib.error), cast(IO[bytes], restore.stdin) as archive:  # pg_restore reports it
-            shutil.copyfileobj(source, archive)
-
-    threading.Thread(target=feed, daemon=True).start()
-    return cast(IO[bytes], restore.stdout)
-
-
-def load(as_json: bool) -> int:
-    """Import the dump on standard input, and print what that did. Raises DatabaseError."""
-    loaded = Import()
-    command = ["psql", "-Xqw", "--set=ON_ERROR_STOP=1", "--echo-errors"]
-    psql = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
-    try:
-        with suppress(BrokenPipeError), cast(IO[bytes], psql.stdin) as script:
-            script.writelines(loaded.script(_as_sql(open(0, "rb", closefd=False))))  # noqa: SIM115
-    except (DatabaseError, OSError, EOFError, zlib.error) as error:
-        psql.wait()
-        raise DatabaseError(f"Nothing was imported, because the file cannot be used: {error}") from None
-    if psql.wait() == 3:
-        raise DatabaseError("Nothing was imported, because of the error above: remove its cause, and repeat the import.")
-    if psql.returncode:
-        raise DatabaseError("The import has lost its connection. Look whether its tables exist, and otherwise repeat it.")
-    run(["psql", "-Xqw"], "ANALYZE;")
-    others = [role for role, was_owner in loaded.roles.items() if not was_owner]
-    if as_json:
-        print(json.dumps({"tables": loaded.tables, "owner": OWNER, "roles": list(loaded.roles)}))
-        return 0
-    print(f"Imported {loaded.tables:,} table{'s' * (loaded.tables != 1)}. Their owner is {OWNER}, and grants were left out.")
-    if others:
-        print(f"Policies or user mappings name these roles, which were created without a login if missing: {', '.join(others)}")
-    return 0
-
-
 def main(command: Sequence[str]) -> int:
     """Run a command with the session's variables, and return its exit code. Raises DatabaseError."""
     if os.environ["PGUSER"] == SUPERUSER:
@@ -119,7 +73,9 @@ def main(command: Sequence[str]) -> int:
     if command[0] == "pg_dump":
         return dump(command)
     if command[0] == "import":
-        return load(as_json="--json" in command)
+        without = [word.removeprefix(_WITHOUT) for word in command if word.startswith(_WITHOUT)]
+        print(load(without, as_json="--json" in command))
+        return 0
     if os.isatty(0) and len(command) == 1:
         print(_WELCOME, flush=True)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # which Python ignores
