@@ -26,9 +26,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from loggos.fleet.postgres.programs import DatabaseError
+from loggos.fleet.postgres.rules import ARCHIVE_TIMEOUT_S
 from loggos.fleet.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
 
-ARCHIVE_TIMEOUT_S: Final = 45  # the longest that a commit waits for its WAL segment to be closed
 READ_TIMEOUT_S: Final = 30
 FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
 FETCH_AHEAD: Final = 16
