@@ -12,6 +12,7 @@ from collections import defaultdict
 from pathlib import Path
 from statistics import median
 from typing import Final
+from urllib.parse import urlsplit
 
 import psutil
 
@@ -62,7 +63,8 @@ def _measure(api: FleetClient, share: float, repeats: int, result: report.Report
     runner = client.parents()[1]
     variables = client.environ()
     stable = variables["DATABASE_URL"]
-    direct = stable.replace(variables["DB_ADDRESS"], next(task["address"] for task in tasks_of("db") if task["is_primary"]))
+    address = urlsplit(stable).netloc.rpartition("@")[2]
+    direct = stable.replace(address, next(task["address"] for task in tasks_of("db") if task["is_primary"]))
     _pgbench(stable, "--initialize", "--quiet", f"--scale={CLIENTS}")
     _await_archive(direct)
     relay = next(child for child in runner.children() if child.name() == "loggos-relay")
@@ -71,6 +73,8 @@ def _measure(api: FleetClient, share: float, repeats: int, result: report.Report
         cgroup = None
         result.problems.append("the stable address uses the relay, since the runner is not root or has no cgroups")
     ways = {"direct": (direct, cgroup), "stable address": (stable, cgroup), "relay": (stable, None)}
+    without_tls = stable.replace(address, variables["DB_ADDRESS"]).partition("?")[0] + "?sslmode=disable"
+    ways["relay with its own TLS"] = (without_tls, cgroup)
     rows: list[tuple[str, ...]] = []
     for title, script, full_count, floor, goal in WORKLOADS:
         count = max(int(full_count * share), 1)

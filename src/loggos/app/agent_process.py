@@ -28,6 +28,7 @@ from loggos.fleet.agent.launch import LaunchStep
 from loggos.fleet.agent.managed_launch import complete_launch
 from loggos.fleet.agent.managed_parts import Host
 from loggos.fleet.agent.monitor import NodeMonitor
+from loggos.fleet.agent.node_ca import name_node_ca
 from loggos.fleet.agent.offer import Capacity, disk_shortage, disk_size_mib, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.placer import Placer
 from loggos.fleet.agent.probes import NetworkProbe, Probe
@@ -44,6 +45,7 @@ from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.measure.api import MeasureApi
+from loggos.fleet.postgres.authorities import Authorities
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.redis.delivery import keep_instances_informed
 from loggos.fleet.relay.addresses import Addresses, expand_variables
@@ -184,18 +186,20 @@ class AgentProcess(NodeChild):
         self._knows_route_options = renewal.knows_route_options
         if self.security_reports is not None:
             self.security_reports.outdated_tasks = renewal.report
-        addresses = Addresses(agent, cast(RunnerClient, agent.runner).relay)
+        runner = cast(RunnerClient, agent.runner)
+        authority_of = Authorities(agent, keys).of if tls is not None else None
+        addresses = Addresses(agent, runner, authority_of)
         secrets = (self._secret_store.deliver, self._certificates.prepare)
         self._volume_copies = VolumeCopies(agent, self.code_store)
         volumes = (self._volume_copies.fill, NodeVolumes(agent).mount)
-        self._host = host = Host(agent, keys, self.private_directory, partial(read_znode, agent))
+        self._host = host = Host(agent, keys, self.private_directory, partial(read_znode, agent), addresses.passthrough_of)
         self.databases = DatabaseStep(host)
         self._rotations = Rotations(host)
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
         code = CodeStep(agent, self.code_store, exchange=ArtifactExchange(agent, self.code_store, self.private_directory))
         agent.env.spawner.spawn(keep_removing_caches(agent), "cache sweeper")
-        self.node_logs = NodeLogs(agent, cast(RunnerClient, agent.runner))
-        connections = (bucket, addresses.provide, partial(complete_launch, host))
+        self.node_logs = NodeLogs(agent, runner)
+        connections = (bucket, addresses.provide, partial(complete_launch, host), partial(name_node_ca, runner))
         first = (renewal.record, self.node_logs.label)
         return [*first, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
 

@@ -173,6 +173,22 @@ def test_a_project_that_also_has_sqlite_is_switched_to_postgres_or_init_says_so(
     assert any("can also use SQLite" in each for each in draft.warnings) == (driver is None)
 
 
+@pytest.mark.parametrize(
+    ("driver", "variable", "settings"),
+    [
+        ("pg", "DATABASE_URL", {}),
+        ("pg", "DB_HOST", {"PGPORT": "${DB_PORT}", "PGSSLMODE": "${DB_TLS_MODE}"}),
+        ("postgres", "DATABASE_URL", {"DATABASE_URL": "postgresql://${DB_USER}:${DB_PASSWORD}@${DB_ADDRESS}/${DB_NAME}"}),
+    ],
+)
+def test_a_node_project_gets_only_the_tls_settings_that_its_driver_reads(tmp_path, driver, variable, settings):
+    code = f"app.listen(process.env.PORT); open(process.env.{variable})"
+    file, _ = drafted(tmp_path, {"package.json": package("express", driver, start="node a.js"), "a.js": code})
+    written = file["defaults"].get("env", {})
+    assert {name: value for name, value in written.items() if "${DB_" in value} == settings
+    assert "NODE_EXTRA_CA_CERTS" not in str(file)
+
+
 def test_packages_are_installed_for_a_server_that_takes_files_from_them(tmp_path):
     files = {"package.json": package("bootstrap"), "site_/static.py": "STATICFILES_DIRS = ['node_modules/bootstrap']"}
     file, _ = drafted(tmp_path, DJANGO | files)

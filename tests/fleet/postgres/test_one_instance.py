@@ -60,6 +60,16 @@ def test_the_parts_of_the_url_suffice_to_connect(fleet):
     assert query(psycopg.conninfo.make_conninfo(sslmode="verify-full", **options), "SELECT count(*) FROM born") == [(1,)]
 
 
+def test_the_relay_encrypts_for_a_client_that_uses_the_parts_without_tls(fleet):
+    parts = {"host": "HOST", "port": "PORT", "user": "USER", "password": "PASSWORD", "dbname": "NAME"}
+    options = {option: url_of(fleet, variable=f"DB_{part}") for option, part in parts.items()}
+    with psycopg.connect(sslmode="disable", autocommit=True, **options) as connection:
+        assert connection.execute("SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()").fetchone() == (True,)
+        connection.add_notice_handler(lambda _: connection.cancel())
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute("DO 'BEGIN RAISE NOTICE $$begun$$; PERFORM pg_sleep(3600); END'")
+
+
 def test_a_notification_reaches_a_listener_through_the_stable_address(fleet):
     url = url_of(fleet)
     with psycopg.connect(url, autocommit=True) as listener:

@@ -28,6 +28,14 @@ uses = ["jobs"]
 memory = "160MiB"
 settings = { databases = 3 }
 """
+WITH_TLS = """
+[service.worker]
+command = "sleep 3600"
+code = false
+healthy_after = "0s"
+uses = ["jobs"]
+env.QUEUE_CA = "${JOBS_CA_FILE}"
+"""
 PLAIN_SERVICE = """
 [service.jobs]
 command = "exec redis-server --bind $LOGGOS_HOST --port $PORT --dir $LOGGOS_VOLUME_DATA --appendonly yes"
@@ -46,17 +54,21 @@ def shown(fleet):
     return json.loads(fleet.cli("db", "show", "shop.jobs", "--json").stdout)
 
 
-def variables(fleet):
-    return psutil.Process(fleet.ready("shop.web")[0]["pid"]).environ()
+def variables(fleet, workload="shop.web"):
+    return psutil.Process(fleet.ready(workload)[0]["pid"]).environ()
 
 
 def test_a_redis_serves_its_application_and_returns_from_a_backup(tmp_path):
     url = str(tmp_path / "backups")
     with running(tmp_path / "data", **PASSPHRASE) as fleet:
-        apply(fleet, tmp_path, SHOP)
+        apply(fleet, tmp_path, SHOP + WITH_TLS)
         first = variables(fleet)
         assert first["REDIS_URL"] == first["JOBS_URL"]
-        assert first["REDIS_URL"].startswith(f"rediss://{first['JOBS_USER']}:{first['JOBS_PASSWORD']}@{first['JOBS_ADDRESS']}/0?")
+        assert first["REDIS_URL"] == f"redis://{first['JOBS_USER']}:{first['JOBS_PASSWORD']}@{first['JOBS_ADDRESS']}/0"
+        with_tls = variables(fleet, "shop.worker")
+        assert with_tls["REDIS_URL"].startswith(
+            f"rediss://{first['JOBS_USER']}:{first['JOBS_PASSWORD']}@{with_tls['JOBS_ADDRESS']}/0?"
+        )
         assert redis(fleet, "set", "job", "queued") == "OK"
         assert "out of range" in redis(fleet, "select", "3")
         wait_for(lambda: shown(fleet)["state"] == "ready")

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
@@ -17,6 +16,5 @@ def test_the_url_of_a_tunnel_signs_in_to_redis(tmp_path):
     with running_fleet(1, secure=True) as fleet:
         apply(fleet, tmp_path, "[redis.cache]")
         with tunnel(fleet, name="cache") as (url, _):
-            (authority,) = parse_qs(urlsplit(url).query)["ssl_ca_certs"]
-            command = ["redis-cli", "--no-auth-warning", "-u", url.partition("?")[0], "--cacert", authority, "ping"]
+            command = ["redis-cli", "--no-auth-warning", "-u", url, "ping"]
             assert subprocess.check_output(command, text=True, timeout=120).strip() == "PONG"

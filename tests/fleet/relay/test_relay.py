@@ -54,13 +54,13 @@ class Rig(AsyncExitStack):
         self.verdicts[port] = asyncio.Queue()
         return Target(task, "127.0.0.1", {"": port}, **fields)
 
-    async def connect(self, expected=None):
+    async def connect(self, expected=None, port=""):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             reader, writer = await asyncio.open_connection(*listener.getsockname())
             client, _ = listener.accept()
         self.callback(writer.close)
         client.setblocking(False)
-        self.create_task(self.service.serve(client, "")).add_done_callback(lambda _: client.close())
+        self.create_task(self.service.serve(client, port)).add_done_callback(lambda _: client.close())
         assert expected is None or await reader.read(1) == bytes([expected.task])
         return reader, writer
 

@@ -22,6 +22,7 @@ class Host(NamedTuple):
     keys: Callable[[], Sequence[bytes]]  # the node's sealing keys, or none without security
     directory: Path  # private to the agent
     read_znode: Callable[[str], Awaitable[bytes]]
+    passthrough_of: Callable[[str], str]  # changes a stable address only if the relay adds TLS there (relay/addresses.py)
 
 
 class LaunchPart(Protocol):

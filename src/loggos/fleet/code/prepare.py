@@ -24,6 +24,7 @@ from loggos.fleet.code.archive import BUILT_NAME, LOCK_NAME, WHEELS_NAME, digest
 from loggos.fleet.code.link import AgentLink, own_network
 from loggos.fleet.code.request import REQUEST_VARIABLE, Request
 from loggos.fleet.runner.interface import ALLOWED_PROXIES, ALLOWED_PROXIES_OF_UVICORN, ARCHIVE_DAMAGED
+from loggos.fleet.runner.node_ca import without_default_node_ca
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES
 
 _OWN_VARIABLES: Final = ("HOME", "TMPDIR", "PORT", "TERM", "TERM", "CUDA_VISIBLE_DEVICES")  # differ between tasks, like LOGGOS_*
@@ -96,6 +97,7 @@ def _provide_build(archive: IO[bytes], sha256: str, request: Request, environmen
 
     work = Path.cwd()
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("UV_INDEX_", REQUEST_VARIABLE))}
+    variables = without_default_node_ca(variables)  # which would replace the CA of the node's registry
     variables["PYTHONPATH"] = request.python_path
     builds, key = Builds(Path(request.builds)), _key_on_node(sha256, request, variables)
 

@@ -153,21 +153,24 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
         values["PGPORT"] = f"${{{prefix}_PORT}}"  # Drivers read it if they are given no port.
         if not schemes and (path := project.mentions(r"\b5432\b")):
             draft.warnings.append(f"{path} names the port 5432, but the database has another: make it read $PGPORT.")
+    # Postgres.js 3 sends `sslrootcert` to the server as a setting, and ignores $PGSSLMODE. So the relay must add its TLS.
+    leaves_tls_to_relay = project.language == "node" and project.requires("postgres")
     for variable, scheme in schemes.items():
         login = "${X_USER}:${X_PASSWORD}@${X_ADDRESS}/${X_NAME}".replace("X_", f"{prefix}_")
         is_plain = scheme == "postgresql" and not project.requires("asyncpg")  # SQLAlchemy's asyncpg rejects sslmode.
         values[variable] = f"${{{prefix}_URL}}" if is_plain else f"{scheme}://{login}"
-        if scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
+        if leaves_tls_to_relay:
+            values[variable] = f"{scheme}://{login}"
+        elif scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
             values[variable] = f"${{{prefix}_URL}}"
     for variable, value in values.items():
         draft.provide(variable)
         if value != f"${{{variable}}}" and (variable, value) != ("DATABASE_URL", f"${{{prefix}_URL}}"):
             draft.add_variable(variable, value)
-    if any(value != f"${{{prefix}_URL}}" for value in values.values()):
-        draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "a secured cluster requires TLS")
-        if project.language == "node":  # In `env`, this would replace the CA with which the build reaches its registry.
-            draft.prefix_commands(f"export NODE_EXTRA_CA_CERTS=${prefix}_CA_FILE", "command", "release")
-        else:
+    uses_parts = any(value != f"${{{prefix}_URL}}" for value in values.values())
+    if uses_parts and not leaves_tls_to_relay:
+        draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "the driver verifies the server on a secured cluster")
+        if project.language != "node":  # which finds the CA in $NODE_EXTRA_CA_CERTS
             draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
     other = f"To keep another database, remove it, also from `uses`, delete the lines with ${{{prefix}_…}}, and set secrets"
     draft.guesses.append(f"[postgres.{name}] provides {', '.join(values)}. It needs PostgreSQL on the nodes. {other}.")

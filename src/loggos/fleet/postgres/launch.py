@@ -13,6 +13,7 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.agent.node_ca import trusting
 from loggos.fleet.api.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.postgres import names
@@ -45,7 +46,7 @@ class DatabaseStep:
     """An agent's access to the databases. It has no state of its own."""
 
     def __init__(self, host: Host) -> None:
-        self._agent, self._keys, self._directory, self._read_znode = host
+        self._agent, self._keys, self._directory, self._read_znode, self._passthrough_of = host
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the completed launch. Raises LaunchError."""
@@ -175,11 +176,13 @@ class DatabaseStep:
         if role != names.OWNER:
             await self._await_roles(name)
         prefix = variable_prefix(spec, name)
-        address = launch.environment[f"{prefix}_ADDRESS"]
+        # A client that follows the URL verifies the server itself, so the kernel may connect it directly.
+        address = self._passthrough_of(launch.environment[f"{prefix}_ADDRESS"])
         authority = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)
         url = f"postgresql://{login.user}:{login.password}@{address}/{names.DATABASE}"
         if self._keys():
             url += f"?sslmode=verify-full&sslrootcert={quote(str(authority))}"
+            launch = trusting(launch, credentials.authority())
         variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
         files = {**launch.files, authority.name: credentials.authority().encode()}
         return replace(launch, environment={**variables, **launch.environment}, files=files)

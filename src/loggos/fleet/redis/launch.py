@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from loggos.fleet.agent import node_ca
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.redis import names
@@ -141,10 +142,14 @@ async def _with_url(host: Host, name: str, prefix: str, launch: Launch, *, is_on
     credentials = await DatabaseStep(host).credentials(name)
     user, password = _login(credentials, host.agent.machine.rotation_of(name).given)
     authority = Layout(Path(host.agent.section.directory)).secrets(launch.task) / f".{name}.ca.pem"
-    location = f"{user}:{password}@{launch.environment[f'{prefix}_ADDRESS']}/0"
+    address = launch.environment[f"{prefix}_ADDRESS"]
+    location = f"{user}:{password}@{address}/0"
     url = f"redis://{location}"
-    if host.keys():  # redis-py and Celery read these options
+    relay_adds_tls = host.passthrough_of(address) != address
+    if host.keys() and not relay_adds_tls:  # redis-py and Celery read these options
         url = f"rediss://{location}?ssl_cert_reqs=required&ssl_ca_certs={quote(str(authority))}"
+    if host.keys():
+        launch = node_ca.trusting(launch, credentials.authority())
     variables = names.login_variables(prefix, url, user, password, str(authority), is_only=is_only)
     files = {**launch.files, authority.name: credentials.authority().encode()}
     return replace(launch, environment={**variables, **launch.environment}, files=files)

@@ -2,5 +2,6 @@
 
     agent (addresses.py) --replicas--> runner (runner/relay.py) --replicas and listeners--> relay
 
-service.py chooses a replica for each connection, and connection.py copies the bytes.
+service.py chooses a replica for each connection, and connection.py copies the bytes. On a secured cluster, a database has a
+second, *encrypting* port, at which encryption.py adds TLS for the clients that use none.
 """

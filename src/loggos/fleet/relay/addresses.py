@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import logging
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -12,46 +13,67 @@ import msgspec
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.probes import checks_of
-from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.relay.targets import Rank, Target
+from loggos.fleet.managed.registry import DATABASES, managed_of
+from loggos.fleet.relay.targets import Rank, Target, encrypting_port
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
-from loggos.fleet.runner.protocol import Message
+from loggos.fleet.runner.protocol import ENCRYPTING_PORTS, Message
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.specs.uses import address_variables, expand, variable_prefix
+from loggos.fleet.specs.uses import address_variables, expand, sets_up_tls, variable_prefix
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.agent.config import FleetConfig
+    from loggos.fleet.runner.client import RunnerClient
     from loggos.fleet.state.tables import FleetTables
 
+logger = logging.getLogger(__name__)
+
 REPEAT_S: Final = 2.0  # for a call that failed, and for a runner that has restarted
+_ENCRYPTING_NAMES: Final = frozenset(encrypting_port(each.table) for each in DATABASES)
 
 Ports = dict[str, dict[str, int]]  # by service and the port's name
+AuthorityOf = Callable[[str], str]  # returns the CA of a database on a secured cluster
 
 
-def targets_of(tables: FleetTables, service: str) -> Iterator[Target]:
+def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterator[Target]:
     """Yield the replicas that may have connections."""
     for task in tables.open_tasks_of(service):
         if task.port and not task.is_orphaned and (node := tables.nodes.get(task.node)):
             check = checks_of(tables, task).primary
             primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
             steady = managed_of(tables.spec_of(task)).steady_pattern
-            yield Target(task.id, node.offer.host, {"": task.port, **dict(task.ports)}, _rank(tables, task), *primary, steady)
+            ports = {"": task.port, **dict(task.ports)}
+            yield Target(task.id, node.offer.host, ports, _rank(tables, task), *primary, steady, authority)
 
 
-def relayed_services(tables: FleetTables, specs: list[WorkloadSpec], former: Ports, section: FleetConfig) -> dict[str, Message]:
+def relayed_services(
+    tables: FleetTables, specs: list[WorkloadSpec], former: Ports, section: FleetConfig, authority_of: AuthorityOf | None = None
+) -> dict[str, Message]:
     """Return the services that a node's runner must serve for tasks with these specifications."""
     services: dict[str, Message] = {}
     for name in {used for spec in specs for used in _reached(spec)}:
         named = tables.spec_of(row).ports if (row := tables.workloads.get(name)) else ()
+        authority = ""
+        if authority_of is not None and (encrypting := _encrypting_port_of(tables, name)):
+            named = (*named, encrypting)
+            authority = authority_of(name)
         # A launch that was prepared before a restart of the runner has the former ports.
         ports = dict.fromkeys(("", *named), 0) | former.get(name, {})
-        services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name)))}
+        services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name, authority)))}
         if row and managed_of(tables.spec_of(row)).steady_pattern:  # its own probe is not worth the checks
             services[name]["direct"] = section.direct_connections and any(name in spec.uses for spec in specs)
     return services
+
+
+def _encrypting_port_of(tables: FleetTables, service: str) -> str:
+    """Return the name of the encrypting port that a service has on a secured cluster, or "" if it is no database."""
+    row = tables.workloads.get(service)
+    if row is None:
+        return ""
+    managed = managed_of(tables.spec_of(row))
+    return encrypting_port(managed.table) if managed.is_database else ""
 
 
 def _reached(spec: WorkloadSpec) -> tuple[str, ...]:
@@ -65,11 +87,12 @@ def _rank(tables: FleetTables, task: Task) -> Rank:
 
 
 class Addresses:
-    """Keeps one node's relay up to date through `relay`, which is the runner's call."""
+    """Keeps one node's relay up to date through its runner. `authority_of` is None without security."""
 
-    def __init__(self, agent: Agent, relay: Callable[[Mapping[str, Message]], Awaitable[Ports]]) -> None:
+    def __init__(self, agent: Agent, runner: RunnerClient, authority_of: AuthorityOf | None) -> None:
         self._agent = agent
-        self._relay = relay
+        self._runner = runner
+        self._authority_of = authority_of
         self._ports: Ports = {}
         self._sent: dict[str, Message] | None = None
         self._in_order = asyncio.Lock()
@@ -79,16 +102,46 @@ class Addresses:
         """Add the addresses of what a task uses, unless it sets those variables itself. This is a launch step."""
         if not _reached(spec):
             return launch
+        encrypted = await self._encrypted_for(spec)
         await self._send()
         variables: dict[str, str] = {}
         for used in _reached(spec):
             if used not in self._ports:
                 raise LaunchError("it has ended before it started")
             if used in spec.uses:
-                variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports[used])
+                variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports_for(used, encrypted))
             else:
                 variables["LOGGOS_STABLE_PORT"] = str(self._ports[used][""])
         return replace(launch, environment={**variables, **launch.environment})
+
+    def passthrough_of(self, address: str) -> str:
+        """Return the address that passes bytes unchanged to the same database as an encrypting one, or else `address`."""
+        for ports in self._ports.values():
+            if any(address == f"{LOOPBACK}:{ports[name]}" for name in ports.keys() & _ENCRYPTING_NAMES):
+                return f"{LOOPBACK}:{ports['']}"
+        return address
+
+    async def _encrypted_for(self, spec: WorkloadSpec) -> dict[str, str]:
+        """Return the databases that a task reaches through their encrypting ports, with the names of those."""
+        if self._authority_of is None:
+            return {}
+        without_tls = (used for used in spec.uses if not sets_up_tls(spec, used))
+        ports = {used: port for used in without_tls if (port := _encrypting_port_of(self._agent.machine, used))}
+        if ports and ENCRYPTING_PORTS not in await self._runner.features():
+            remedy = "restart it, as `loggos restart` does"
+            logger.warning(
+                "%s must use TLS for %s, because the runner is too old to add it: %s", spec.name, ", ".join(ports), remedy
+            )
+            return {}
+        return ports
+
+    def _ports_for(self, used: str, encrypted: dict[str, str]) -> dict[str, int]:
+        """Return the ports that a task's variables name."""
+        served = self._ports[used]
+        ports = {name: port for name, port in served.items() if name not in _ENCRYPTING_NAMES}
+        if encrypted.get(used) in served:
+            ports[""] = served[encrypted[used]]
+        return ports
 
     async def _follow(self) -> None:
         agent = self._agent
@@ -110,12 +163,12 @@ class Addresses:
     async def _send(self) -> None:
         async with self._in_order:
             self._sent = self._services()
-            self._ports = await self._relay(self._sent)
+            self._ports = await self._runner.relay(self._sent)
 
     def _services(self) -> dict[str, Message]:
         machine = self._agent.machine
         specs = [machine.spec_of(task) for task in machine.tasks_on(self._agent.config.id)]
-        return relayed_services(machine, specs, self._ports, self._agent.section)
+        return relayed_services(machine, specs, self._ports, self._agent.section, self._authority_of)
 
 
 async def expand_variables(task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:

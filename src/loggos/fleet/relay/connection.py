@@ -7,11 +7,14 @@ import os
 import socket
 import struct
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.runner.settings import KEEPALIVE
 
-READ_BYTES: Final = 64 << 10  # also the most that one direction holds while its receiver is slow
+if TYPE_CHECKING:
+    from loggos.fleet.relay.encryption import TlsSession
+
+READ_BYTES: Final = 64 << 10  # also about the most that one direction holds while its receiver is slow
 
 
 def reset_on_close(end: socket.socket) -> None:
@@ -21,9 +24,16 @@ def reset_on_close(end: socket.socket) -> None:
 
 
 class Connection:
-    """A client's connection and the one to its replica. Each direction ends on its own."""
+    """A client's connection and the one to its replica. Each direction ends on its own.
 
-    def __init__(self, client: socket.socket, replica: socket.socket) -> None:
+    `greeting` has already been read from the client. With `tls`, the replica's side is encrypted.
+    """
+
+    def __init__(
+        self, client: socket.socket, replica: socket.socket, greeting: bytes = b"", tls: TlsSession | None = None
+    ) -> None:
+        self._client = client.fileno()
+        self._tls = tls
         self._loop = asyncio.get_running_loop()
         self._ends = {end.fileno(): end for end in (client, replica)}
         self._directions = 2
@@ -36,6 +46,8 @@ class Connection:
                 replica.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE[name])
         self._resume(client.fileno(), replica.fileno())
         self._resume(replica.fileno(), client.fileno())
+        if greeting:
+            self._forward(client.fileno(), replica.fileno(), greeting)
 
     def abort(self) -> None:
         """Stop copying, and reset both connections."""
@@ -58,9 +70,18 @@ class Connection:
         except OSError:
             self.abort()
             return
-        if not data:
+        if data:
+            self._forward(source, sink, data)
+        else:
             self._end_direction(source, sink)
-            return
+
+    def _forward(self, source: int, sink: int, data: bytes) -> None:
+        if self._tls is not None:
+            try:
+                data = self._tls.encrypt(data) if source == self._client else self._tls.decrypt(data)
+            except OSError:
+                self.abort()
+                return
         try:
             sent = os.write(sink, data)
         except OSError:  # `_flush` gets a lasting error again
@@ -83,6 +104,9 @@ class Connection:
 
     def _end_direction(self, source: int, sink: int) -> None:
         self._loop.remove_reader(source)
+        if self._tls is not None and source == self._client:
+            with suppress(OSError):  # without the alert, the replica only logs an unexpected end
+                os.write(sink, self._tls.closing_alert())
         with suppress(OSError):
             self._ends[sink].shutdown(socket.SHUT_WR)
         self._directions -= 1

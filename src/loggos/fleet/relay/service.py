@@ -18,6 +18,8 @@ from typing import Final
 
 from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, UNSTEADY, Check, NetworkProbe, Probe, is_refusal, parse_check
 from loggos.fleet.relay.connection import Connection, reset_on_close
+from loggos.fleet.relay.encryption import TlsSession, start_session
+from loggos.fleet.relay.managed_parts import NegotiationPart, negotiation_at
 from loggos.fleet.relay.targets import LEASE_S, Rank, Target
 
 logger = logging.getLogger("loggos.relay")
@@ -33,6 +35,16 @@ UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
 Grant = Callable[[int, float], None]  # gets the primary's task or 0, and for how many seconds tasks may connect straight to it
 
 
+@dataclass(frozen=True, slots=True)
+class _Client:
+    """A connection that waits for a replica's port."""
+
+    end: socket.socket
+    port: str
+    greeting: bytes = b""  # that was read from it
+    negotiation: NegotiationPart | None = None  # if the relay must add TLS
+
+
 @dataclass(slots=True, eq=False)
 class _Replica:
     target: Target
@@ -45,6 +57,7 @@ class _Replica:
     checked_s: float = -inf
     asked_s: float = -inf
     leased_until_s: float = -inf
+    tls_failure: str = ""  # of the last handshake, so that it is logged once
     wants_check: asyncio.Event = field(default_factory=asyncio.Event)
     has_verdict: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -91,11 +104,15 @@ class Service:
 
     async def serve(self, client: socket.socket, port: str) -> None:
         """Relay a connection to a named port until it ends, or reset it if no replica takes it in time."""
+        try:
+            waiting = await _greeted(client, port)
+        except OSError:  # the client has left
+            return
         give_up_s = monotonic() + self._hold_s
         while monotonic() < give_up_s:
             await self._confirm_primary()
-            for replica in self._candidates(port):
-                if await self._relay(client, replica, port):
+            for replica in self._candidates(waiting.port):
+                if await self._relay(waiting, replica):
                     return
             self._check_all()
             await _wait(self._changed, URGENT_CHECK_S)
@@ -109,18 +126,23 @@ class Service:
             fit, key=lambda each: (each.unreachable_s > recent_s, each.target.rank, len(each.connections), each.chosen_s)
         )
 
-    async def _relay(self, client: socket.socket, replica: _Replica, port: str) -> bool:
-        """Return False, having sent nothing, if the replica cannot take the connection."""
+    async def _relay(self, client: _Client, replica: _Replica) -> bool:
+        """Return False, having sent nothing of the client's, if the replica cannot take the connection."""
         replica.chosen_s = monotonic()
         try:
-            upstream = await _connect(replica.target.host, replica.target.ports[port])
+            upstream = await _connect(replica.target.host, replica.target.ports[client.port])
         except OSError:
             replica.unreachable_s = monotonic()
             return False
         with upstream:
-            if replica not in self._candidates(port):  # it was deposed meanwhile
+            tls = None
+            if client.negotiation is not None:
+                tls = await self._start_tls(replica, upstream, client.negotiation)
+                if tls is None:
+                    return False
+            if replica not in self._candidates(client.port):  # it was deposed meanwhile
                 return False
-            connection = Connection(client, upstream)
+            connection = Connection(client.end, upstream, client.greeting, tls)
             replica.connections.add(connection)
             try:
                 await connection.closed.wait()
@@ -128,6 +150,20 @@ class Service:
                 connection.abort()
                 replica.connections.remove(connection)
         return True
+
+    async def _start_tls(self, replica: _Replica, upstream: socket.socket, negotiation: NegotiationPart) -> TlsSession | None:
+        """Return a verified session with a replica, or log why there is none."""
+        try:
+            session = await start_session(upstream, replica.target.authority, negotiation)
+        except OSError as error:
+            if str(error) != replica.tls_failure:
+                logger.warning(
+                    "connections to %s wait, since TLS with task %d has failed: %s", self.name, replica.target.task, error
+                )
+            replica.tls_failure = str(error)
+            return None
+        replica.tls_failure = ""
+        return session
 
     # --- the primary ------------------------------------------------------------------------------------------------------------
 
@@ -203,6 +239,17 @@ class Service:
         for replica in self._replicas.values():
             replica.disconnect()
         _pulse(self._changed)
+
+
+async def _greeted(client: socket.socket, port: str) -> _Client:
+    """Return what a connection needs. At an encrypting port, this waits for the client's first bytes. Raises OSError."""
+    negotiation = negotiation_at(port)
+    if negotiation is None:
+        return _Client(client, port)
+    greeting = await negotiation.read_greeting(client)
+    if negotiation.starts_tls(greeting):
+        return _Client(client, "", greeting)
+    return _Client(client, "", greeting, negotiation)
 
 
 def _pulse(event: asyncio.Event) -> None:

@@ -30,3 +30,9 @@ class Target(msgspec.Struct, frozen=True):
     check_host: str = ""
     check_scheme: str = ""
     steady_pattern: str = ""  # that the answer to the check must match for a lease
+    authority: str = ""  # the CA of a database on a secured cluster, as PEM
+
+
+def encrypting_port(table: str) -> str:
+    """Return the name of the port that leads to a database's $PORT, always with TLS. No port of a workload has such a name."""
+    return f"{table}+tls"

@@ -18,6 +18,7 @@ from enum import IntEnum
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -129,6 +130,9 @@ class Tunnel:
 
 def _login(prefix: str) -> Login:
     url, address, ca_file = (os.environ.get(f"{prefix}_{part}", "") for part in ("URL", "ADDRESS", "CA_FILE"))
+    in_url = urlsplit(url).netloc.rpartition("@")[2]  # PostgreSQL's URL may name a port that admits only clients with TLS
+    if in_url:
+        url = url.replace(in_url, address)
     return Login(url, address, ca_file, ca_file and Path(ca_file).read_text())
 
 

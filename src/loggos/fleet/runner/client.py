@@ -145,6 +145,15 @@ class RunnerClient:
         """Serve the addresses of exactly these services (relay.py), and return the local ports of each."""
         return dict(await self._call("relay", services=services))
 
+    async def features(self) -> Sequence[str]:
+        """Return those of protocol.py's FEATURES that the runner has."""
+        try:
+            return list(await self._call("features"))
+        except RunnerUnavailableError as error:
+            if UNKNOWN_CALL in str(error):
+                return []
+            raise
+
     async def is_older(self) -> bool:
         """Return whether the runner is that of Loggos 0.7.0, by a call that it lacks. No task has the id 0."""
         try:

@@ -28,6 +28,7 @@ from loggos.fleet.runner.cgroups import cgroup_mounts
 from loggos.fleet.runner.interface import DEFAULTS_VARIABLE, Launch, VolumeMount
 from loggos.fleet.runner.kernel import IS_LINUX, PR_SET_PDEATHSIG, checked, close_descriptors, libc, mount, prctl
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.node_ca import NODE_CA_VARIABLE, without_default_node_ca
 from loggos.fleet.runner.trees import remove_tree
 from loggos.fleet.runner.volumes import give_to_user
 
@@ -254,6 +255,8 @@ class Container:
 
 def with_image_variables(of_image: Mapping[str, str], of_task: Mapping[str, str]) -> dict[str, str]:
     """Return a container's variables. The task's take precedence, except those that the agent has marked as defaults."""
+    if NODE_CA_VARIABLE in of_image:
+        of_task = without_default_node_ca(of_task)
     defaults = of_task.get(DEFAULTS_VARIABLE, "").split()
     dropped = [DEFAULTS_VARIABLE, *(defaults if of_image.keys() & defaults else ())]
     return {**of_image, **{name: value for name, value in of_task.items() if name not in dropped}}

@@ -27,6 +27,11 @@ SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on
 OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses", "logs")
 UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release
 
+# What the call "features" returns: behaviour that an agent relies on, and that an older runner would lack without an error.
+ENCRYPTING_PORTS: Final = "encrypting ports"  # its relay, which is at least as recent, serves them
+IMAGES_NODE_CA: Final = "image's CA for Node.js"  # takes precedence over the agent's default (node_ca.py)
+FEATURES: Final = (ENCRYPTING_PORTS, IMAGES_NODE_CA)
+
 Message = dict[str, Any]
 
 

@@ -23,6 +23,7 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import STREAMS, read_log
 from loggos.fleet.runner.processes import Process, open_pidfd, read_process
 from loggos.fleet.runner.protocol import (
+    FEATURES,
     MESSAGE_BYTES_MAX,
     OPTIONAL_FIELDS,
     UNKNOWN_CALL,
@@ -317,6 +318,8 @@ class Server:
                 result = asdict(self._supervisor.container_support())
             case "relay":
                 result = self._supervisor.relay.update(request["services"])
+            case "features":
+                result = FEATURES
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
             case "written" | "read_page" | "retain_logs" | "erase_logs":

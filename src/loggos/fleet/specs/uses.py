@@ -33,6 +33,13 @@ def address_variables(prefix: str, host: str, ports: Mapping[str, int]) -> dict[
     return {f"{prefix}_HOST": host, f"{prefix}_PORT": str(ports[""]), f"{prefix}_ADDRESS": f"{host}:{ports['']}", **named}
 
 
+def sets_up_tls(spec: WorkloadSpec, used: str) -> bool:
+    """Return whether a workload's `env` passes the TLS settings of a database that it uses to its clients."""
+    prefix = variable_prefix(spec, used)
+    referenced = {name for _, value in spec.environment for name in REFERENCE.findall(value)}
+    return not referenced.isdisjoint((f"{prefix}_CA_FILE", f"{prefix}_TLS_MODE"))
+
+
 def expand(value: str, variables: Mapping[str, str]) -> str:
     """Replace each ${NAME} that is among `variables`. In the user and password of a URL, its value is percent-encoded."""
     credentials = _CREDENTIALS.match(value)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.addresses import split_address
 from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.agent.node_ca import trusting
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.buckets import s3_servers
 from loggos.fleet.runner.layout import Layout
@@ -60,6 +61,7 @@ class BucketStep:
             path = Layout(Path(self._agent.section.directory)).secrets(task.id) / CA_FILE
             variables |= dict.fromkeys(CA_VARIABLES, str(path))
             launch = replace(launch, files={**launch.files, CA_FILE: ca_bundle(self._trusted_cas())})
+            launch = trusting(launch, self._trusted_cas())
         return replace(launch, environment=with_defaults(launch.environment, variables))
 
     async def _access_key(self, task: Task, spec: WorkloadSpec, bucket: str) -> tuple[str, str]:

@@ -1,0 +1,31 @@
+"""Gives the Node.js programs of a task one file with the CAs of its bucket and its databases."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from loggos.fleet.runner.node_ca import NODE_CA_FILE, NODE_CA_VARIABLE
+from loggos.fleet.runner.protocol import IMAGES_NODE_CA
+
+if TYPE_CHECKING:
+    from loggos.fleet.runner.client import RunnerClient
+    from loggos.fleet.runner.interface import Launch
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
+
+
+def trusting(launch: Launch, authorities: str) -> Launch:
+    """Return a launch whose file for Node.js also has these CAs, which are PEM."""
+    content = launch.files.get(NODE_CA_FILE, b"") + authorities.encode() + b"\n"
+    return replace(launch, files={**launch.files, NODE_CA_FILE: content})
+
+
+async def name_node_ca(runner: RunnerClient, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+    """Name the file in the task's variables, unless it sets that variable itself. This is a launch step."""
+    if NODE_CA_FILE not in launch.files:
+        return launch
+    if launch.bundle and IMAGES_NODE_CA not in await runner.features():
+        return launch
+    path = runner.layout.secrets(launch.task) / NODE_CA_FILE
+    return replace(launch, environment={NODE_CA_VARIABLE: str(path), **launch.environment})

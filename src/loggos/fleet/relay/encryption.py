@@ -1,0 +1,94 @@
+"""The TLS session that the relay holds with a database for a client that uses none (docs/decisions/security.md).
+
+The session works on memory, so that connection.py reads and writes the sockets as it does for any other connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final
+
+from loggos.fleet.relay.managed_parts import NegotiationPart
+from loggos.fleet.specs.bounds import WORKLOADS_MAX
+
+HANDSHAKE_S: Final = 2.0  # after which the relay tries again, since the server has nothing from the client yet
+RECORD_BYTES: Final = 16 << 10  # the most plaintext in one record (RFC 8446, section 5.1)
+
+
+class TlsSession:
+    """The client's end of one TLS connection, which accepts only a certificate from the CA `authority`."""
+
+    def __init__(self, authority: str, filter_replies: Callable[[bytes], bytes]) -> None:
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = _trusting(authority).wrap_bio(self._incoming, self._outgoing)
+        self._filter_replies = filter_replies
+
+    async def shake_hands(self, server: socket.socket) -> None:
+        """Do the handshake on a non-blocking socket. Raises OSError."""
+        loop = asyncio.get_running_loop()
+        while not self._advance_handshake():
+            await loop.sock_sendall(server, self._outgoing.read())
+            received = await loop.sock_recv(server, RECORD_BYTES)
+            if not received:
+                raise ConnectionError("it closed the connection during the handshake")
+            self._incoming.write(received)
+        await loop.sock_sendall(server, self._outgoing.read())
+
+    def encrypt(self, plaintext: bytes) -> bytes:
+        """Return the records for a client's bytes. Raises OSError."""
+        while plaintext:
+            plaintext = plaintext[self._tls.write(plaintext) :]
+        return self._outgoing.read()
+
+    def decrypt(self, received: bytes) -> bytes:
+        """Return the client's bytes from the records that are complete, which may be none. Raises OSError."""
+        self._incoming.write(received)
+        plaintext = b""
+        try:
+            while self._incoming.pending and (record := self._tls.read(RECORD_BYTES)):
+                plaintext += record
+        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+            pass
+        return self._filter_replies(plaintext)
+
+    def closing_alert(self) -> bytes:
+        """Return the record that ends the client's direction. The server's replies can still be decrypted."""
+        with suppress(ssl.SSLError):  # it would wait for the server's alert
+            self._tls.unwrap()
+        return self._outgoing.read()
+
+    def _advance_handshake(self) -> bool:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        return True
+
+
+async def start_session(server: socket.socket, authority: str, negotiation: NegotiationPart) -> TlsSession:
+    """Return a session with a server that has proved to be an instance of the database. Raises OSError."""
+    if not authority:
+        raise ConnectionError("the node's agent has not sent the database's CA")
+    session = TlsSession(authority, negotiation.reply_filter())
+    try:
+        async with asyncio.timeout(HANDSHAKE_S):
+            await negotiation.request_tls(server)
+            await session.shake_hands(server)
+    except TimeoutError:
+        raise ConnectionError(f"it did not finish the handshake within {HANDSHAKE_S:g} s") from None
+    return session
+
+
+@lru_cache(maxsize=WORKLOADS_MAX)
+def _trusting(authority: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # this CA signs only the instances of one database
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.load_verify_locations(cadata=authority)
+    return context

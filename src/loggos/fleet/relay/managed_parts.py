@@ -1,0 +1,36 @@
+"""The part of a managed service that the relay calls to encrypt a client's connection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol, cast
+
+from loggos.fleet.managed.registry import DATABASES
+from loggos.fleet.relay.targets import encrypting_port
+
+if TYPE_CHECKING:
+    import socket
+
+
+class NegotiationPart(Protocol):
+    """The module `negotiation` of a database. It knows how a connection begins, in which the client must send first."""
+
+    async def read_greeting(self, client: socket.socket) -> bytes:
+        """Return a client's first bytes, which the server must get too. Raises OSError if the client has left."""
+
+    def starts_tls(self, greeting: bytes) -> bool:
+        """Return whether the client negotiates TLS with the server itself."""
+
+    async def request_tls(self, server: socket.socket) -> None:
+        """Make a server expect a TLS handshake. Raises OSError."""
+
+    def reply_filter(self) -> Callable[[bytes], bytes]:
+        """Return a function that takes out of one connection's replies what a client without TLS would reject."""
+
+
+def negotiation_at(port: str) -> NegotiationPart | None:
+    """Return the negotiation of the database whose encrypting port has this name, or None for any other port."""
+    for database in DATABASES:
+        if port == encrypting_port(database.table):
+            return cast(NegotiationPart, database.load_part("negotiation"))
+    return None
