@@ -97,14 +97,22 @@ async def test_without_a_secret_another_site_reaches_only_the_objects_that_a_rul
 
 
 @s3_story()
-async def test_only_audio_and_video_keep_their_origin(play):
+async def test_only_audio_video_and_pdf_keep_their_origin(play):
     for content_type, policy in (
         ("video/mp4", "sandbox allow-same-origin"),
         ("audio/ogg; codecs=opus", "sandbox allow-same-origin"),
         ("video/mp4;,text/html", "sandbox"),
         ("video/a+xml", "sandbox"),
         ("image/svg+xml", "sandbox"),
+        ("application/pdf", "script-src 'none'; form-action 'none'"),  # Safari shows no PDF in a sandbox.
+        ("Application/PDF; name=a", "script-src 'none'; form-action 'none'"),
+        ("application/pdf;,text/html", "sandbox"),
+        ("application/pdf+xml", "sandbox"),
     ):
         await play.ok("PUT", "/box/k", b"x", {"Content-Type": content_type})
         for headers in ({}, {"If-None-Match": "*"}):  # a 304 replaces the cached headers
-            assert (await play.s3("GET", "/box/k", headers=headers)).headers["content-security-policy"] == policy
+            reply = await play.s3("GET", "/box/k", headers=headers)
+            assert reply.headers["content-security-policy"] == policy
+            assert reply.headers["x-content-type-options"] == "nosniff"
+    await play.ok("PUT", "/box/k", b"<script></script>", {"Content-Type": "application/pdf"})
+    assert (await play.s3("GET", "/box/k?response-content-type=text/html")).headers["content-security-policy"] == "sandbox"

@@ -60,14 +60,22 @@ ROUTES: Final[Routes] = {
     **absent_features.ROUTES, **public_operations.ROUTES, **tag_operations.ROUTES, **lifecycle_operations.ROUTES,
 }  # fmt: skip
 _MEDIA: Final = re.compile(r"(?:audio|video)/[a-z0-9.-]+(?:;[^,]*)?")  # A browser uses the last of several types.
+_PDF: Final = re.compile(r"application/pdf *(?:;[^,]*)?", re.IGNORECASE)
 
 
 def _sandbox(content_type: str) -> str:
     """Return the header that denies a page scripts and an origin, so that it cannot use the console's or a site's cookies.
 
-    Audio and video keep their origin, because the page in which Chromium plays them requests the file again.
+    Audio and video keep their origin, because the page in which Chromium plays them requests the file again. Safari shows no
+    PDF in a sandbox. A PDF is never taken for a page, because every response also has `X-Content-Type-Options: nosniff`.
     """
-    return f"Content-Security-Policy: sandbox{' allow-same-origin' if _MEDIA.fullmatch(content_type) else ''}\r\n"
+    if _PDF.fullmatch(content_type):
+        policy = "script-src 'none'; form-action 'none'"
+    elif _MEDIA.fullmatch(content_type):
+        policy = "sandbox allow-same-origin"
+    else:
+        policy = "sandbox"
+    return f"Content-Security-Policy: {policy}\r\n"
 
 
 def _find_route(call: S3Call) -> Route:
