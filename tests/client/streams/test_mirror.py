@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -203,6 +204,29 @@ def test_records_settings_and_group_offsets_are_copied_once(link: Link) -> None:
         assert kafka_admin.positions(there, name) == {(name, 0): 8}, "a group that has read further is not moved back"
     assert link.target.contents() == link.source.contents()
     assert link.target.describe().overrides["retention.ms"] == "86400000"
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_a_finished_group_has_no_lag_and_keeps_its_metadata(copied: Link) -> None:
+    name = copied.source.name
+    here, there = [Consumer({"bootstrap.servers": side.servers, "group.id": name}) for side in (copied.source, copied.target)]
+
+    def moved() -> tuple[int, str]:
+        copied.run()
+        (commit,) = there.committed([TopicPartition(name, 0)], 60)
+        return copied.target.describe().ends[0] - commit.offset, commit.metadata
+
+    with closing(here), closing(there):
+        here.commit(offsets=[TopicPartition(name, 0, 2, "after b")], asynchronous=False)
+        assert moved() == (0, "after b")
+        copied.source.put(b"c")
+        assert moved() == (2, "after b"), "the record c and its commit marker"
+        there.commit(offsets=[TopicPartition(name, 0, 5, "after c")], asynchronous=False)
+        assert moved() == (0, "after c")
+        here.commit(offsets=[TopicPartition(name, 0, 3, "also after c")], asynchronous=False)
+        copied.source.put(b"d")
+        assert moved() == (2, "after c")
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from confluent_kafka import KafkaError, KafkaException
 
 from loggos.client import kafka_admin
-from loggos.client.mirror import settings
+from loggos.client.mirror import group_offsets, settings
 from loggos.client.mirror.audit import COPY_AGAIN, TopicAudit
 from loggos.client.mirror.checkpoints import CHECKPOINT_TOPIC, Checkpoints, translate_offset
 from loggos.client.mirror.cluster import STALLED_S, MirrorCluster, TopicSnapshot
@@ -233,10 +233,11 @@ class Mirror:
     def _copy_group_offsets(
         self, source: MirrorCluster, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints
     ) -> tuple[int, list[KafkaFailure]]:
-        """Translate each consumer group's offsets, and commit them at the target unless the group has read further there.
+        """Translate each group's offsets, and commit them with their metadata at the target unless it has read further there.
 
         Return the number of groups whose offsets were committed, and the errors of those that failed.
         """
+        translate = _OffsetTranslator(target, audits, checkpoints).translate
         moved = 0
         failures = []
         for row in kafka_admin.groups(source.admin):
@@ -244,31 +245,60 @@ class Mirror:
             if group.startswith(CHECKPOINT_TOPIC):
                 continue
             try:
-                positions = {
-                    topic_partition: _translated(audits[topic_partition[0]], checkpoints, topic_partition[1], offset)
-                    for topic_partition, offset in kafka_admin.positions(source.admin, group).items()
-                    if topic_partition[0] in audits and checkpoints.history(*topic_partition)
+                commits = {
+                    key: commit._replace(offset=translate(*key, commit.offset))
+                    for key, commit in group_offsets.fetch(source.admin, group).items()
+                    if key[0] in audits and checkpoints.history(*key)
                 }
-                if not positions:
+                if not commits:
                     continue
-                reached = kafka_admin.positions(target.admin, group)
-                further = {
-                    topic_partition: max(offset, reached.get(topic_partition, 0)) for topic_partition, offset in positions.items()
-                }
-                kafka_admin.commit_offsets(target.admin, group, further)
+                for key, reached in group_offsets.fetch(target.admin, group).items():
+                    if key in commits and reached.offset > commits[key].offset:
+                        commits[key] = reached
+                group_offsets.store(target.admin, group, commits)
                 moved += 1
             except KafkaFailure as failure:
                 if failure.code == Code.UNKNOWN_MEMBER_ID:  # the group already consumes from the target
                     self._report(str(failure))
                 else:
                     failures.append(failure)
+            except KafkaException as error:
+                failures.append(KafkaFailure(f"the offsets of group {group} were not copied: {error.args[0].str()}. Run again"))
         return moved, failures
 
 
-def _translated(audit: TopicAudit, checkpoints: Checkpoints, partition: int, offset: int) -> int:
-    """Translate a consumer group's source offset to the target partition, but not to below that partition's log start offset.
+class _OffsetTranslator:
+    """Translates the source offsets of consumer groups to the `target` cluster."""
 
-    A lower offset would make a consumer apply auto.offset.reset, which by default skips to the end.
-    """
-    name = audit.target.name
-    return max(translate_offset(checkpoints.history(name, partition), name, partition, offset), audit.target.starts[partition])
+    def __init__(self, target: MirrorCluster, audits: Mapping[str, TopicAudit], checkpoints: Checkpoints) -> None:
+        self._target = target
+        self._audits = audits
+        self._checkpoints = checkpoints
+        self._finished: dict[str, dict[int, int]] = {}  # by topic and partition
+
+    def translate(self, name: str, partition: int, offset: int) -> int:
+        """Translate an offset, but not to below the log start offset of the target partition.
+
+        A lower offset would make a consumer apply auto.offset.reset, which by default skips to the end.
+        """
+        history = self._checkpoints.history(name, partition)
+        translated = translate_offset(history, name, partition, offset)
+        if translated == history[-1].target:
+            if name not in self._finished:
+                self._finished[name] = self._finished_offsets(name)
+            translated = self._finished[name].get(partition, translated)
+        return max(translated, self._audits[name].target.starts[partition])
+
+    def _finished_offsets(self, name: str) -> dict[int, int]:
+        """Return the offset of a group that has read every copied record, by partition.
+
+        The mirror's last commit marker follows those records, and would count as a lag of 1. That offset is read before it is
+        passed, because another producer's record can come before the marker.
+        """
+        topic = self._target.await_topic(name)
+        histories = {number: self._checkpoints.history(name, number) for number in range(len(topic.ends))}
+        copied = {number: history[-1].target for number, history in histories.items() if history}
+        positions = {number: offset for number, offset in copied.items() if topic.starts[number] <= offset}
+        ends = {number: min(offset + 1, topic.ends[number]) for number, offset in positions.items()}
+        with_record = {record.partition() for records in self._target.read(name, positions, ends) for record in records}
+        return {number: min(offset, ends[number]) for number, offset in positions.items() if number not in with_record}
