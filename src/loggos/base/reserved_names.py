@@ -1,13 +1,15 @@
-"""The reserved names under which a tree of files holds the S3 keys that are not paths.
+"""The names that have a meaning for S3 in a tree of files: those of buckets, and the reserved ones of keys that are not paths.
 
-files/namespace/object_names.py has the table of these names, by which the server stores keys. Clients read them back here.
+files/namespace/object_names.py has the table of the reserved names, by which the server stores keys. Clients read them back here.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container
 from typing import Final
 
+BUCKET_NAME: Final = re.compile(r"(?!webhdfs\Z|\d+\.\d+\.\d+\.\d+\Z|.*(\.\.|\.-|-\.))[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 STEM: Final = ".loggos-"
 OBJECT: Final = f"{STEM}object"
 EMPTY: Final = f"{STEM}empty"

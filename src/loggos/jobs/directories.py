@@ -13,6 +13,7 @@ from typing import IO, Any
 import fsspec
 from crc32c import crc32c
 
+from loggos.base.extras import failed_import
 from loggos.jobs.limits import BLOCK_BYTES
 from loggos.jobs.records import JobError
 
@@ -44,7 +45,9 @@ def _profile_version() -> tuple[str, int, int] | None:
 def _resolve(url: str, profile_version: object) -> tuple[Any, str]:
     try:
         fs, path = fsspec.core.url_to_fs(url) if "://" in url else (fsspec.filesystem("file"), url)
-    except (ImportError, ValueError, OSError) as error:
+    except ImportError as error:
+        raise JobError(failed_import(url, error)) from None
+    except (ValueError, OSError) as error:
         raise JobError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
     fs.dircache.use_listings_cache = False  # Other processes write to the same directories.
     return fs, path

@@ -115,6 +115,21 @@ def test_the_file_commands_take_a_profile(user, tmp_path, capsys):
     assert (done.returncode, done.stdout) == (0, b"hello"), done.stderr
 
 
+def test_a_mirror_copies_objects_with_a_profile_and_keeps_what_grants_hide(user, secured, tmp_path, capsys):
+    api = user.fs.api
+    api.set("MKDIRS", user.top)
+    for key in ("in//a", "in/hidden"):
+        api.set("PUTOBJECT", user.top, key=key, objectheaders='{"content-type": "a/b"}')
+    words = ["mirror", "--delete", f"loggos://{user.top}/in", f"loggos://{user.top}/copy", "--profile", str(user.file)]
+    assert main(words) == 0
+    assert api.get("GETOBJECTHEADERS", f"{user.top}/copy/.loggos-empty/a") == {"content-type": "a/b"}
+    hiding = Grant(f"user:{user.profile.user}", ResourceType.FILE, f"{user.top}/in/hidden", Operation.ALL, True, is_deny=True)
+    secured.api.call("grants/change", add=[hiding])
+    assert main(words) == 1
+    assert "hidden': the source may hide it from its listing" in capsys.readouterr().err
+    assert user.fs.exists(f"{user.top}/copy/hidden")
+
+
 def test_a_connection_signs_in_once_and_a_download_ends_with_its_user(user, secured):
     user.fs.pipe_file(f"{user.top}/f", bytes(32 << 20))  # more than the sockets buffer
     token = user.token

@@ -15,18 +15,15 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.base.sizes import format_size
 from loggos.cli.fs.app import fs_command
 from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.cli.fs.transfers import open_transfers
 from loggos.cli.options import FILE_BYTES
-from loggos.cli.probe import require_cluster
 from loggos.client.files.atomic_write import atomic_local_file, is_temporary
-from loggos.client.files.directory_sync import DirectoryMirror
 from loggos.client.files.errors import os_error
 from loggos.client.files.limits import IDLE_CONNECTIONS_MAX, PIECE_BYTES
 
-_PANEL: Final = "Copy"
+PANEL: Final = "Copy"
 
 Sources = Annotated[list[str], Argument(metavar="SOURCE", help="Paths or glob patterns in the cluster")]
 LocalSources = Annotated[list[str], Argument(metavar="SOURCE", help="Local paths, or - for standard input")]
@@ -88,7 +85,7 @@ def _stream_size(path: str) -> int:
     return PIECE_BYTES + 1
 
 
-@fs_command("put", _PANEL, alias="copyFromLocal")
+@fs_command("put", PANEL, alias="copyFromLocal")
 def _put(
     shell: FsShell,
     sources: LocalSources,
@@ -150,7 +147,7 @@ def _copy_trees(
                     transfers.add(path, destination, status["length"], partial(copy_file, path, destination))
 
 
-@fs_command("get", _PANEL, alias="copyToLocal")
+@fs_command("get", PANEL, alias="copyToLocal")
 def _get(
     shell: FsShell,
     paths: Annotated[list[str], Argument(metavar="PATH", help="Paths in the cluster, then the local target")],
@@ -169,7 +166,7 @@ def _get(
     _copy_trees(shell, roots, os.path.isfile, shell.fs.get_file, force, threads)
 
 
-@fs_command("cp", _PANEL)
+@fs_command("cp", PANEL)
 def _cp(shell: FsShell, sources: Sources, target: Target, force: Force = False, threads: Threads = None) -> None:
     """Copy files and directories within the cluster.
 
@@ -179,7 +176,7 @@ def _cp(shell: FsShell, sources: Sources, target: Target, force: Force = False, 
     _copy_trees(shell, roots, shell.fs.exists, shell.fs.cp_file, force, threads)
 
 
-@fs_command("getmerge", _PANEL)
+@fs_command("getmerge", PANEL)
 def _getmerge(
     shell: FsShell,
     sources: Sources,
@@ -197,7 +194,7 @@ def _getmerge(
                 file.writelines(chain(shell.fs.stream(path), [b"\n"] * newline))
 
 
-@fs_command("append", _PANEL, alias="appendToFile")
+@fs_command("append", PANEL, alias="appendToFile")
 def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
     """Append local files to a file in the cluster.
 
@@ -209,53 +206,3 @@ def _append(shell: FsShell, sources: LocalSources, target: Target) -> None:
             shell.fs.open(shell.path(target), "ab") as file,
         ):
             _copy_stream(source, file)
-
-
-def _resolve_url(shell: FsShell, url: str) -> str:
-    """Return the URL, with the cluster's address added to loggos:///PATH. Raises UnreachableError if that does not respond."""
-    url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
-    if url.startswith("loggos://") and shell.fs.profile is None:
-        require_cluster(url.split("/")[2] or shell.fs.cluster, None)
-    return url
-
-
-@fs_command("mirror", _PANEL, has_json=True, takes_urls=True)
-def _mirror(
-    shell: FsShell,
-    source: Annotated[str, Argument(metavar="SOURCE", help="A local directory, or any fsspec URL")],
-    target: Annotated[str, Argument(metavar="TARGET", help="A local directory, or any fsspec URL")],
-    delete: Annotated[bool, Option("--delete", help="Delete files and directories that the source lacks")] = False,
-    dry_run: Annotated[bool, Option("--dry-run", help="Only count what would change")] = False,
-    threads: Threads = None,
-) -> None:
-    """Make a directory match another, on any two file systems.
-
-    Every copy is read back and compared. Run the command again to resume.
-
-    Example: loggos fs mirror --delete loggos:///data ./backup
-    """
-    mirror = DirectoryMirror(_resolve_url(shell, source), _resolve_url(shell, target), dry_run, shell.profile_path)
-    were_same: list[bool] = []
-    replaced = mirror.remove_conflicts(dry_run) if delete else 0
-    for directory in () if dry_run else mirror.missing_directories():
-        with shell.reporting_errors(directory):
-            mirror.make_directory(directory)
-
-    def sync_file(name: str, callback: Any) -> None:
-        if not (is_same := mirror.is_same(name)) and not dry_run:
-            mirror.copy(name, callback.relative_update)
-        were_same.append(is_same)
-
-    with open_transfers(shell, threads) as transfers:
-        transfers.total = total = sum(mirror.sizes.values())
-        for name, size in mirror.sizes.items():
-            transfers.add(name, name, size, partial(sync_file, name))
-    counts = {"copied": were_same.count(False), "same": were_same.count(True), "deleted": replaced}
-    if not shell.exit_code:
-        counts["deleted"] += len(mirror.surplus) if delete else 0
-        if not dry_run:
-            mirror.finish(delete)
-    elif delete and mirror.surplus:
-        shell.report_error(OSError("surplus files were not deleted, because some files were not copied"))
-    summary = ", ".join([f"{count:,} {what}" for what, count in counts.items()])
-    shell.emit(f"{'dry run: ' if dry_run else ''}{summary}; the source has {format_size(total)}", counts)

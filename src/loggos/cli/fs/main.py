@@ -10,7 +10,7 @@ from loggos.cli.framework import run_command
 # Importing a module registers its commands. The order is that of the help.
 # isort: off
 from loggos.cli.fs.app import fs_app, normalize
-from loggos.cli.fs import read_commands, copy_commands, write_commands, admin_commands  # noqa: F401
+from loggos.cli.fs import read_commands, copy_commands, mirror_command, write_commands, admin_commands  # noqa: F401
 # isort: on
 
 __all__ = ["fs_app", "main"]

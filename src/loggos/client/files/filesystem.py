@@ -77,6 +77,13 @@ def _listed_name(path: str, status: FileStatus) -> str:
     return name
 
 
+class _StrictLocalFileSystem(LocalFileSystem):  # type: ignore[misc]
+    """The local file system, except that a directory that cannot be listed is an error, and is not taken for an empty one."""
+
+    def walk(self, path: str, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any) -> Any:
+        return super().walk(path, maxdepth, topdown, _error_handler(on_error), **options)
+
+
 class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """An fsspec file system on Loggos or on any other WebHDFS server.
 
@@ -324,7 +331,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         """Upload local files or directories. An invalid name does not stop the other files; its error is raised at the end."""
-        sources, targets = copy_plan(LocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
+        sources, targets = copy_plan(_StrictLocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
         rejected = []
         callback.set_size(len(targets))
         for source, target in callback.wrap(zip(sources, targets, strict=True)):
@@ -535,6 +542,7 @@ def file_info(path: str, status: FileStatus) -> dict[str, Any]:
         "ino": status["fileId"],
         "blocksize": status["blockSize"],
         **{name: status[name] for name in ("owner", "group", "permission", "replication")},
+        **({"s3_object": True} if "s3Object" in status else {}),
     }
 
 

@@ -25,8 +25,11 @@ from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIM
 
 FileStatus = dict[str, Any]  # WebHDFS's FileStatus object
 
-_METHODS: Final = {"APPEND": "POST", "CONCAT": "POST", "TRUNCATE": "POST", "DELETE": "DELETE", "DELETESNAPSHOT": "DELETE"}
-_REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM")
+_METHODS: Final = {
+    **dict.fromkeys(("APPEND", "CONCAT", "TRUNCATE"), "POST"),
+    **dict.fromkeys(("DELETE", "DELETESNAPSHOT", "DELETEOBJECT"), "DELETE"),
+}
+_REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM", "PUTOBJECT")
 _SCANS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
 _LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "GETSTORAGE", "GETREPLICAS", "SETNODE", "SCRUB", "BALANCE")
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from loggos.base.reserved_names import BUCKET_NAME
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import KEY_BYTES_MAX, NAME_BYTES_MAX, PATH_DEPTH_MAX
 from loggos.files.namespace import object_names, paths
 
-_BUCKET: Final = re.compile(r"(?!webhdfs\Z|\d+\.\d+\.\d+\.\d+\Z|.*(\.\.|\.-|-\.))[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _TEMPORARY: Final = re.compile(r"\.loggos-[0-9a-f]{24}\._COPYING_")  # see client/files/atomic_write.py
 _NOWHERE: Final = "."  # a name that no directory contains
@@ -17,7 +17,7 @@ _NOWHERE: Final = "."  # a name that no directory contains
 
 def is_bucket_name(name: str) -> bool:
     """Return whether a top-level directory with this name is a bucket."""
-    return _BUCKET.fullmatch(name) is not None
+    return BUCKET_NAME.fullmatch(name) is not None
 
 
 def is_temporary(name: str) -> bool:

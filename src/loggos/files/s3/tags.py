@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 from xml.etree.ElementTree import Element
 
 from loggos.files.namespace.lifecycle import Tags, decode_tags, encode_tags
 from loggos.files.namespace.object_metadata import TAGS_HEADER, Headers
 from loggos.files.objects import settings
+from loggos.files.objects.store import ObjectStore
 from loggos.files.s3 import documents
 from loggos.files.s3.call import S3Call
 from loggos.files.s3.errors import S3Error
@@ -52,13 +53,18 @@ def from_form(field: str) -> str:
 
 async def to_store(call: S3Call) -> Headers:
     """Return the stored header for the tags of an upload, if it has any. Raises S3Error."""
-    if not (header := call.headers.get(TAGS_HEADER, "").strip("&")):
+    return await from_headers(call.store, call.headers)
+
+
+async def from_headers(store: ObjectStore, headers: Mapping[str, str]) -> Headers:
+    """Return the stored header for the tags among `headers`, if there are any. Raises S3Error."""
+    if not (header := headers.get(TAGS_HEADER, "").strip("&")):
         return ()
     tags = decode_tags(header.encode("latin-1").decode(errors="replace"))
     if len(dict(tags)) < len(tags):
         raise S3Error(400, "InvalidArgument", f"{TAGS_HEADER} repeats a key: send each key once")
     tags = _checked(tags, OBJECT_TAGS_MAX)
-    await settings.require_level(call.store)
+    await settings.require_level(store)
     return ((TAGS_HEADER, encode_tags(tags)),)
 
 

@@ -9,6 +9,7 @@ from loggos.files.blocks import extents, placement
 from loggos.files.blocks.table_rows import Block
 from loggos.files.context import BLOCKS, WEBHDFS, address_of
 from loggos.files.ids import ROOT
+from loggos.files.namespace import object_metadata
 from loggos.files.namespace.inodes import Directory, File, Inode
 from loggos.files.service import FileService
 from loggos.node.config import parse_address
@@ -40,6 +41,8 @@ def status(node: Inode, name: str = "", has_snapshots: bool = False) -> JsonObje
         del fields["aclBit"]
     if not has_snapshots and node.id != ROOT:
         del fields["snapshotEnabled"]
+    if node.xattrs and object_metadata.xattr(node, object_metadata.METADATA):
+        fields["s3Object"] = True  # an extension
     return fields
 
 

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from loggos.files.namespace import object_names
 from loggos.files.objects import public
 from loggos.files.path_grants import MissingRight, PathGrants
-from loggos.files.webhdfs import write_operations
+from loggos.files.webhdfs import objects, write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
 from loggos.security.grants import ADMIN_ROLE, Operation
 
@@ -34,6 +35,17 @@ def _on_path(operation: Operation) -> Rule:
 
 def _on_tree(operation: Operation) -> Rule:
     return lambda call, grants: _tree(grants, operation, call.path)
+
+
+def _on_object(*operations: Operation) -> Rule:
+    """Return the rule of an operation on an object, which is the same as through S3."""
+
+    def rule(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
+        path = object_names.tree_path(objects.key_path(call))
+        for operation in operations:
+            yield from grants.missing(operation, path)
+
+    return rule
 
 
 def any_user(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
@@ -111,6 +123,9 @@ _OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (
     (_check_access, "CHECKACCESS"),
     (_on_tree(DESCRIBE), "GETCONTENTSUMMARY GETQUOTAUSAGE FSCK GETSNAPSHOTDIFF GETSNAPSHOTDIFFLISTING"),
     (_on_path(READ), "OPEN GETFILECHECKSUM GETFILEBLOCKLOCATIONS GET_BLOCK_LOCATIONS GETXATTRS LISTXATTRS"),
+    (_on_path(READ), "GETOBJECTHEADERS"),
+    (_on_object(CREATE, WRITE), "PUTOBJECT"),
+    (_on_object(DELETE), "DELETEOBJECT"),
     (_make_directories, "MKDIRS"),
     (_create, "CREATE CREATESYMLINK"),
     (_on_path(WRITE), "APPEND TRUNCATE SETREPLICATION SETTIMES SETXATTR REMOVEXATTR"),

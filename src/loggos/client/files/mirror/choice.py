@@ -1,0 +1,98 @@
+"""The steps of a mirror, and the choice between the mirror of files and the mirror of objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Protocol
+
+from loggos.base.reserved_names import STEM
+from loggos.client.files.directory_sync import DirectoryMirror
+from loggos.client.files.mirror.listings import keys_by_path
+from loggos.client.files.mirror.loggos_root import LoggosRoot
+from loggos.client.files.mirror.objects import ObjectMirror
+from loggos.client.files.mirror.roots import ObjectRoot, Root
+from loggos.client.files.mirror.urls import open_root
+
+
+class Mirror(Protocol):
+    """Makes a target a copy of a source. The caller invokes the methods in this order, and reports each OSError.
+
+    `sizes` holds the size of each file of the source, `refused` the reason for each name that cannot be copied, and `surplus`
+    the target's files that the source lacks. After any error, the caller must not delete.
+    """
+
+    sizes: dict[str, int]
+    refused: dict[str, str]
+    surplus: list[str]
+
+    def remove_conflicts(self, dry_run: bool) -> int:
+        """Delete what is in the way of the copy, and return the number of deleted files."""
+
+    def missing_directories(self) -> list[str]:
+        """Return the source's directories that must be created."""
+
+    def make_directory(self, name: str) -> None:
+        """Create a directory in the target."""
+
+    def rounds(self) -> list[list[str]]:
+        """Return the names of the source's files, in groups. Those of one group can be copied concurrently."""
+
+    def is_same(self, name: str) -> bool:
+        """Return whether the target has an exact copy of a file."""
+
+    def copy(self, name: str, on_progress: Callable[[int], object]) -> None:
+        """Copy a file, and verify the copy."""
+
+    def unlisted(self, copied: Collection[str]) -> list[str]:
+        """Return the names that the target's listing lacks after these files were copied."""
+
+    def check_absent(self, name: str) -> None:
+        """Raise OSError unless the source confirms that it lacks a surplus file."""
+
+    def finish(self, deletes: bool) -> int:
+        """Remove temporary files from the target. With `deletes`, remove the surplus ones too, and return their number."""
+
+
+def open_mirror(source_url: str, target_url: str, dry_run: bool, profile: str) -> tuple[Mirror, list[str]]:
+    """List a source and a target, and return their mirror, with a note on each thing that the target has no place for."""
+    source = open_root(source_url, profile)
+    target = open_root(target_url, profile)
+    mirror: Mirror
+    if isinstance(target, ObjectRoot) and _takes_objects(source, target):
+        mirror = ObjectMirror(source, target, dry_run)
+        notes = [_old_server(source)] if _hides_headers(source) else []
+    else:
+        mirror = DirectoryMirror(source, target, dry_run)
+        notes = _notes_on_files(source, target)
+    return mirror, notes
+
+
+def _takes_objects(source: Root, target: ObjectRoot) -> bool:
+    """Return whether to write objects. Loggos takes files as files, so that they keep the rules of its file system."""
+    if not isinstance(target, LoggosRoot):
+        return True
+    is_object_source = isinstance(source, ObjectRoot) and source.exists() and source.has_objects
+    return is_object_source and target.is_in_bucket and target.serves_objects
+
+
+def _hides_headers(root: Root) -> bool:
+    return isinstance(root, LoggosRoot) and root.is_in_bucket and root.fs.is_loggos and not root.serves_objects
+
+
+def _old_server(root: Root) -> str:
+    return f"Content-Type and other headers of objects are not copied, because {root.url} runs a release before 0.24.0"
+
+
+def _notes_on_files(source: Root, target: Root) -> list[str]:
+    if isinstance(target, LoggosRoot) and _hides_headers(source):
+        return [_old_server(source)]
+    if not source.has_objects:
+        return []
+    if _hides_headers(target):
+        return [_old_server(target)]
+    notes = [f"Content-Type and other headers of objects are not copied, because {target.url} is not in a bucket"]
+    if isinstance(source, LoggosRoot):
+        for path, key in keys_by_path(source.tree.entries).items():
+            if STEM in path and path != key and source.tree.entries[path]["type"] == "file":
+                notes.append(f"the object {key} is copied as {path}, from which a mirror into a bucket restores its key")
+    return notes

@@ -1,0 +1,53 @@
+"""The headers that belong to an object, in a form in which those of two stores can be compared."""
+
+from __future__ import annotations
+
+import mimetypes
+import posixpath
+from collections.abc import Iterable, Mapping
+from typing import Final
+from urllib.parse import parse_qsl, quote, urlencode
+
+Headers = dict[str, str]  # by lower-case name
+TAGS: Final = "x-amz-tagging"
+_USER_METADATA: Final = "x-amz-meta-"
+_STANDARD: Final = (
+    "cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires",
+    "x-amz-website-redirect-location",
+)  # fmt: skip
+_OCTETS: Final = "application/octet-stream"
+
+
+def encode_tags(tags: Iterable[tuple[str, str]]) -> str:
+    """Return the value of the header that sets these tags."""
+    return urlencode(sorted(tags), quote_via=quote)
+
+
+def of_object(response: Mapping[str, str]) -> Headers:
+    """Return those headers of a download that the object's upload has set."""
+    headers = {"content-type": _OCTETS}
+    headers.update({name: value for name, value in response.items() if name.startswith(_USER_METADATA)})
+    headers.update({name: response[name] for name in _STANDARD if response.get(name)})
+    # Some stores repeat the framing of the upload, which says nothing about the content.
+    codings = [coding for coding in headers.pop("content-encoding", "").split(",") if coding.strip() != "aws-chunked"]
+    if any(codings):
+        headers["content-encoding"] = ",".join(codings).strip()
+    if response.get(TAGS):
+        headers[TAGS] = encode_tags(parse_qsl(response[TAGS], keep_blank_values=True))
+    return headers
+
+
+def of_file(name: str) -> Headers:
+    """Return the headers for the copy of a file that has none: the content type that its extension implies."""
+    extension = posixpath.splitext(name)[1].lower()
+    return {"content-type": mimetypes.types_map.get(extension) or mimetypes.common_types.get(extension) or _OCTETS}
+
+
+def differences(source: Headers, copy: Headers) -> list[str]:
+    """Return a description of each header that differs between an object and its copy."""
+    names = [name for name in sorted(source.keys() | copy.keys()) if source.get(name) != copy.get(name)]
+    return [f"{name} is {_shown(copy.get(name))} instead of {_shown(source.get(name))}" for name in names]
+
+
+def _shown(value: str | None) -> str:
+    return "absent" if value is None else repr(value)

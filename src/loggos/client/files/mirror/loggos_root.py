@@ -1,0 +1,120 @@
+"""A directory of Loggos as the source or target of objects. It is reached through WebHDFS, so it needs no access key."""
+
+from __future__ import annotations
+
+import errno
+import json
+from collections.abc import Collection
+from functools import cached_property, partial
+
+from loggos.base.reserved_names import BUCKET_NAME, EMPTY, OBJECT
+from loggos.client.files.connections import RequestBody
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.mirror import headers as object_headers
+from loggos.client.files.mirror.headers import Headers
+from loggos.client.files.mirror.listings import TOP, Listed, Tree, as_keys, is_directory_key, keys_by_path
+from loggos.client.files.mirror.roots import Content, ObjectRoot, Pieces
+
+
+def _plain_path(key: str) -> str:
+    """Return the relative path that a key has unless a directory is in its way."""
+    return "/".join([name or EMPTY for name in key.removesuffix("/").split("/")]) if key else TOP
+
+
+class LoggosRoot(ObjectRoot):
+    """A directory of a `LoggosFileSystem`. Any can be a source of objects, also in a snapshot; a target must be in a bucket."""
+
+    fs: LoggosFileSystem
+
+    @cached_property
+    def serves_objects(self) -> bool:
+        """Whether the server has the operations on objects, which HDFS and Loggos before 0.24.0 lack."""
+        if not self.fs.is_loggos:
+            return False
+        try:
+            self.fs.api.get("GETOBJECTHEADERS", self.top.rstrip("/") or "/")
+        except (FileNotFoundError, PermissionError):
+            return True
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            return False
+        return True
+
+    @property
+    def is_in_bucket(self) -> bool:
+        """Whether S3 serves the files of this directory."""
+        return BUCKET_NAME.fullmatch(self.locate("")[0]) is not None
+
+    def list_tree(self, follow_links: bool) -> Tree:
+        """List every file and directory. The root may be an object too."""
+        tree = super().list_tree(follow_links)
+        tree.entries[TOP] = self.fs.info(self.top)
+        return tree
+
+    def list_keys(self) -> dict[str, Listed]:
+        """List the keys again. A root that does not exist has none."""
+        return as_keys(self.list_tree(follow_links=False).entries) if self.exists() else {}
+
+    def open(self, key: str, listed: Listed) -> Content:
+        """Open a listed key. Its file is renamed when a directory of its name appears or goes, so it is looked up again."""
+        return self._open(key) if self.serves_objects else super().open(key, listed)
+
+    def _open(self, key: str) -> Content:
+        name = _plain_path(key)
+        displaced = f"{name}/{OBJECT}" if is_directory_key(key) else name + OBJECT
+        info = self.fs.info(self.top + name)
+        if info["type"] == "directory" and (not is_directory_key(key) or self.fs.isfile(self.top + displaced)):
+            name = displaced
+            info = self.fs.info(self.top + name)
+        stored = self.fs.api.get("GETOBJECTHEADERS", info["name"])
+        headers = {name: value.encode("latin-1").decode(errors="surrogateescape") for name, value in stored.items()}
+        pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple
+        return Content(info["size"], object_headers.of_object(headers), pieces)
+
+    def has(self, key: str) -> bool:
+        """Return whether a file exists. Raises PermissionError for one that the user's grants hide from listings."""
+        if is_directory_key(key) or not {".", ".."}.isdisjoint(key.split("/")):
+            return False
+        try:
+            return self.fs.isfile(self.top + _plain_path(key))
+        except OSError as error:
+            if error.errno != errno.EINVAL:  # No file can have this name.
+                raise
+            return False
+
+    def make_buckets(self, keys: Collection[str]) -> None:
+        """Create the root's bucket if it is missing."""
+        bucket = f"/{self.locate('')[0]}"
+        if not self.fs.exists(bucket):
+            self.fs.makedirs(bucket, exist_ok=True)
+
+    def make_directory(self, key: str) -> None:
+        """Create a directory that is not an object."""
+        self.fs.makedirs(self.top + _plain_path(key), exist_ok=True)
+
+    def put(self, key: str, size: int, headers: Headers, pieces: Pieces) -> Content:
+        """Store an object in one request, which is repeated if its node fails, and open it."""
+        bucket, full_key = self.locate(key)
+        stored = {name: value.encode(errors="surrogateescape").decode("latin-1") for name, value in headers.items()}
+        body = RequestBody(size, pieces)
+        self.fs.api.set("PUTOBJECT", f"/{bucket}", body=body, key=full_key, objectheaders=json.dumps(stored))
+        return self._open(key)
+
+    def delete(self, key: str) -> None:
+        """Delete an object."""
+        bucket, full_key = self.locate(key)
+        self.fs.api.set("DELETEOBJECT", f"/{bucket}", key=full_key)
+
+    def remove_directories(self, kept: Collection[str]) -> None:
+        """Remove the empty directories that are not objects, except those whose keys are `kept`."""
+        if not self.exists():  # It has gone with its last object.
+            return
+        entries = self.list_tree(follow_links=False).entries
+        for path, key in reversed(keys_by_path(entries).items()):
+            if entries[path]["type"] == "directory" and path != TOP and key not in kept:
+                try:
+                    self.fs.rm_file(self.top + path)
+                except OSError as error:  # A directory stays while it holds the hidden temporary file of a writer.
+                    if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
+                        raise

@@ -1,0 +1,58 @@
+"""Opens the source or target that a URL or a local path names."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Any, Final
+
+import fsspec
+
+from loggos.base.errors import ClientError
+from loggos.base.extras import failed_import
+from loggos.base.s3_listing import is_s3
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.client.files.mirror.loggos_root import LoggosRoot
+from loggos.client.files.mirror.roots import LocalFiles, Root
+
+_URL: Final = re.compile(r"(\w+::)*(?P<scheme>[\w+.-]+)://")
+
+
+def _resolve(url: str, profile: str) -> tuple[Any, str]:
+    """Return the fsspec file system of a URL, and the path on it.
+
+    fsspec takes every `::` as chaining two file systems. Here it does so only before another URL, so a file name may contain
+    `::`.
+    """
+    if not url:
+        raise ValueError("the path is empty")
+    match = _URL.match(url)
+    if match is None or url.startswith(("file://", "local://")):
+        local = LocalFiles()
+        is_url = url.startswith(("file:/", "local:/"))
+        return local, os.path.realpath(local._strip_protocol(url) if is_url else os.path.expanduser(url))
+    options = {"profile": profile} if profile and url.startswith("loggos://") else {}
+    if "::" not in url or "://" in url.rpartition("::")[2]:
+        fs, path = fsspec.core.url_to_fs(url, **options)
+        return fs, path
+    if match[1]:
+        raise ValueError("a chained URL cannot have :: in its path")
+    kind = fsspec.get_filesystem_class(match["scheme"])
+    return kind(**kind._get_kwargs_from_urls(url), **options), kind._strip_protocol(url)
+
+
+def open_root(url: str, profile: str) -> Root:
+    """Return the root at a URL. `profile` is the path of the profile for loggos://. Raises ClientError if the URL is invalid."""
+    try:
+        fs, path = _resolve(url, profile)
+    except ImportError as error:
+        raise ClientError(failed_import(url, error)) from None
+    except ValueError as error:
+        raise ClientError(f"{url} cannot be reached: {error}; install what its scheme needs, or correct it") from None
+    if isinstance(fs, LoggosFileSystem):
+        return LoggosRoot(url, fs, path)
+    if is_s3(fs):
+        from loggos.client.files.mirror.s3_root import S3Root  # needs the packages of s3fs
+
+        return S3Root(url, fs, path)
+    return Root(url, fs, path)
