@@ -138,6 +138,9 @@ CLEAR = {
     "Grafana, last bucket": table({'sum(rate(http_request_duration_seconds_bucket{le="+Inf"}[5m]))': times(1)}),
     "sheet, peak": table({"Daily peak RPS": times(1)}, DAY),
     "sheet, camel case": table({"RequestsPerSecond": times(1)}),
+    "sheet, per year": table({"Requests per year": times(365.25 * 86_400)}),
+    "sheet, throughput": table({"Throughput per minute": times(60)}),
+    "sheet, only a period": table({"per_s": times(1)}),
     "sheet, each second": table({"requests": times(1)}, timedelta(seconds=1)),
 }
 
@@ -169,6 +172,10 @@ OPEN = {
     "a query against its cells": (table({"increase(requests_total[1h])": grafana("req/s", 3600)}), "count"),
     "Datadog without a modifier": (datadog_csv((HITS + "{*}", "*", 1)), "1/s"),
     "Datadog's mean of counts": (datadog_csv((HITS + "{*}.as_count().rollup(avg, 3600)", "*", 60)), "1/min"),
+    "a count with its own period": (table({"request_count_1m": times(60)}), "1/min"),
+    "a sum of rates": (table({"Sum of requests per minute": times(3600)}), "count"),
+    "Datadog's sum of rates": (datadog_csv(("sum:nginx.net.request_per_s{*}.rollup(sum, 3600)", "*", 3600)), "count"),
+    "a factor": (table({"req/s x 60": times(60)}), "1/min"),
     "a gauge named total": (table({"requests_total": times(3600)}), "count"),
 }
 
@@ -188,6 +195,7 @@ OTHER_NAMES = [
     "request_latency", "p99 of request duration", "Request time", "requests_in_flight", "Active users", "errors_per_second",
     "bytes_per_second", "net MB/s", "rxkB/s", "load (Mbit/s)", "load (KiB per second)", "spent (EUR/day)", "cost per hour",
     "load (packets/s)", "load (kilobytes/s)", "load (errors/min)", "CPU per request",
+    "BlockedRequests Sum", "RequestQueueLength Sum", "Daily requests %", "Daily request growth", "Daily requests change",
     "Requests (thousands)", "RequestCountPerTarget", "HealthyHostCount", "rate(node_cpu_seconds_total[5m])",
     "rate(http_request_duration_seconds_sum[5m])", "sum(rate(node_network_receive_packets_total[5m]))",
     'kube_pod_container_resource_requests_cpu_cores{pod="a"}', "sum:trace.flask.request.errors{*}.as_count()",
@@ -211,6 +219,31 @@ def test_another_quantity_is_not_taken_for_requests(tmp_path: Path, name: str) -
             rates(tmp_path, OTHER[name], *options)
 
 
+@pytest.mark.parametrize(
+    "name", ["Sales per day", "EUR per day", "$/day", "TB/day", "km/h", "Cumulative daily requests", "Monthly requests to date"]
+)
+def test_a_period_alone_does_not_make_a_request_rate(tmp_path: Path, name: str) -> None:
+    with pytest.raises(InputError, match="What is its highest value"):
+        rates(tmp_path, table({name: times(1)}))
+
+
+def test_cloudwatchs_average_of_a_count_is_recognised_without_its_name(tmp_path: Path) -> None:
+    with pytest.raises(InputError, match=r"is never above 1, .* Sum"):
+        rates(tmp_path, table({"RequestCount": lambda _: "1.0"}))
+
+
+@pytest.mark.parametrize(("label", "values"), [("le", ("0.5", "+Inf")), ("quantile", ("0.5", "1")), ("kind", ("avg", "max"))])
+def test_buckets_and_statistics_are_not_added_up(tmp_path: Path, label: str, values: tuple[str, str]) -> None:
+    shares = dict(zip(values, (0.5, 1), strict=True))
+    wide = table({f'rps{{{label}="{value}"}}': times(share) for value, share in shares.items()})
+    rows = [(at, value, rate * share) for value, share in shares.items() for at, rate in zip(TIMES, LOAD, strict=True)]
+    chosen = f'rps{{{label}="{values[1]}"}}'
+    for text, options in ((wide, ()), (csv_text([("time", label, "rps"), *rows]), (f"labels={label}",))):
+        with pytest.raises(InputError, match=re.escape(f"{chosen}; name one with --series")):
+            rates(tmp_path, text, *options)
+        assert rates(tmp_path, text, *options, series=chosen) == LOAD
+
+
 def test_the_user_can_overrule_the_file_and_is_warned(tmp_path: Path) -> None:
     assert rates(tmp_path, table({"cpu": times(1)}), "unit=cpu:1/s") == LOAD
     assert rates(tmp_path, table({"Requests (thousands)": times(3.6)}), "unit=Requests (thousands):k/h") == pytest.approx(LOAD)
@@ -221,7 +254,9 @@ def test_the_user_can_overrule_the_file_and_is_warned(tmp_path: Path) -> None:
         read(tmp_path, table({"requests": times(1)}), "unit=reqests:1/s")
 
 
-@pytest.mark.parametrize("names", [("blue", "green"), ("p50", "p99"), ("2025", "2026"), ("week 1", "week 2"), ("1m", "5m")])
+@pytest.mark.parametrize(
+    "names", [("blue", "green"), ("p50", "p99"), ("2025", "2026"), ("week 1", "week 2"), ("1m", "5m"), ("0.5", "1.0")]
+)
 def test_columns_that_may_not_be_parts_are_added_only_on_request(tmp_path: Path, names: tuple[str, str]) -> None:
     text = table({name: grafana("req/s", 0.5) for name in names})
     with pytest.raises(InputError, match=r"name one with --series, or add up several .* --series '\*'"):
@@ -290,8 +325,9 @@ def test_a_count_that_never_falls_may_be_a_running_total(tmp_path: Path) -> None
     [
         (CLEAR["sheet, daily"], "the busiest hour has more"),
         (datadog_csv(("avg:web.hits{*}.as_rate()", "*", 1)), "the load of one"),
+        (table({"rate(node_context_switches_total[5m])": times(1)}), "does not say that it counts requests"),
     ],
-    ids=["a day", "a host"],
+    ids=["a day", "a host", "other events"],
 )
 def test_a_mean_that_hides_load_gets_a_warning(tmp_path: Path, text: str, warning: str) -> None:
     _, said = request_rate(read(tmp_path, text), None)

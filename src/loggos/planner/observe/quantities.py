@@ -22,12 +22,15 @@ GENERIC_NAMES: Final = ("value", "values", "_value", "sum", "average", "minimum"
 METRIC_LABELS: Final = ("query", "metric", "metric_name", "metricname", "__name__", "series", "_measurement", "_field")
 
 # Words for other quantities. A name with a word of the last group may still count requests, as "users_api_requests" does.
-_FAILURES: Final = frozenset(("error", "errors", "failure", "failures", "failed", "timeouts", "throttles", "throttled"))
+_FAILURES: Final = frozenset((
+    "error", "errors", "failure", "failures", "failed", "timeouts", "throttles", "throttled", "blocked", "rejected", "denied",
+    "dropped", "slow",
+))  # fmt: skip
 _MEASURES: Final = frozenset((
     "cpu", "mem", "memory", "ram", "latency", "duration", "time", "seconds", "milliseconds", "ms", "temperature", "temperatur",
     "ratio", "percent", "percentage", "pct", "utilization", "utilisation", "size", "bytes", "byte", "bits", "kb", "mb", "gb",
     "kib", "mib", "gib", "kbit", "mbit", "gbit", "bps", "kbps", "mbps", "gbps", "cost",
-    "dollars", "euros", "active", "concurrent", "flight", "inflight", "pending", "queued",
+    "dollars", "euros", "active", "concurrent", "flight", "inflight", "pending", "queued", "length", "growth", "change",
 ))  # fmt: skip
 _SUBJECTS: Final = frozenset((
     "connection", "connections", "users", "visitors", "sessions", "threads", "cores", "healthy", "disk", "network", "packets",
@@ -36,7 +39,9 @@ _SUBJECTS: Final = frozenset((
 _BYTES: Final = re.compile(r"[kKMG]i?B\b|\bB/")
 _OBSERVATIONS: Final = re.compile(r"(?:[_.](?:duration|latency|time|size|seconds|milliseconds|ms|bytes))+[_.]count$")
 _STATISTIC: Final = re.compile(r"\b(?:average|avg|mean|median|min|minimum|max|maximum|peak|p\d+|sample ?count|rate)\b")
-_SCALED: Final = re.compile(r"\b(?:thousands?|millions?|k|[km]req|mio|x?1?000s?)\b")
+_SCALED: Final = re.compile(r"\b(?:thousands?|millions?|k|[km]req|mio|x?1?000s?|x ?\d+)\b")
+_CUMULATIVE: Final = re.compile(r"\b(?:cumulative|running total|to date|[my]td)\b")
+_DURATION: Final = re.compile(r"\b\d+[ -]?([a-z]+)")
 _COUNT_WORDS: Final = frozenset(("count", "counts", "sum", "number", "anzahl"))
 _REQUESTS_PER: Final = re.compile(r"\breq(?:uests?|s)? ?(?:/|per )")
 _POINTS_MIN: Final = 10  # fewer counts may rise throughout by chance
@@ -120,8 +125,8 @@ def _with_form(series: Series, observation: Observation, by_unit: Quantity, quer
         return by_unit
     if by_unit.other:
         return Quantity(Form.COUNTER) if _is_counter(series, observation, query) else by_unit
-    if _SCALED.search(units.spaced(title)) and query is None:
-        return Quantity(Form.OPEN, doubt="is scaled, as in 1,000 requests per day, whose unit would be k/d")
+    if query is None and (doubt := _doubt_of_name(title, by_name)):
+        return Quantity(Form.OPEN, doubt=doubt)
     if by_name.form is not Form.OPEN:
         return by_name
     if by_unit.form is Form.COUNTER or (by_unit.form is Form.OPEN and _is_counter(series, observation, query)):
@@ -129,8 +134,25 @@ def _with_form(series: Series, observation: Observation, by_unit: Quantity, quer
     if query is not None or has_statistic(title):
         return Quantity(Form.OPEN, doubt="does not state its period")
     if by_unit.form is Form.COUNT or _is_named_count(series, observation):
-        return _of_counts(series, is_sum="sum" in units.words_of(title))
+        return _of_counts(series)
     return by_unit
+
+
+def _doubt_of_name(title: str, by_name: Quantity) -> str:
+    """Return why the period in a name does not suffice to convert the values, or "" if it does."""
+    name = units.spaced(title)
+    if _SCALED.search(name):
+        return "is scaled, as in 1,000 requests per day, whose unit would be k/d"
+    if by_name.form is not Form.RATE:
+        return ""
+    subject = units.without_period(title).strip()
+    if subject and not units.names_load(subject):
+        return "is a rate, but its name does not say that it counts requests"
+    if _CUMULATIVE.search(name):
+        return "may be a running total"
+    if "sum" in units.words_of(name):
+        return "may be a sum of several rates"
+    return ""
 
 
 def _of_name(title: str) -> Quantity:
@@ -164,10 +186,17 @@ def _is_named_count(series: Series, observation: Observation) -> bool:
     return has_count_word and bool(np.all(series.values == np.round(series.values)))
 
 
-def _of_counts(series: Series, *, is_sum: bool) -> Quantity:
+def _of_counts(series: Series) -> Quantity:
+    name = units.spaced(title_of(series))
+    if any(map(units.unit_seconds, _DURATION.findall(name))):
+        return Quantity(Form.OPEN, doubt="may count the requests of another period than that of its rows")
+    if "sum" in units.words_of(name):
+        return Quantity(Form.COUNT)
+    if series.values.max(initial=0) == 1:  # `get-metric-data` does not say which statistic it returns
+        return Quantity(Form.OPEN, doubt="is never above 1, like CloudWatch's Average of a count: export its Sum if it is that")
     steps = np.diff(series.values)
     never_falls = len(series.values) >= _POINTS_MIN and bool(steps.min() >= 0 < steps.max())
-    if never_falls and not is_sum:
+    if never_falls:
         return Quantity(Form.OPEN, doubt="never falls, so it may be a running total")
     return Quantity(Form.COUNT)
 
@@ -189,6 +218,7 @@ def _other_by_name(series: Series, query: Query | None) -> str:
     is_data = not is_request_rate and _BYTES.search(subject) is not None
     if is_share:
         return "is a share of the load, which"
-    if is_data or not excluded.isdisjoint(words):
+    is_percentage = "%" in subject
+    if is_data or is_percentage or not excluded.isdisjoint(words):
         return "has no unit, and by its name it" if not series.unit else "by its name"
     return ""

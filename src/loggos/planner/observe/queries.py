@@ -58,7 +58,8 @@ def parse_query(text: str) -> Query | None:
         metrics = [f"{name.removesuffix('_bucket')}_count" for name in metrics]
     is_understood = calls <= FUNCTIONS - {"histogram_quantile"} and not re.search(r"[*/%^]|\.rollup\(\s*(?!sum|\d)", bare)
     unit = _unit(bare, calls, metrics) if is_understood else ""
-    is_raw = is_understood and calls <= _KEEPS_UNIT and not unit
+    is_summed_over_time = re.search(r"\.rollup\(\s*sum", bare) is not None
+    is_raw = is_understood and calls <= _KEEPS_UNIT and not unit and not is_summed_over_time
     return Query(metrics, unit, is_raw, _OF_ONE_HOST.match(text) is not None)
 
 

@@ -30,7 +30,7 @@ from loggos.planner.observe.quantities import Form, Quantity, quantity_of, title
 from loggos.planner.observe.queries import parse_query
 from loggos.planner.observe.series_builder import GAP_STEPS
 from loggos.planner.observe.series_selection import listed, select_series, total_or_all, which_series_error
-from loggos.planner.observe.units import COUNT, COUNTER, rate_period_s, rate_unit, unit_seconds
+from loggos.planner.observe.units import COUNT, COUNTER, names_load, names_requests, rate_period_s, rate_unit, unit_seconds
 from loggos.planner.types import Series
 
 _LENGTH: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)", re.ASCII)
@@ -67,7 +67,7 @@ def request_rate(observation: Observation, name: str | None, others: bool = Fals
             rates.append(series)
         else:
             rates.append(_to_per_second(series, quantity, observation, finding_log))
-    _warn_of_one_host(parts[0], finding_log)
+    _warn_of_query(parts[0], finding_log, is_load=not others)
     total = rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)
     return replace(total, name=title_of(total)), finding_log.findings()
 
@@ -186,9 +186,15 @@ def _not_requests_error(series: Series, quantity: Quantity) -> InputError:
     )
 
 
-def _warn_of_one_host(series: Series, finding_log: FindingLog) -> None:
+def _warn_of_query(series: Series, finding_log: FindingLog, *, is_load: bool) -> None:
     query = parse_query(title_of(series))
-    if query is not None and query.is_of_one_host:
+    if query is None:
+        return
+    is_named = names_load(" ".join(query.metrics)) or names_requests(series.unit)
+    if is_load and query.metrics and not is_named:
+        what = f"{title_of(series)} is taken as the load, although its name does not say that it counts requests"
+        finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source)
+    if query.is_of_one_host:
         what = f"{title_of(series)} does not add up its series: with several hosts, it is the load of one"
         finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source, "for the whole load, query the sum")
 

@@ -1,7 +1,7 @@
 """Chooses the series that make up the load, among all that a file or a query result holds.
 
 Series are parts of one load if they differ only in their labels, or if their names differ only as those of hosts do. Anything
-else is added up only if the user asks for it with a pattern.
+else, such as the buckets of a histogram or a mean and a maximum, is added up only if the user asks for it with a pattern.
 """
 
 from __future__ import annotations
@@ -25,6 +25,11 @@ _HOST_ID: Final = re.compile(r"(?:-[0-9a-f]{8,10})?-[bcdfghj-np-tv-xz24-9]{5}$|\
 # Names that are numbered, but not by host: unnamed columns, queries, percentiles, years, periods and averaging windows.
 _NOT_A_HOST: Final = re.compile(
     r"\b(?:column|value|series|query|metric|[mepq]|run|test|day|week|month|year) ?\d|(?:^| )20\d\d\b|\b\d+ ?(?:[smhdw]|min)\b"
+    r"|^\d+\.\d+$"  # the bound of a bucket, or a quantile
+)
+# Labels whose series overlap, because each describes the same requests.
+_OVERLAPPING: Final = re.compile(
+    r'\b(?:le|quantile|percentile)="[^"]*"|="(?:average|avg|mean|median|min|minimum|max|maximum|p\d\d+)"', re.IGNORECASE
 )
 
 
@@ -48,8 +53,11 @@ def select_series(observation: Observation, name: str | None) -> tuple[Series, .
 
 def which_series_error(candidates: Sequence[Series]) -> InputError:
     """Return the error that asks the user to choose among these series."""
+    names = [title_of(series) for series in candidates]
+    if len(set(names)) == 1:
+        names = [series_label(series.name, series.labels) for series in candidates]
     return InputError(
-        f"the data hold {len(candidates)} series: {listed(map(title_of, candidates))}; name one with --series, "
+        f"the data hold {len(candidates)} series: {listed(names)}; name one with --series, "
         "or add up several with a pattern, such as --series '*'"
     )
 
@@ -94,7 +102,10 @@ def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[
     for series in candidates:
         title = title_of(series)
         key = _without_host(title)
-        groups.setdefault(key if key in summable else title, []).append(series)
+        if key not in summable:
+            key = title
+        overlapping = _OVERLAPPING.findall(series_label(series.name, series.labels))
+        groups.setdefault(key + "".join(overlapping), []).append(series)
     totals = [key for key in groups if key.lower() in _TOTALS]
     others = [group for key, group in groups.items() if key not in totals]
     if len(totals) == len(others) == 1 and len(set(map(title_of, others[0]))) > 1:

@@ -13,7 +13,7 @@ _SECONDS_PER_UNIT: Final = {
     "s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0, "m": 60.0, "h": 3_600.0, "hour": 3_600.0,
     "hr": 3_600.0, "d": _DAY_S, "day": _DAY_S, "w": 7 * _DAY_S, "week": 7 * _DAY_S, "month": 365.25 * _DAY_S / 12,
     "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": _DAY_S, "seconde": 1.0, "heure": 3_600.0, "jour": _DAY_S,
-    "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0, "ms": 0.001,
+    "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0, "ms": 0.001, "year": 365.25 * _DAY_S,
 }  # fmt: skip
 REQUEST_RATES: Final = {"rps": 1.0, "qps": 1.0, "tps": 1.0, "reqps": 1.0, "rpm": 60.0, "qpm": 60.0, "tpm": 60.0, "rph": 3_600.0}
 PERIOD_WORDS: Final = {"hourly": 3_600.0, "daily": _DAY_S, "weekly": 7 * _DAY_S, "monthly": _SECONDS_PER_UNIT["month"]}
@@ -25,6 +25,7 @@ _EVENT_WORD: Final = re.compile(
     r"1|#|[cnr]|counts?|ops?|operations?|events?|evts?|msgs?|messages?|transactions?|trans|txn?|jobs?|tasks?|orders?|pages?"
     r"|responses?|reads?|writes?|rd|wr|io|rec|records?|rows?|items?|http|api"
 )
+_LOAD_WORDS: Final = ("load", "throughput", "traffic", "arrivals", "rate", "rpc", "grpc")
 # A whole word such as "logins". The symbols of amounts, such as "Mbit" and "EUR", are shorter.
 _OTHER_EVENTS: Final = re.compile(r"(?!.*(?:bytes?|bits?)$)[^\W\d]{5,}")
 _MULTIPLES: Final = {"k": 1e3, "K": 1e3, "thousand": 1e3, "thousands": 1e3, "M": 1e6, "million": 1e6, "millions": 1e6}
@@ -54,6 +55,12 @@ def words_of(name: str) -> list[str]:
 def names_requests(text: str) -> bool:
     """Return whether a name or a unit has a word for requests, as "RequestCount" and "qps" do."""
     return any(word in REQUEST_RATES or _REQUEST_WORD.fullmatch(word) for word in words_of(text))
+
+
+def names_load(name: str) -> bool:
+    """Return whether a name has a word for requests or for other work of a server, unlike "sales" and "km"."""
+    words = words_of(name)
+    return names_requests(name) or any(word in _LOAD_WORDS or _EVENT_WORD.fullmatch(word) for word in words)
 
 
 def names_events(text: str) -> bool:
