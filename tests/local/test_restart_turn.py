@@ -11,8 +11,10 @@ from tests.chaos.releases import ROOT, released, run
 from tests.chaos.services import add_data_services, wait_brokers
 from tests.cli.kit import DEADLINE_S
 from tests.interop.cluster import ProcessCluster
+from tests.skip_ledger import RELEASES
 
-pytestmark = [pytest.mark.process, pytest.mark.parametrize("commit", ["0ca8ef90", "ea337513"])]
+pytestmark = pytest.mark.process
+with_late_import = pytest.mark.parametrize("commit", ["0ca8ef90", "ea337513"])  # they import their admin API at its first call
 
 
 @contextmanager
@@ -49,6 +51,7 @@ def turn(node, timeout_s=DEADLINE_S):
     return RestartTurn(admin(node), node.number, print).held(timeout_s)
 
 
+@with_late_import
 def test_a_lone_node_gets_its_turn_with_a_warning(tmp_path, commit, capsys):
     with released_cluster(tmp_path, commit, 1) as cluster:
         replace_files(cluster[1])
@@ -56,6 +59,7 @@ def test_a_lone_node_gets_its_turn_with_a_warning(tmp_path, commit, capsys):
             assert "the cluster is unavailable" in capsys.readouterr().out
 
 
+@with_late_import
 def test_another_node_grants_the_turn_only_while_the_rest_are_up(tmp_path, commit):
     with released_cluster(tmp_path, commit, 3) as cluster:
         replace_files(cluster[1])
@@ -68,6 +72,7 @@ def test_another_node_grants_the_turn_only_while_the_rest_are_up(tmp_path, commi
             run(cluster, 1, None, [])
 
 
+@with_late_import
 def test_after_pip_has_run_everywhere_only_the_first_restart_needs_force(tmp_path, commit):
     with released_cluster(tmp_path, commit, 3) as cluster:
         for node in cluster.nodes.values():
@@ -76,5 +81,15 @@ def test_after_pip_has_run_everywhere_only_the_first_restart_needs_force(tmp_pat
             pass
         run(cluster, 3, None, [])
         for number in (1, 2):
+            with turn(cluster[number]):
+                run(cluster, number, None, [])
+
+
+def test_a_node_of_the_last_release_grants_its_own_turn(tmp_path):
+    with released_cluster(tmp_path, list(RELEASES)[-1], 3) as cluster:
+        for node in cluster.nodes.values():
+            node.source.unlink()
+            node.source.symlink_to(ROOT / "src")
+        for number in cluster.nodes:
             with turn(cluster[number]):
                 run(cluster, number, None, [])

@@ -102,8 +102,12 @@ fleet apply fleet.toml --json
 fleet ls --json
 fleet show s --json
 fleet why s --json
+fleet apply fleet.toml --dry-run --json
+plan what-if --json
+grants --public --json
 fleet stop s --json
 backup create ./backups --json
+backup --json
 backup ls ./backups --json
 backup verify ./backups --json
 backup prune ./backups --keep 1 --json
