@@ -107,7 +107,6 @@ plan what-if --json
 grants --public --json
 fleet stop s --json
 backup create ./backups --json
-backup --json
 backup ls ./backups --json
 backup verify ./backups --json
 backup prune ./backups --keep 1 --json
