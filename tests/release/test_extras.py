@@ -14,8 +14,9 @@ import pytest
 import uv
 from confluent_kafka import Producer
 
-from loggos.base.extras import failed_import
+from loggos.base.extras import failed_import, missing_extra
 from loggos.testing import start_cluster
+from loggos.ui.formatting import prose
 from tests.chaos.releases import ROOT
 from tests.cli.kit import DEADLINE_S, environment, variables
 from tests.fleet.code.projects import write_wheel
@@ -91,6 +92,11 @@ def test_a_url_whose_package_is_in_no_extra_names_that_package_and_the_installer
         fsspec.get_filesystem_class("gs")
     message = failed_import("gs://a", raised.value)
     assert "gcsfs" in message and message.endswith(" install PACKAGE")
+
+
+def test_the_console_shows_the_command_as_code_without_the_full_stop():
+    page = prose(missing_extra("SQL", "sql"))
+    assert "with: <code>" in page and page.endswith("install &#39;loggos[sql]&#39;</code>.")
 
 
 @pytest.mark.slow

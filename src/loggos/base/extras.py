@@ -8,6 +8,7 @@ packages. docs/decisions/dependencies.md has the reasons.
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import socket
 import sys
@@ -86,6 +87,11 @@ def failed_import(what: str, error: ImportError) -> str:
 def install_advice(requirement: str) -> str:
     """Return a sentence with this machine's name, which ends with the command that installs a requirement for this process."""
     return f"Install it on {socket.gethostname()} with: {shlex.join(_install_command(requirement))}"
+
+
+def mark_command(message: str) -> str:
+    """Put the command of `install_advice` in backticks, if a message ends with it. On a terminal it is bare, for copying."""
+    return re.sub(r"(Install it on \S+ with: )([^`]+)$", r"\1`\2`", message)
 
 
 def _install_command(requirement: str) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from markupsafe import Markup, escape
 
+from loggos.base.extras import mark_command
 from loggos.base.plurals import counted as counted
 from loggos.base.sizes import format_size
 
@@ -81,6 +82,7 @@ def moment(wall_ms: float | None, style: str = "") -> str:
 def prose(text: str, *, keep_case: bool = False) -> Markup:
     """Return a message of the cluster as a sentence, with the text in `backticks` as code."""
     text = text.strip() if keep_case else re.sub(r"^[a-z]+(?= )", lambda word: word[0].capitalize(), text.strip())
+    text = mark_command(text)
     ending = "" if not text or text.endswith((".", "?", "!", ":")) else "."
     return Markup(re.sub("`([^`]+)`", r"<code>\1</code>", str(escape(text + ending))))
 
