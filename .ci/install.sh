@@ -60,6 +60,11 @@ from_conda() {
 python3 dev.py venv
 wait
 
+# The names of PostgreSQL's extensions include its major version.
+for folder in /usr/lib/postgresql/*/; do
+    if [ -d "$folder" ]; then from_debian "postgresql-$(basename "$folder")-"{cron,pglogical}; fi
+done
+
 # unpack PROGRAM [OTHER_PACKAGE]: installing these packages would start servers that listen on the network.
 unpack() {
     if command -v "$1" >/dev/null || ! command -v apt-get >/dev/null; then return; fi

@@ -159,6 +159,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-registry": lambda: not all(map(shutil.which, ("skopeo", "docker-registry"))),
     "no-databases": lambda: not import_module("tests.fleet.databases").are_installed(),
     "no-valkey": lambda: not import_module("tests.fleet.redis.group").VALKEY,
+    "no-pg-cron": lambda: not import_module("tests.fleet.postgres.test_copies").has_extensions(),
     "no-postgis": lambda: not any(Path("/usr/share/postgresql").glob("*/extension/postgis_topology.control")),
     "one-postgres": lambda: len(import_module("loggos.fleet.postgres.programs").installed_versions()) < 2,
     "no-debezium": lambda: not import_module("tests.analytics.decoding.formats.peers").are_installed(),

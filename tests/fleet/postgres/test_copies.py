@@ -6,7 +6,7 @@ import re
 import pytest
 
 from loggos.fleet.postgres.modules import missing_modules
-from loggos.fleet.postgres.programs import find_programs
+from loggos.fleet.postgres.programs import find_programs, installed_versions
 from loggos.fleet.specs.workloads import Postgres
 from tests.fleet.postgres.kit import apply, needs_postgres
 from tests.fleet.postgres.test_recovery import ROWS, Primary, explained, flush, lose_volumes
@@ -34,6 +34,11 @@ SELECT (SELECT count(*) FROM pg_subscription WHERE subenabled OR subslotname IS 
 """
 
 
+def has_extensions():
+    wanted = Postgres(extensions=("pg_cron", "pglogical"))
+    return bool(installed_versions()) and not missing_modules(find_programs(), wanted)[0]
+
+
 def address(primary):
     return f"host=127.0.0.1 port={primary.server.port} user=postgres password={primary.server.passwords['postgres']} dbname=app"
 
@@ -51,7 +56,7 @@ def subscribe(original, publisher):
 
 
 def test_only_the_database_that_replaces_the_original_acts(tmp_path):
-    if missing_modules(find_programs(), Postgres(extensions=("pg_cron", "pglogical")))[0]:
+    if not has_extensions():
         pytest.skip("the extensions pg_cron and pglogical are not installed")
     with explained(running_fleet(1)) as fleet:
         apply(fleet, tmp_path, DATABASES)
