@@ -67,3 +67,19 @@ def test_a_base_backup_of_a_deposed_primary_gives_way_to_the_one_before():
     assert plan(deposed, 1) == (1, [2], "")
     unfinished = {"1/base/03/backup.info": b"status=STARTED\n"}
     assert plan(deposed | base(1, 1, segment(255)) | unfinished, 1) == (1, [1, 2], segment(256, 2))
+
+
+def test_the_wal_is_followed_once_however_many_base_backups_it_passes():
+    history_key = "1/wals/00000002.history.gz"
+    objects = wal(1, *range(1, 30)) | wal(1, 30, timeline=2) | {history_key: history(30)}
+    for hour in range(1, 21):
+        objects |= base(1, hour, segment(hour))
+    read_keys = []
+
+    def read(key, start):
+        read_keys.append(key)
+        return objects[key][start:]
+
+    found = plan_recovery(Contents({key: len(data) for key, data in objects.items()}, read), 1)
+    assert found.wal == [*map(segment, range(20, 30)), "00000002.history", segment(30, 2)]
+    assert read_keys.count(history_key) == 1

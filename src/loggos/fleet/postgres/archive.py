@@ -99,12 +99,18 @@ class Contents:
         whole = [backup for backup in self.backups() if backup.end_ms and not backup.defect]
         return bool(whole) and self.has_wal_from(whole[-1]) and reaches(self.sizes, lsn)
 
-    def wal_from(self, backup: BaseBackup) -> list[str]:
-        """Return the segments and histories that follow a base backup without a gap, or nothing if they end within it."""
-        prefix = f"{backup.generation}/"
-        keys = {key.removeprefix(prefix) for key in self.sizes if key.startswith(prefix)}
-        path = replay_path(keys, backup.first_segment, lambda key: self._read(prefix + key, 0))
-        starts_there = path[:1] == [backup.first_segment]  # not if a deposed primary has taken it after the fork
+    def wal_from(self, backup: BaseBackup, earlier: Sequence[str] = ()) -> Sequence[str]:
+        """Return the segments and histories that follow a base backup without a gap, or nothing if they end within it.
+
+        `earlier` is the result for an earlier base backup of the generation, which spares the search if it leads past this one.
+        """
+        if backup.first_segment in earlier:
+            path = earlier[earlier.index(backup.first_segment) :]
+        else:
+            prefix = f"{backup.generation}/"
+            keys = {key.removeprefix(prefix) for key in self.sizes if key.startswith(prefix)}
+            path = replay_path(keys, backup.first_segment, lambda key: self._read(prefix + key, 0))
+        starts_there = backup.first_segment in path[:1]  # not if a deposed primary has taken it after the fork
         return path if starts_there and path[-1] >= backup.last_segment else []
 
     def has_wal_from(self, backup: BaseBackup) -> bool:

@@ -11,7 +11,8 @@ A generation takes its first base backup before it is founded. So an upgrade or 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from loggos.fleet.postgres.archive import BaseBackup, Contents
@@ -50,11 +51,11 @@ def choose_generation(contents: Contents, founded: int, until_ms: int = 0) -> in
 def plan_recovery(contents: Contents, founded: int, until_ms: int = 0) -> RecoveryPlan:
     """Return how to recover the commits up to `until_ms`, or all commits for 0. `founded` is as for `choose_generation`."""
     generation = choose_generation(contents, founded, until_ms)
-    plans = [_plan_from(contents, backup) for backup in _base_backups(contents, generation, until_ms)]
+    candidates = _plans_from(contents, _base_backups(contents, generation, until_ms))
+    plans = heapq.nlargest(BASE_BACKUPS_TRIED, candidates, key=_preference)
     if not plans:
         return RecoveryPlan(generation, obstacle="its archive has no complete base backup")
-    plans.sort(key=_preference, reverse=True)
-    return plans[0]._replace(backups=[plan.backups[0] for plan in plans[:BASE_BACKUPS_TRIED]])
+    return plans[0]._replace(backups=[plan.backups[0] for plan in plans])
 
 
 def _base_backups(contents: Contents, generation: int, until_ms: int) -> list[BaseBackup]:
@@ -62,8 +63,15 @@ def _base_backups(contents: Contents, generation: int, until_ms: int) -> list[Ba
     return [backup for backup in complete if not until_ms or backup.end_ms <= until_ms]
 
 
-def _plan_from(contents: Contents, backup: BaseBackup) -> RecoveryPlan:
-    wal = contents.wal_from(backup)
+def _plans_from(contents: Contents, backups: Iterable[BaseBackup]) -> Iterator[RecoveryPlan]:
+    """Yield a plan for each base backup. With the oldest first, the WAL is followed only once, however long the retention is."""
+    wal: Sequence[str] = ()
+    for backup in backups:
+        wal = contents.wal_from(backup, wal)
+        yield _plan_from(backup, wal)
+
+
+def _plan_from(backup: BaseBackup, wal: Sequence[str]) -> RecoveryPlan:
     obstacle = ""
     if backup.defect:
         obstacle = f"the base backup {backup.id} cannot be used, because {backup.defect}"
