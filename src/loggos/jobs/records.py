@@ -72,7 +72,7 @@ class JobSpec(msgspec.Struct, frozen=True):
 
 
 class PartitionColumn(msgspec.Struct, frozen=True, array_like=True):
-    """A Hive partition column of a Parquet file, whose value comes from a parent directory's name, such as year=2025."""
+    """A Hive partition column of an input file, whose value comes from a parent directory's name, such as year=2025."""
 
     name: str
     value: str | int | None
@@ -84,6 +84,7 @@ class InputRange(msgspec.Struct, frozen=True, array_like=True):
 
     `url` identifies the file system or the brokers, and `path` the file or the partition. For a file, `size` is its total size,
     `version` detects a change, `hosts` store the range's block, and `partition` holds its Hive partition columns.
+    `csv_format` replaces the job's format for a part of another job's output that was found to have no header.
     """
 
     url: str
@@ -94,6 +95,7 @@ class InputRange(msgspec.Struct, frozen=True, array_like=True):
     version: str = ""
     hosts: tuple[str, ...] = ()
     partition: tuple[PartitionColumn, ...] = ()
+    csv_format: str = ""
 
 
 Split = tuple[InputRange, ...]

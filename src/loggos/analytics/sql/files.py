@@ -13,6 +13,7 @@ from fsspec import AbstractFileSystem
 from loggos.analytics.sql.sources import Sources
 from loggos.client.files.filesystem import LoggosFileSystem
 
+FILE: Final = "loggos_file"  # the column with each row's path
 COPY_PREFIX: Final = "loggos://(copy)/"  # before the name of a file that is read from a temporary copy
 
 
@@ -28,6 +29,7 @@ class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
         self._sources = sources
         self._is_writable = is_writable
         self.copies: dict[str, str] = {}  # local paths by URL; a confined DuckDB could not open them itself
+        self.listed: set[str] = set()  # the URLs of the statement's files, which are no patterns whatever characters they have
 
     @cached_property
     def _files(self) -> LoggosFileSystem:
@@ -41,6 +43,10 @@ class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
         if addresses and set(addresses.split(",")).isdisjoint(own):
             _deny(f"a query reads only its own cluster, not {addresses}: write loggos:///PATH, with three slashes")
         return f"/{path}"
+
+    def resolve(self, url: str) -> tuple[LoggosFileSystem, str]:
+        """Return the cluster's file system and the path of a URL on it, for reading."""
+        return self._files, self._path(url)
 
     def open(self, path: str, mode: str = "rb", **options: Any) -> Any:
         """Open a file."""
@@ -76,7 +82,7 @@ class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]
 
     def glob(self, path: str, **options: Any) -> Any:
         """Return the paths that match a pattern."""
-        return [path] if path in self.copies else self._files.glob(self._path(path), **options)
+        return [path] if path in self.copies or path in self.listed else self._files.glob(self._path(path), **options)
 
     def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
         """Create a directory."""

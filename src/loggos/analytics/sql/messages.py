@@ -22,8 +22,6 @@ _UNKNOWN_COLUMN: Final = re.compile(r'(?:Referenced column|does not have a colum
 
 def unknown_table(written: str, known: Sequence[TableName]) -> str:
     """Return the message for a table that does not exist, with the most similar of the `known` ones."""
-    if "://" in written:
-        return f"the name {written} does not show a format: use read_parquet('…'), read_csv('…') or read_json('…')"
     schema, _, name = written.replace('"', "").partition(".")
     by_name = {table.name.lower(): table for table in reversed(known)}
     by_name |= {table.name.lower(): table for table in known if table.schema == schema}
@@ -40,7 +38,10 @@ def explain(error: str, statement: str, tables: Columns, known: Callable[[], Seq
     if "Traceback (most recent call last)" in error:  # from the file system; its exception is the first line without indent
         error = next((line for line in error.splitlines()[1:] if not line.startswith(" ")), error)
     message = " ".join(_PREFIX.sub("", error).partition("\n\n")[0].partition("Candidate functions")[0].split())
-    if table := _UNKNOWN_TABLE.search(message):
+    table = _UNKNOWN_TABLE.search(message)
+    if table and "/" in table[1]:
+        message = f"the name {table[1]} does not show a format: use read_parquet('…'), read_csv('…') or read_json('…')"
+    elif table:
         message = unknown_table(table[1], known())
     elif column := _UNKNOWN_COLUMN.search(message):
         message = f"there is no column {column[1]}: {_column_advice(column[1], error, tables)}"

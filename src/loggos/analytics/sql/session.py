@@ -19,6 +19,7 @@ import pyarrow as pa
 from loggos.analytics.decoding.formats import RegistrySettings
 from loggos.analytics.sql.binary_json import binary_json_warning
 from loggos.analytics.sql.digits import MACROS
+from loggos.analytics.sql.file_views import FileViews
 from loggos.analytics.sql.files import ClusterFiles
 from loggos.analytics.sql.messages import explain, unknown_table
 from loggos.analytics.sql.misfits import MISFIT, Misfits
@@ -39,7 +40,6 @@ from loggos.analytics.sql.statements import (
 )
 from loggos.analytics.sql.system import KAFKA_TABLES, SYSTEM_TABLES, Request, read_system_table
 from loggos.analytics.sql.text_files.usage import Usage, words_without_views
-from loggos.analytics.sql.text_files.views import TextFiles
 from loggos.analytics.sql.topics import TopicOrigin
 from loggos.analytics.sql.views import View
 from loggos.analytics.tables.pointers import TableNotFound
@@ -122,7 +122,7 @@ class SqlSession:
         database.execute("SET default_transaction_invalidation_policy = 'SYNTACTIC_ERRORS_DO_NOT_INVALIDATE'")
         files = ClusterFiles(self._sources, is_writable=not self._is_confined)
         database.register_filesystem(files)
-        self._text_files = TextFiles(database, files, self._note, is_confined=self._is_confined)
+        self._file_views = FileViews(database, files, self._note, is_confined=self._is_confined)
         database.create_function(MISFIT, self._misfits.meet, ["VARCHAR", "BOOLEAN"], "BOOLEAN")
         database.create_function(WARN, self._note_for_row, ["VARCHAR", "VARCHAR"], "BOOLEAN")
         database.execute(MACROS)
@@ -202,6 +202,7 @@ class SqlSession:
             yield result
             if self._misfits.stop:  # TRY can hide the error.
                 raise self._misfits.stop.error()
+            self._file_views.commit()  # EXPLAIN ANALYZE runs a COPY only when its result is read.
         except (duckdb.Error, pa.ArrowException, ReadCancelled) as error:
             raise self._cause(error, statement, tables) from None
         except RuntimeError as error:
@@ -262,9 +263,10 @@ class SqlSession:
             self._database.sql(statement)
             return None
         self._forget_sources()
-        resources.callback(self._text_files.end_statement)
-        statement, file_views, parameters = self._text_files.rewrite(statement, parameters)
-        if file_views:
+        resources.callback(self._file_views.end_statement)
+        original = statement
+        statement, file_views, parameters = self._file_views.rewrite(statement, parameters)
+        if statement != original:
             parsed = self._database.extract_statements(statement)
             tables = [*tables, *file_views]
             words += words_without_views(statement)  # with those of query('…')
@@ -273,9 +275,9 @@ class SqlSession:
         context = Context(self._database, self._sources, all_words, since_ms, self._note, self._cancelled, self._scans, resources)
         opened = needed if words[:1] != ["drop"] else []
         for table in opened:
-            if not self._text_files.has_view(table):
+            if not self._file_views.has_view(table):
                 self._open(context, table)
-            elif origin := self._text_files.define(table, Usage(statement, all_words, rows_max), context):
+            elif origin := self._file_views.define(table, Usage(statement, all_words, rows_max), context):
                 self._schemas[table] = table.schema
                 self._views.append(View(origin, self._view_of(table), f"{table.schema}_source", self._misfits))
         if isinstance(parameters, Mapping):
@@ -288,6 +290,8 @@ class SqlSession:
         schemas = {table: self._schemas[table] for table in opened if table in self._schemas}
         warning = binary_json_warning(context, statement, parameters, schemas)
         relation = self._database.sql(statement, params=parameters or None)
+        if not self._misfits.stop:
+            self._file_views.commit()
         if warning:
             self._note(warning)
         self._saved.record(tables, words)

@@ -7,7 +7,7 @@ do not, and it reads `topics.page-views` as a subtraction. Nothing here is a sec
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -85,6 +85,26 @@ def quote_name(name: str) -> str:
 def quote_text(text: str) -> str:
     """Return `text` as an SQL string literal."""
     return "'" + text.replace("'", "''") + "'"
+
+
+def literal(value: object) -> str:
+    """Return an argument of a table function as SQL."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{literal(name)}: {literal(each)}" for name, each in value.items()) + "}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(literal, value))}]"
+    return "NULL" if value is None else str(value) if isinstance(value, int) else quote_text(str(value))
+
+
+def call_sql(function: str, paths: list[str], options: Mapping[str, object]) -> str:
+    """Return the call of a table function that reads files."""
+    named = [f"{quote_name(name)} = {literal(value)}" for name, value in options.items()]
+    return f"{function}({', '.join([literal(paths), *named])})"
+
+
+def select_sql(columns: Mapping[str, str], rows: str) -> str:
+    """Return a query for the expressions `columns`, by their names, of the table expression `rows`."""
+    return f"SELECT {', '.join(f'{expression} AS {quote_name(name)}' for name, expression in columns.items())} FROM {rows}"
 
 
 def _tokens(text: str) -> Iterator[re.Match[str]]:

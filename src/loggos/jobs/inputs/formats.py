@@ -56,6 +56,11 @@ def check(format: str, encoding: str) -> None:
         raise JobError(f"there is no encoding {encoding!r}: give one that Python knows, such as cp1252") from None
 
 
+def has_columns(format: str) -> bool:
+    """Return whether a format's records have named columns, to which those of partition folders are added."""
+    return format in ("parquet", "jsonl") or csv_options(format) is not None
+
+
 def arrow() -> Any:
     """Import and return pyarrow. Raises JobError if it is not installed."""
     try:
@@ -128,10 +133,31 @@ class InputReader:
             return (frames.loads(self._secret, payload) for payload in found)
         if self._format == "parquet":
             return (part.to_pylist() for batch in _parquet(input_range) for part in slices(batch))
+        blocks: Iterator[list[Any]]
         if self._csv:
-            lines = text.exact_lines(input_range, self._encoding)
-            return RecordReader(lines, input_range.path, self._csv, RECORD_BYTES_MAX, self._warn).blocks()
-        return map(self._split, self.blocks(input_range))
+            blocks = self._csv_records(input_range, self._csv)
+        else:
+            blocks = map(self._split, self.blocks(input_range))
+        return map(partial(self._with_partition, input_range), blocks) if input_range.partition else blocks
+
+    def _csv_records(self, input_range: InputRange, options: CsvOptions) -> Iterator[list[Any]]:
+        if input_range.csv_format:
+            advice = "--format 'csv?header=no' avoids this warning, and 'csv?header=yes' takes the first row as the header"
+            self._warn(f"{input_range.path} is read without a header, like the parts beside it: {advice}")
+        lines = text.exact_lines(input_range, self._encoding)
+        options = csv_options(input_range.csv_format) or options
+        return RecordReader(lines, input_range.path, options, RECORD_BYTES_MAX, self._warn).blocks()
+
+    def _with_partition(self, input_range: InputRange, records: list[Any]) -> list[Any]:
+        """Add the Hive partition columns to the CSV rows or JSON objects that lack them. In CSV they are text, like any cell."""
+        for column in input_range.partition:
+            value = column.value
+            if self._csv:
+                value = "" if value is None else str(value)
+            for record in records:
+                if isinstance(record, dict):
+                    record.setdefault(column.name, value)
+        return records
 
     def _split(self, block: bytes) -> list[Any]:
         if size := self.record_bytes:

@@ -7,15 +7,13 @@ or . are skipped unless the input names them explicitly.
 from __future__ import annotations
 
 import posixpath
-import re
 import socket
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from glob import has_magic
 from itertools import accumulate, pairwise
-from typing import Any, Final, NamedTuple
-from urllib.parse import unquote
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -25,10 +23,9 @@ from loggos.jobs.directories import FsDirectory, has_protocol, resolve_url
 from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError, JobSpec, PartitionColumn, Split
+from loggos.lib.tabular.datasets import are_integers, is_data, partition_values
+from loggos.lib.tabular.headers import part_layouts
 from loggos.lib.tabular.streams import compression_of
-
-_HIVE_NULL: Final = "__HIVE_DEFAULT_PARTITION__"
-_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")  # fits 64 bits; "007" stays text, as a number it would lose its zeros
 
 
 class _File(NamedTuple):
@@ -87,15 +84,6 @@ def unpin(spec: JobSpec) -> None:
                     fs.delete_snapshot(directory, spec.id)
 
 
-def _is_data(name: str, format: str) -> bool:
-    """Return whether a file or directory name is job input, and not hidden by a leading "." or "_".
-
-    As in Spark, a Parquet partition directory such as `_year=2025` is input despite its underscore.
-    """
-    is_partition = format == "parquet" and "=" in name
-    return not name.startswith("." if is_partition else ("_", "."))
-
-
 def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
     fs, path = resolve_url(url)
     try:
@@ -105,7 +93,8 @@ def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
         found = {}
     else:
         pattern = [*filter(None, path.removeprefix(fixed).split("/")), ANY_DEPTH]
-        found = {info["name"]: info for info in glob_entries(fs, top, pattern, lambda name: _is_data(name, format))}
+        accept = partial(is_data, pattern=pattern, has_partitions=formats.has_columns(format))
+        found = {info["name"]: info for info in glob_entries(fs, top, pattern, accept)}
     if not found:
         raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
     for name, info in sorted(found.items()):
@@ -184,6 +173,27 @@ def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn
     return partition_columns(["/".join(path[len(root) :]) for path in paths])
 
 
+def _headerless_parts(files: list[_File], format: str, encoding: str) -> dict[str, str]:
+    """Return the format for each part of another job's output that has no header, unless the job's format states its own."""
+    if format != "csv":
+        return {}
+    by_path = {file.info["name"]: file for file in files}
+
+    def lines_of(path: str) -> Iterator[str]:
+        size = by_path[path].info["size"]
+        return text.exact_lines(InputRange(by_path[path].url, path, 0, size, size), encoding)
+
+    try:
+        layouts = part_layouts(list(by_path), lines_of)
+    except InputError as error:
+        raise JobError(str(error)) from None
+    return {
+        path: f"csv?header=no&delimiter={layout.delimiter}" if layout.delimiter else "csv?header=no"
+        for path, layout in layouts.items()
+        if not layout.has_header
+    }
+
+
 def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
     """Return input splits of `count` lines each, as Hadoop's NLineInputFormat does. Beyond MAPS_MAX splits, they are combined."""
     ranges: list[InputRange] = []
@@ -217,10 +227,11 @@ def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_spli
         if len(urls) < len(spec.inputs):
             raise JobError("NLineInputFormat reads files, not topics: leave it out")
         return _by_lines(files, lines_per_split)
-    partitions = _partitions(spec, [file for _, file in found]) if format == "parquet" else [()] * len(files)
+    partitions = _partitions(spec, [file for _, file in found]) if formats.has_columns(format) else [()] * len(files)
+    csv_formats = _headerless_parts(files, format, settings.encoding)
     range_bytes = max(settings.split_bytes, sum([file.info["size"] for file in files]) // MAPS_MAX)
     ranges = (
-        replace(each, partition=partition)
+        replace(each, partition=partition, csv_format=csv_formats.get(each.path, ""))
         for file, partition in zip(files, partitions, strict=True)
         for each in _ranges(file, format, settings.encoding, range_bytes)
     )
@@ -233,17 +244,10 @@ def partition_columns(paths: Sequence[str]) -> list[tuple[PartitionColumn, ...]]
 
     All files get the same columns with the same types. A column is an integer if all its values are, and text otherwise.
     """
-    found = [_partition_values(path) for path in paths]
-    is_integer: dict[str, bool] = {}
-    for values in found:
-        for name, value in values.items():
-            is_integer[name] = is_integer.get(name, True) and (value is None or _INTEGER.fullmatch(value) is not None)
-    return [tuple(_partition_column(name, values.get(name), is_integer[name]) for name in is_integer) for values in found]
-
-
-def _partition_values(path: str) -> dict[str, str | None]:
-    folders = [folder.partition("=") for folder in path.split("/")[:-1]]
-    return {unquote(name): None if value == _HIVE_NULL else unquote(value) for name, equals, value in folders if name and equals}
+    found = list(map(partition_values, paths))
+    names = dict.fromkeys(name for values in found for name in values)
+    is_integer = {name: are_integers(values.get(name) for values in found) for name in names}
+    return [tuple(_partition_column(name, values.get(name), is_integer[name]) for name in names) for values in found]
 
 
 def _partition_column(name: str, value: str | None, is_integer: bool) -> PartitionColumn:

@@ -151,7 +151,8 @@ class RecordReader:
             is_quoted = header.line > len(group) or group[header.line - 1].rstrip("\r\n").endswith('"')
             names = header.cells if is_quoted else [name.strip().lstrip("\ufeff") for name in header.cells]
             self._names = self._name_unnamed_columns(names, body)
-            if any(map(delimited.is_number_or_date, names)) and body and _numeric_flags(names) == _numeric_flags(body[0].cells):
+            is_like_next_row = not body or _numeric_flags(names) == _numeric_flags(body[0].cells)
+            if any(map(delimited.is_number_or_date, names)) and is_like_next_row:
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
         elif not self._options.quoted and (doubt := _describe_tsv_anomaly(header.cells)):

@@ -14,10 +14,10 @@ from functools import reduce
 from operator import or_
 from typing import Any, Final
 
+from loggos.analytics.sql.files import FILE
 from loggos.analytics.sql.statements import quote_name, quote_text
 from loggos.client.errors import SqlError
 
-FILE: Final = "loggos_file"  # the column with each row's path
 _DECIMAL_DIGITS: Final = 38
 
 

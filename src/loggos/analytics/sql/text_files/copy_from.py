@@ -1,15 +1,20 @@
-"""Turns `COPY table FROM 'a.csv'` into an INSERT from `read_csv` where DuckDB would guess the order of day and month."""
+"""Turns `COPY table FROM 'a.csv'` into an INSERT from `read_csv` where DuckDB would guess the order of day and month.
+
+COPY fills the columns by position, so it also checks that several files have the same header.
+"""
 
 from __future__ import annotations
 
 import os
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import duckdb
 
 from loggos.analytics.sql.statements import on_one_line, quote_text
+from loggos.client.errors import SqlError
 
 _STRING: Final = r"[eE]?'(?:[^']|'')*'"
 _COPY: Final = re.compile(
@@ -28,8 +33,7 @@ def without_guessed_dates(database: Any, statement: str, warn: Callable[[str], N
     if copy is None or _OTHER_FORMAT.search(copy["path"] + copy["options"]):
         return statement
     described = database.execute(f"DESCRIBE SELECT {copy['columns'] or '*'} FROM {copy['table']}").fetchall()
-    given = {name.lower(): value or "true" for name, value in _OPTION.findall(copy["options"])}
-    options = {_NAMES.get(name, name): value for name, value in given.items() if name not in ("with", "format", "csv")}
+    options = _options_of(copy)
     needed = {f"{found[0].lower()}format" for _, kind, *_ in described if (found := re.match("DATE|TIMESTAMP", kind))}
     if not (unstated := sorted(needed - options.keys())) or options.get("auto_detect", "").lower() in ("false", "0"):
         return statement
@@ -44,6 +48,42 @@ def without_guessed_dates(database: Any, statement: str, warn: Callable[[str], N
     options = {"header": str(has_header), "hive_partitioning": "false", "filename": "false", **options}
     options["columns"] = "{" + ", ".join(f"{quote_text(name)}: {quote_text(kind)}" for name, kind, *_ in described) + "}"
     return f"INSERT INTO {copy['target']} FROM read_csv({copy['path']}, {_arguments(options)})"
+
+
+def check_headers(database: Any, statement: str) -> None:
+    """Raise SqlError if a COPY reads CSV files that have a column of one name in different positions."""
+    copy = _COPY.fullmatch(on_one_line(statement))
+    if copy is None or _OTHER_FORMAT.search(copy["path"] + copy["options"]):
+        return
+    places: dict[str, tuple[int, str]] = {}  # each name's position, and the first file that has it
+    for path, names in _headers(database, copy).items():
+        for position, name in enumerate(names):
+            first_position, first_path = places.setdefault(name.lower(), (position, path))
+            if position != first_position:
+                advice = f"write INSERT INTO {copy['table']} BY NAME FROM read_csv({copy['path']})"
+                raise SqlError(
+                    f"COPY fills columns by position, but {name} has different ones in {first_path} and {path}: {advice}"
+                )
+
+
+def _headers(database: Any, copy: re.Match[str]) -> dict[str, list[str]]:
+    """Return the names in the first row of each file, if a COPY reads several and takes that row as a header."""
+    headers = {}
+    arguments = _arguments(_options_of(copy))
+    with suppress(duckdb.BinderException, duckdb.ParserException):  # COPY reports that itself.
+        paths = [path for (path,) in database.execute(f"FROM glob({copy['path']})").fetchall()]
+        for path in paths if len(paths) > 1 else ():
+            call = ", ".join(filter(None, [quote_text(path), arguments]))
+            with suppress(duckdb.InvalidInputException):  # an empty file
+                for (columns,) in database.execute(f"SELECT Columns FROM sniff_csv({call}) WHERE HasHeader").fetchall():
+                    headers[path] = [column["name"] for column in columns]
+    return headers
+
+
+def _options_of(copy: re.Match[str]) -> dict[str, str]:
+    """Return the options of a COPY as those of read_csv."""
+    given = {name.lower(): value or "true" for name, value in _OPTION.findall(copy["options"])}
+    return {_NAMES.get(name, name): value for name, value in given.items() if name not in ("with", "format", "csv")}
 
 
 def _sniff(database: Any, pattern: str, options: dict[str, str], formats: list[str]) -> list[Any] | None:

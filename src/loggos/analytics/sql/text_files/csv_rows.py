@@ -9,28 +9,28 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
 from typing import IO, Any, Final, NamedTuple
-from urllib.parse import unquote
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
+from loggos.analytics.sql.files import FILE
 from loggos.analytics.sql.scans import Batches
-from loggos.analytics.sql.text_files.cell_types import FILE
 from loggos.base.errors import InputError
 from loggos.client.errors import SqlError
 from loggos.lib.tabular import delimited
-from loggos.lib.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row, is_number_or_date
+from loggos.lib.tabular.datasets import partition_values
+from loggos.lib.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
 from loggos.lib.tabular.encoding import encoding_of
+from loggos.lib.tabular.headers import begins_with_data, part_layouts
 from loggos.lib.tabular.row_dicts import BadRecord, CsvOptions, RecordReader
 from loggos.lib.tabular.streams import decompressed, recoded, split_lines
 
 BLOCK_BYTES: Final = 256 << 10
 _LINE_CHARS_MAX: Final = 64 << 20  # as in a job
-_PARTITION: Final = re.compile(r"([^/=]+)=([^/=]*)(?=/)")
-_OTHER_VALUE: Final = re.compile(r"true|false|yes|no|t|f|nan|-?inf|(?:[\d/-]+[T ])?\d\d?:\d\d[-+:.\dZ]*", re.IGNORECASE)
 _ADVICE: Final = (  # the options of jobs, and their equivalents
     (r"--format 'csv\?header=no'", "read_csv(…, header=false)"),
+    (r"--format 'csv\?header=yes'", "read_csv(…, header=true)"),
     (r"--format 'csv\?delimiter=tab'", r"read_csv(…, delim='\\t')"),
     (r"--format 'csv\?delimiter=(.)'", r"read_csv(…, delim='\1')"),
     (r"--encoding( cp1252)?", "read_csv(…, encoding='cp1252')"),
@@ -39,7 +39,7 @@ _ADVICE: Final = (  # the options of jobs, and their equivalents
 
 
 class Layout(NamedTuple):
-    """How a file begins. It `is_plain` if it has a usual delimiter, no title and no blanks after its delimiters."""
+    """How a file begins. It `is_plain` if it has a usual delimiter, no title, no padding and no partition columns."""
 
     names: tuple[str, ...]
     delimiter: str
@@ -88,7 +88,7 @@ class _TableReader(RecordReader):
         return reader, header_line
 
     def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
-        if self.detects_header and self._options.header and rows and _begins_with_data(rows[:SAMPLE_ROWS]):
+        if self.detects_header and self._options.header and rows and begins_with_data(rows[:SAMPLE_ROWS]):
             self._read_as_data(rows[0])
         return super()._take_header(rows, group)
 
@@ -140,33 +140,7 @@ def _sparse_first_row(lines: Sequence[str]) -> Row | None:
     if not 0 < index < len(rows) or rows[index].line != rows[0].line + index or delimited.declared_delimiter(lines[0]):
         return None
     is_even = all(len(row.cells) == len(rows[index].cells) for row in rows[:index])
-    return rows[0] if is_even and _begins_with_data(rows[index:]) else None
-
-
-def _begins_with_data(rows: Sequence[Row]) -> bool:
-    """Return whether the first row has a value and no name above the columns of numbers, times and booleans."""
-    first, *body = ([cell.strip() for cell in row.cells] for row in rows)
-    values = list(filter(_is_value, first))
-    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]
-    if not values or is_from_pandas or (_has_rising_years(first) and not any(map(_has_rising_years, body))):
-        return False
-    if not body:
-        return any(map(is_number_or_date, values))
-    above = []
-    for place, cell in enumerate(first):
-        below = [row[place] for row in body if any(row[place : place + 1])]
-        if cell and below and all(map(_is_value, below)):
-            above.append(_is_value(cell) and any(each.isalpha() == cell.isalpha() for each in below))  # "t" above numbers
-    return bool(above) and all(above)
-
-
-def _is_value(cell: str) -> bool:
-    return is_number_or_date(cell) or bool(_OTHER_VALUE.fullmatch(cell))
-
-
-def _has_rising_years(cells: Sequence[str]) -> bool:
-    values = list(filter(_is_value, cells))
-    return len(values) > 1 and values == sorted(set(values)) and all(re.fullmatch(r"(19|20)\d\d", each) for each in values)
+    return rows[0] if is_even and begins_with_data(rows[index:]) else None
 
 
 def _distinct(names: Sequence[str]) -> list[str]:
@@ -183,6 +157,7 @@ class CsvRows:
     """The cells of CSV files, joined by column name.
 
     `read` yields a file's UTF-8 blocks. The column FILE has each row's path. A `header` of None is detected.
+    `partitions` are the columns that come from a folder's name, in a file that has no such column itself.
     """
 
     def __init__(
@@ -191,6 +166,7 @@ class CsvRows:
         read: Callable[[str], Iterator[bytes]],
         delimiter: str,
         header: bool | None,
+        partitions: Sequence[str],
         warn: Callable[[str], None],
     ) -> None:
         self.layouts: dict[str, Layout] = {}  # by path, without empty files
@@ -199,7 +175,10 @@ class CsvRows:
         self._options = CsvOptions(delimiter, header=header is None or bool(header))
         self._detects_header = header is None
         self._warn = warn
-        self._is_partitioned = len({frozenset(dict(_PARTITION.findall(path))) for path in paths}) == 1
+        self.partitions = partitions
+        self._parts = part_layouts(paths, self._lines) if header is None else {}
+        if headerless := [path for path, part in self._parts.items() if not part.has_header]:
+            warn(f"{headerless[0]} and the parts beside it are read without a header: pass header=false or true to read_csv")
         headers = {path: table.column_names for path in paths for table in islice(self._tables(path), 1)}
         names: dict[str, str] = {}
         for name in chain.from_iterable(headers.values()):
@@ -210,20 +189,28 @@ class CsvRows:
                 break
         self.schema = pa.schema([(name, pa.string()) for name in [*(names.values() or ["column0"]), FILE]])
 
+    def _lines(self, path: str) -> Iterator[str]:
+        return split_lines(self._read(path), path, _LINE_CHARS_MAX)
+
     def _tables(self, path: str) -> Iterator[pa.Table]:
-        lines = split_lines(self._read(path), path, _LINE_CHARS_MAX)
-        reader: Any = _TableReader(lines, path, self._options, _LINE_CHARS_MAX, lambda message: self._warn(for_sql(message)))
-        reader.detects_header = self._detects_header
+        options = self._options
+        if part := self._parts.get(path):
+            options = CsvOptions(options.delimiter or part.delimiter, header=part.has_header)
+        reader: Any = _TableReader(
+            self._lines(path), path, options, _LINE_CHARS_MAX, lambda message: self._warn(for_sql(message))
+        )
+        reader.detects_header = self._detects_header and part is None
+        folders = {name.lower(): value for name, value in partition_values(path).items()}
         for (cells,) in reader.blocks():
             digits = len(str(cells.num_columns - 1))
             given = [name.strip() if reader.layout.has_header else "" for name in cells.column_names]
             table = cells.rename_columns(_distinct([name or f"column{index:0{digits}}" for index, name in enumerate(given)]))
-            for name, value in sorted(_PARTITION.findall(path)) if self._is_partitioned else ():
+            for name in self.partitions:
                 if name.lower() not in map(str.lower, table.column_names):
-                    text = "" if value in ("NULL", "__HIVE_DEFAULT_PARTITION__") else unquote(value)
-                    table = table.append_column(name, pa.repeat(text, len(table)))
+                    table = table.append_column(name, pa.repeat(pa.scalar(folders.get(name.lower()), pa.string()), len(table)))
             if cells.num_columns:
-                self.layouts[path] = reader.layout._replace(names=tuple(table.column_names))
+                is_plain = reader.layout.is_plain and table.num_columns == cells.num_columns
+                self.layouts[path] = reader.layout._replace(names=tuple(table.column_names), is_plain=is_plain)
                 yield table
 
     def batches(self, rows_min: int | None = None) -> Batches:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
@@ -13,20 +14,33 @@ import pyarrow.compute as pc
 from loggos.analytics.decoding.shapes import Shape
 from loggos.analytics.decoding.types import Type
 from loggos.analytics.decoding.values import FILE_PARTITION, Records
-from loggos.analytics.sql.files import COPY_PREFIX
+from loggos.analytics.sql.files import COPY_PREFIX, FILE
 from loggos.analytics.sql.origins import DOCUMENT, OFFSET, PARTITION, UNREADABLE, Context, Origin
+from loggos.analytics.sql.partitions import Partition, partitions_of
 from loggos.analytics.sql.scans import Batches
-from loggos.analytics.sql.statements import TableName, quote_name
-from loggos.analytics.sql.text_files.cell_types import FILE
+from loggos.analytics.sql.statements import TableName, quote_name, quote_text
 from loggos.analytics.sql.text_files.json_times import JsonTimes
 from loggos.client.errors import SqlError
 
 _BATCH_ROWS: Final = 8_192
-_FIRST_ROWS: Final = 100  # They show whether records are objects, and whether a field has the name of a column from the path.
+_FIRST_ROWS: Final = 100  # They show whether records are objects, and whether a field is called filename.
 # DuckDB accepts a comma after the last member or item, so that is removed.
 _STANDARD: Final = r"""if(
     regexp_matches(json, ',\s*[]}]'), regexp_replace(json, '("(?:[^"\\]|\\.)*")|,\s*([]}])', '\1\2', 'g'), json::VARCHAR
 )"""
+
+
+def _with_partition(documents: str, partition: Partition) -> str:
+    """Return a query whose objects have the field of a partition folder, unless they have their own of that name."""
+    name = quote_text(partition.name)
+    may_have_own = rf"(contains(json, {name}) OR contains(json, '\'))"  # It saves parsing most records.
+    has_own = f"if({may_have_own}, list_contains(json_keys(json), {name}), false)"
+    value = f"coalesce(to_json({partition.value()})::VARCHAR, 'null')"
+    separator = "if(contains(json, ':'), ',', '')"
+    added = (
+        f"substr(json, 1, length(json) - 1) || {separator} || {quote_text(json.dumps(partition.name))} || ':' || {value} || '}}'"
+    )
+    return f"(SELECT * REPLACE (if(starts_with(json, '{{') AND NOT {has_own}, {added}, json) AS json) FROM {documents})"
 
 
 class _Pattern(TableName):
@@ -47,12 +61,14 @@ class JsonOrigin(Origin):
         stated = str(options.get("records", "auto")).lower()
         has_fields = records.kinds.keys() <= {"object"} if stated == "auto" else stated not in ("false", "0")
         keys = set(map(str.lower, records.keys))
-        self.plain = {each.name: each.type for each in first.schema if each.name.lower() not in ("json", FILE, *keys)}
-        self._columns = {name: quote_name(name) for name in self.plain}
-        self._columns[DOCUMENT] = "nullif(json, 'null')" if has_fields else """'{"json":' || json || '}'"""
+        documents = "nullif(json, 'null')" if has_fields else """'{"json":' || json || '}'"""
+        self._objects = f"(SELECT * REPLACE ({documents} AS json) FROM {self._objects})"
+        for partition in partitions_of(paths, options):
+            self._objects = _with_partition(self._objects, partition)
+        self._columns = {DOCUMENT: "json"}
         if filename := options.get("filename", "filename" in context.words and "filename" not in keys):
             column = filename if isinstance(filename, str) else "filename"
-            self.plain = {column: pa.string(), **self.plain}
+            self.plain = {column: pa.string()}
             self._columns[column] = f"replace({FILE}, '{COPY_PREFIX}', '')"
         self.reserved = set(map(str.lower, self.plain))
         self.allows_misfits = bool(options.get("ignore_errors"))

@@ -1,16 +1,18 @@
-"""Finds the CSV and JSON files that a statement reads, as `FROM 'a.csv'` or as `FROM read_csv('a.csv', …)`."""
+"""Finds the CSV, JSON and Parquet files that a statement reads, as `FROM 'a.csv'` or as `FROM read_csv('a.csv', …)`."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
 from itertools import count
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from loggos.analytics.sql.listing import COMPRESSIONS, SUFFIXES
 from loggos.analytics.sql.statements import TOKEN, quote_text, text_of, tokens_in_context
 
-_FUNCTION: Final = re.compile(r"read_(?:csv|json|ndjson)(?:_auto)?|query|query_table", re.IGNORECASE)
-_FILE: Final = re.compile(r".*\.(?:(?P<csv>csv|tsv)|json|jsonl|ndjson)(?:\.(?:gz|zst|bz2|xz|zip|lz4))?", re.IGNORECASE)
+_FUNCTION: Final = re.compile(r"read_(?:csv|json|ndjson)(?:_auto)?|read_parquet|parquet_scan|query|query_table", re.IGNORECASE)
+_FORMATS: Final = "|".join(f"(?P<{format}>{suffixes})" for format, suffixes in SUFFIXES.items())
+_FILE: Final = re.compile(rf".*\.(?:{_FORMATS}){COMPRESSIONS}/?", re.IGNORECASE)
 _BARE_NAME: Final = re.compile(r"[\w.]*")
 
 
@@ -25,22 +27,39 @@ class Reference(NamedTuple):
     options: dict[str, str]
 
 
+class Call(NamedTuple):
+    """A reference with its arguments evaluated."""
+
+    function: str
+    patterns: Any
+    options: dict[str, Any]
+
+    def each_pattern(self) -> list[str]:
+        """Return the paths, folders or patterns that the call names."""
+        return list(map(str, self.patterns if isinstance(self.patterns, list) else [self.patterns]))
+
+
+def format_of(function: str) -> str:
+    """Return the format that a function reads, or "" for `query` and `query_table`."""
+    return next((format for format in SUFFIXES if format in function), "")
+
+
 def find_references(statement: str) -> Iterator[Reference]:
-    """Yield the statement's references to CSV and JSON files. `COPY table FROM 'a.csv'` has none, since it needs a file."""
+    """Yield the statement's references to files. `COPY table FROM 'a.csv'` has none, since it needs a file."""
     context = list(tokens_in_context(statement))
     tokens = [token for token, _, _ in context]
     for index, (token, previous, may_be_table) in enumerate(context):
         if previous == "copy" and token[0] != "(" and (index == 1 or tokens[0][0].lower() == "explain"):
             return
-        if _FUNCTION.fullmatch(token[0]) and previous != "." and (may_be_table or token[0].lower().startswith("read")):
+        if _FUNCTION.fullmatch(token[0]) and previous != "." and (may_be_table or format_of(token[0].lower())):
             yield from _call(statement, tokens[index:])
         elif may_be_table:
             bare = _BARE_NAME.match(statement, token.start())
             assert bare is not None
             path = text_of(token) if token.lastgroup == "string" else bare[0] or token[0].strip('"')
             if found := _FILE.fullmatch(path):
-                alias = path.rpartition("/")[2].lstrip(".").partition(".")[0]
-                function = "read_csv" if found["csv"] else "read_json"
+                alias = path.rstrip("/").rpartition("/")[2].lstrip(".").partition(".")[0]
+                function = f"read_{found.lastgroup}"
                 yield Reference(token.start(), max(token.end(), bare.end()), alias, function, quote_text(path), {})
 
 

@@ -1,0 +1,188 @@
+"""Replaces each set of CSV, JSON or Parquet files in a statement by a view, which is defined again for every statement.
+
+listing.py finds the files. text_files/ reads CSV and JSON, and parquet_files.py reads Parquet.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from glob import has_magic
+from typing import Any, Final
+
+import duckdb
+
+from loggos.analytics.sql.files import ClusterFiles
+from loggos.analytics.sql.listing import Listing, Sizes
+from loggos.analytics.sql.origins import Context
+from loggos.analytics.sql.parquet_files import ParquetFiles
+from loggos.analytics.sql.references import Call, Reference, find_references, format_of, number_parameters
+from loggos.analytics.sql.statements import TableName, literal, on_one_line, quote_name, words_of
+from loggos.analytics.sql.text_files.copy_from import check_headers, without_guessed_dates
+from loggos.analytics.sql.text_files.json_records import JsonOrigin
+from loggos.analytics.sql.text_files.usage import Usage
+from loggos.analytics.sql.text_files.views import TextFiles
+from loggos.client.errors import SqlError
+
+Parameters = Sequence[Any] | Mapping[str, Any] | None
+
+_SYNONYMS: Final = {
+    **dict.fromkeys(("sep", "separator", "delimiter"), "delim"),
+    **dict.fromkeys(("dtypes", "column_types"), "types"),
+    "date_format": "dateformat",
+    "timestamp_format": "timestampformat",
+}
+_GUESSES: Final = "so DuckDB guesses the layout, the types and the order of day and month from a sample"
+_RISKS: Final = {"csv": _GUESSES, "json": _GUESSES, "parquet": "so DuckDB casts all files to the columns of the first"}
+_SAVES_QUERY: Final = re.compile(r"prepare |create (?:or replace )?(?:temp\w* )?(?:recursive )?(?:view|macro|function) ")
+
+
+class FileViews:
+    """The views of one session's files. Call `rewrite`, `define` and `end_statement` for each statement."""
+
+    def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
+        self._database = database
+        self._warn = warn
+        self._listing = Listing(database, files, warn, is_confined=is_confined)
+        self._text_files = TextFiles(database, files, self._listing, warn, is_confined=is_confined)
+        self._calls: dict[TableName, Call] = {}
+        self._parquet: list[tuple[Call, ParquetFiles]] = []  # of the running statement
+
+    def has_view(self, table: TableName) -> bool:
+        """Return whether `rewrite` has returned this view."""
+        return table in self._calls
+
+    def commit(self) -> None:
+        """Complete the uploads of a statement that has succeeded. Raises SqlError."""
+        self._listing.commit()
+
+    def end_statement(self) -> None:
+        """Forget the statement's files, and delete its temporary ones."""
+        self._parquet.clear()
+        self._listing.end_statement()
+        self._text_files.end_statement()
+
+    def rewrite(self, statement: str, parameters: Parameters) -> tuple[str, list[TableName], Parameters]:
+        """Return the statement with views in place of files, those views, and its parameters, of which some may be unused."""
+        self._listing.begin_statement(statement)
+        check_headers(self._database, statement)
+        statement = without_guessed_dates(self._database, statement, self._warn)
+        is_saved = _SAVES_QUERY.match(" ".join(words_of(statement))) is not None
+        return self._rewrite(statement, parameters, is_saved=is_saved)
+
+    def define(self, view: TableName, usage: Usage, context: Context) -> JsonOrigin | None:
+        """Define a view, or return the origin from which the caller defines it. Raises SqlError."""
+        self._database.execute(f"CREATE SCHEMA IF NOT EXISTS {view.schema}")
+        call = self._calls[view]
+        sizes = self._find(call)
+        if not sizes:
+            raise SqlError(f"no file matches {call.patterns}: check the path")
+        if format_of(call.function) != "parquet":
+            is_csv = format_of(call.function) == "csv"  # DuckDB's reader would find a column in an empty file.
+            paths = [path for path, size in sizes.items() if size != 0 or not is_csv]
+            return self._text_files.define(view, call, paths or list(sizes), usage, context)
+        query = self._parquet_files(call).query(usage.words)
+        self._database.execute(f"CREATE OR REPLACE VIEW {view.schema}.{quote_name(view.name)} AS {query}")
+        return None
+
+    def _rewrite(self, statement: str, parameters: Parameters, *, is_saved: bool) -> tuple[str, list[TableName], Parameters]:
+        references = list(find_references(statement))
+        has_parameters = any(re.search("[?$]", statement[each.start : each.end]) for each in references)
+        if has_parameters and parameters and not isinstance(parameters, Mapping):
+            statement = number_parameters(statement)
+            parameters = {str(number): value for number, value in enumerate(parameters, 1)}
+            references = list(find_references(statement))
+        views = []
+        for reference in reversed(references):
+            call = self._evaluate(reference, parameters if isinstance(parameters, Mapping) else {})
+            if call is None:
+                continue
+            replacement, its_views = self._replacement(call, reference, statement, is_saved=is_saved)
+            if replacement:
+                views += its_views
+                replacement = f" {replacement} " + "\n" * statement.count("\n", reference.start, reference.end)
+                statement = statement[: reference.start] + replacement + statement[reference.end :]
+        return statement, views, parameters
+
+    def _replacement(self, call: Call, reference: Reference, statement: str, *, is_saved: bool) -> tuple[str, list[TableName]]:
+        """Return the SQL that takes the place of a reference, or "" if it stays, and the views in that SQL."""
+        format = format_of(call.function)
+        has_ordinality = words_of(statement[reference.end :])[:2] == ["with", "ordinality"]
+        if format and not self._find(call):
+            self._check_none_hidden(call)
+            return "", []  # DuckDB reports that, unless the name is also a table's.
+        if format == "parquet" and (direct := self._parquet_files(call).direct_call()):
+            if list(self._find(call)) == [call.patterns] and not re.search(r"[=*?\[]", call.patterns):
+                return "", []
+            needs_view = is_saved or _uses_alias(reference, statement)  # A saved query must find the files again.
+            if has_ordinality or not needs_view:
+                return direct, []
+        if has_ordinality and format == "parquet":
+            raise SqlError(
+                "WITH ORDINALITY needs DuckDB's own reader, which cannot combine these files: use row_number() OVER ()"
+            )
+        if has_ordinality:
+            self._warn(f"WITH ORDINALITY needs DuckDB's own reader, {_GUESSES}: use row_number() OVER ()")
+            return "", []
+        return self._view(call, reference.alias) if format else self._quoted_query(call, is_saved=is_saved)
+
+    def _view(self, call: Call, alias: str) -> tuple[str, list[TableName]]:
+        same = (view for view, known in self._calls.items() if known == call and view.name == alias)
+        view = next(same, TableName(f"loggos_files_{len(self._calls)}", alias))
+        self._calls[view] = call
+        return f"{view.schema}.{quote_name(view.name)}", [view]
+
+    def _quoted_query(self, call: Call, *, is_saved: bool) -> tuple[str, list[TableName]]:
+        """Return a call of `query` or `query_table` as a subquery, and the views in it."""
+        text = str(call.patterns)
+        if call.function == "query_table":
+            names = call.patterns if isinstance(call.patterns, list) else [text]
+            text = f" UNION ALL {'BY NAME ' * ('true' in call.options)}".join(f"FROM {literal(name)}" for name in names)
+        if not any(find_references(text)) or [each.type.name for each in self._database.extract_statements(text)] != ["SELECT"]:
+            return "", []
+        text = on_one_line(text).rstrip("; ")
+        rewritten, views, _ = self._rewrite(text, None, is_saved=is_saved)
+        return ("", []) if rewritten == text else (f"({rewritten})", views)
+
+    def _evaluate(self, reference: Reference, parameters: Mapping[str, Any]) -> Call | None:
+        query = f"SELECT {', '.join(f'({each or True})' for each in [reference.paths, *reference.options.values()])}"
+        try:
+            parsed = self._database.extract_statements(query)[0]
+            used = {name.lower() for name in parsed.named_parameters}
+            given = {name: value for name, value in parameters.items() if name.lower() in used}
+            patterns, *values = self._database.execute(parsed, given or None).fetchall()[0]
+        except (duckdb.BinderException, duckdb.ParserException, duckdb.InvalidInputException):
+            if format := format_of(reference.function):
+                risk = _RISKS[format]
+                self._warn(f"the arguments of {reference.function} are not constants, {risk}: write them in 'single quotes'")
+            return None
+        options = {_SYNONYMS.get(name, name): value for name, value in zip(reference.options, values, strict=True)}
+        return Call(reference.function, patterns, options)
+
+    def _find(self, call: Call) -> Sizes:
+        """Return the call's files, or none if a pattern has no match."""
+        found = [self._listing.find(pattern, format_of(call.function)) for pattern in call.each_pattern()]
+        if not all(found) and not call.options.get("allow_empty"):
+            return {}
+        return {path: size for sizes in found for path, size in sizes.items()}
+
+    def _check_none_hidden(self, call: Call) -> None:
+        """Raise SqlError if DuckDB would go on to read files that the listing has left out."""
+        for pattern in call.each_pattern():
+            if not self._listing.find(pattern, format_of(call.function)) and self._listing.found_by_duckdb(pattern):
+                raise SqlError(f"{pattern} matches only names that begin with _ or a dot: write that character in the pattern")
+
+    def _parquet_files(self, call: Call) -> ParquetFiles:
+        for known, files in self._parquet:
+            if known == call:
+                return files
+        files = ParquetFiles(self._database, self._find(call), call.options, self._warn)
+        self._parquet.append((call, files))
+        return files
+
+
+def _uses_alias(reference: Reference, statement: str) -> bool:
+    """Return whether a statement may refer to a file by its name, as `sales.n` does to 'sales.parquet'."""
+    if reference.alias == reference.function or has_magic(reference.alias):
+        return False
+    return reference.alias.lower() in words_of(f"{statement[: reference.start]} {statement[reference.end :]}")

@@ -1,0 +1,190 @@
+"""Finds the files that a path, folder or pattern selects, as a job does, and opens them.
+
+Local disks, `loggos://` and `s3://` are listed by the same code. DuckDB lists any other URL, for which it needs an extension.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import posixpath
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from typing import IO, Any, Final
+
+import duckdb
+import fsspec
+
+from loggos.analytics.sql.files import ClusterFiles
+from loggos.analytics.sql.s3_files import S3_SCHEMES, S3Choice
+from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
+from loggos.client.errors import SqlError
+from loggos.lib.tabular.datasets import is_data
+
+Sizes = Mapping[str, int | None]  # of files by path, as far as they are known
+
+COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"
+SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # by format
+
+
+class Listing:
+    """One session's access to files. What it finds is kept until the end of the statement."""
+
+    def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
+        self._database = database
+        self._files = files
+        self._warn = warn
+        self._s3 = None if is_confined else S3Choice(database)
+        self._is_confined = is_confined
+        self._found: dict[tuple[str, str], Sizes] = {}
+
+    def begin_statement(self, statement: str) -> None:
+        """Look at a statement before it runs."""
+        if self._s3:
+            self._s3.note(statement)
+
+    def commit(self) -> None:
+        """Complete the uploads of a statement that has succeeded. Raises SqlError."""
+        try:
+            if self._s3:
+                self._s3.files.commit()
+        except OSError as error:
+            raise SqlError(f"cannot complete an upload: {_reason(error)}") from None
+
+    def end_statement(self) -> None:
+        """Forget the statement's files, and abort its remaining uploads."""
+        self._found.clear()
+        self._files.listed.clear()
+        if self._s3:
+            self._s3.files.listed.clear()
+            self._s3.files.discard()
+
+    def find(self, pattern: str, format: str) -> Sizes:
+        """Return the files of a format, in the order of their paths. Raises SqlError if a folder cannot be listed."""
+        if (pattern, format) not in self._found:
+            try:
+                self._found[pattern, format] = self._find(pattern, format)
+            except OSError as error:
+                raise SqlError(f"cannot list {pattern}: {_reason(error)}") from None
+        return self._found[pattern, format]
+
+    def found_by_duckdb(self, pattern: str) -> list[str]:
+        """Return the files that DuckDB's own glob finds. It refuses what the session may not read."""
+        return [path for (path,) in self._database.execute("FROM glob(?)", [pattern]).fetchall()]
+
+    def can_open(self, path: str) -> bool:
+        """Return whether `open` can read a path. Otherwise only an extension of DuckDB can."""
+        return "://" not in path or path.startswith(("loggos://", "file://")) or self._is_in_s3(path)
+
+    def open(self, path: str) -> IO[bytes]:
+        """Open a file that `find` has returned."""
+        file: IO[bytes]
+        if path.startswith("loggos://"):
+            file = self._files.open(path)
+        elif self._s3 is None:
+            raise duckdb.PermissionException(path)
+        elif path.startswith(S3_SCHEMES):
+            file = self._s3.files.open(path)
+        else:
+            file = open(path.removeprefix("file://"), "rb")  # noqa: SIM115
+        return file
+
+    def _is_in_s3(self, path: str) -> bool:
+        if self._s3 is None or not path.startswith(S3_SCHEMES):
+            return False
+        return path in self._s3.files.listed or self._s3.uses_s3fs()
+
+    def _find(self, pattern: str, format: str) -> Sizes:
+        if pattern.startswith("loggos://"):
+            fs, path = self._files.resolve(pattern)
+            found = self._search(nullcontext(fs), path, "loggos://", format)
+            self._files.listed.update(found)
+        elif self._s3 and self._is_in_s3(pattern):
+            scheme, _, path = pattern.partition("://")
+            self._check_allowed(pattern)
+            found = self._search(self._s3.files.explaining(pattern), path, f"{scheme}://", format)
+            self._s3.files.listed.update(found)
+        else:
+            by_duckdb = self.found_by_duckdb(pattern)
+            path = os.path.expanduser(pattern.removeprefix("file://"))
+            if not self.can_open(pattern) or by_duckdb == [path] or self._setting("file_search_path"):
+                return dict.fromkeys(by_duckdb)
+            found = self._search_locally(path, format)
+        return {url: info["size"] if info["type"] == "file" else None for url, info in sorted(found.items())}
+
+    def _setting(self, name: str) -> Any:
+        return self._database.execute("SELECT current_setting(?)", [name]).fetchall()[0][0]
+
+    def _check_allowed(self, pattern: str) -> None:
+        if not self._setting("enable_external_access"):
+            self.found_by_duckdb(pattern)
+
+    def _search_locally(self, path: str, format: str) -> dict[str, FileInfo]:
+        """Return local files by names that begin as `path` does, since the column `filename` shows them."""
+        fs = fsspec.filesystem("file")
+        given = _fixed_part(fs, path)
+        given_prefix = posixpath.join(given, "")
+        real = os.path.realpath(given)
+        found = self._search(nullcontext(fs), posixpath.join(real, path.removeprefix(given).lstrip("/")), "", format)
+        real_prefix = posixpath.join(real, "")
+        return {given if name == real else given_prefix + name.removeprefix(real_prefix): info for name, info in found.items()}
+
+    def _search(self, opened: AbstractContextManager[Any], path: str, scheme: str, format: str) -> dict[str, FileInfo]:
+        hidden: list[str] = []
+        with opened as fs:
+            fixed = _fixed_part(fs, path)
+            levels = list(filter(None, path.removeprefix(fixed).split("/")))
+            found = {scheme + info["name"]: info for info in _files_below(fs, fixed, levels, hidden)}
+        for name in hidden:
+            if _has_suffix(name, format) and not name.startswith("._"):  # macOS keeps a file's attributes in those.
+                self._warn(f"{name} below {scheme}{fixed} is left out, because it begins with {name[0]}: name it to read it")
+        return found if levels else self._without_other_formats(found, format)
+
+    def _without_other_formats(self, found: dict[str, FileInfo], format: str) -> dict[str, FileInfo]:
+        """Return a folder's files without those such as README.md, if others have the format's suffix."""
+        if not any(_has_suffix(url, format) for url in found):
+            return found
+        others = [url for url in found if not _has_suffix(url, format) and not _has_no_suffix(url)]
+        if others:
+            self._warn(f"{len(others):,} file(s) such as {others[0]} are left out for their suffix: end the path with /* for all")
+        return {url: found[url] for url in found.keys() - set(others)}
+
+
+def for_duckdb(path: str) -> str:
+    """Return a path that `find` has returned in the form in which DuckDB does not take it for a pattern."""
+    return path if "://" in path else glob.escape(path)
+
+
+def _reason(error: OSError) -> str:
+    return f"{error.filename}: {error.strerror}" if error.filename else error.strerror or str(error)
+
+
+def _fixed_part(fs: Any, path: str) -> str:
+    while glob.has_magic(path) and not fs.exists(path):
+        path = posixpath.dirname(path)
+    return path
+
+
+def _files_below(fs: Any, fixed: str, levels: list[str], hidden: list[str]) -> Iterator[FileInfo]:
+    """Yield the files that match `levels` below the path `fixed`, and those in matching folders. Add other names to `hidden`."""
+
+    def accept(name: str) -> bool:
+        is_accepted = is_data(name, levels, has_partitions=True)
+        if not is_accepted:
+            hidden.append(name)
+        return is_accepted
+
+    try:
+        top = fs.info(fixed)
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    yield from (info for info in glob_entries(fs, top, [*levels, ANY_DEPTH], accept) if info["type"] != "directory")
+
+
+def _has_suffix(path: str, format: str) -> bool:
+    return re.search(rf"\.(?:{SUFFIXES[format]}){COMPRESSIONS}$", path, re.IGNORECASE) is not None
+
+
+def _has_no_suffix(path: str) -> bool:
+    return re.fullmatch(rf"[^.]*{COMPRESSIONS}", posixpath.basename(path)) is not None

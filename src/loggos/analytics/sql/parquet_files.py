@@ -1,0 +1,158 @@
+"""Reads a set of Parquet files as one table, whose columns are matched by name and have the types of parquet_types.py.
+
+The footers of all files are read first. Files with equal schemas form a group, which DuckDB reads in one scan.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, NamedTuple
+
+import duckdb
+
+from loggos.analytics.sql.files import FILE
+from loggos.analytics.sql.listing import Sizes, for_duckdb
+from loggos.analytics.sql.parquet_types import Combiner, Source, Type, by_name
+from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, partitions_of
+from loggos.analytics.sql.statements import call_sql, literal, quote_name, select_sql
+from loggos.lib.tabular.datasets import partition_folders
+
+_SCHEMAS: Final = """
+    SELECT file_name, list(
+        (name, type, repetition_type, num_children, converted_type, scale, precision, logical_type, duckdb_type)::VARCHAR
+        ORDER BY column_id
+    )::VARCHAR, any_value(name) FILTER (precision > 38)
+    FROM parquet_schema(?) GROUP BY file_name
+"""
+_HANDLED_OPTIONS: Final = ("filename", "union_by_name", *HIVE_OPTIONS)
+_PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")  # DuckDB's parser differs from ours on others
+
+
+class _Group(NamedTuple):
+    paths: list[str]
+    types: dict[str, Type]  # by column
+
+
+class ParquetFiles:
+    """The files of one call of `read_parquet`, which has these `options`. Their schemas are read here."""
+
+    def __init__(self, database: Any, sizes: Sizes, options: Mapping[str, Any], warn: Callable[[str], None]) -> None:
+        self._database = database
+        self._options = options
+        self._reading = {name: value for name, value in options.items() if name not in _HANDLED_OPTIONS}
+        self._has_warned = False
+        self._warn = warn
+        self._paths = [path for path, size in sizes.items() if size != 0] or list(sizes)
+        if empty := sizes.keys() - set(self._paths):
+            warn(f"{len(empty):,} file(s) such as {min(empty)} are left out, because they have 0 bytes")
+        self._groups = [self._describe(paths) for paths in self._paths_by_schema()]
+        self._partitions = partitions_of(self._paths, options)
+
+    def direct_call(self) -> str | None:
+        """Return a call of DuckDB's reader, if that alone reads the files rightly. Unlike a view, it has virtual columns."""
+        if len(self._groups) > 1 or not self._has_plain_partitions():
+            return None
+        options = {name: value for name, value in self._options.items() if name not in HIVE_OPTIONS}
+        options["hive_partitioning"] = bool(self._partitions)
+        if self._partitions:
+            options["hive_types"] = {partition.name: partition.type for partition in self._partitions}
+        return call_sql("read_parquet", list(map(for_duckdb, self._paths)), options)
+
+    def query(self, words: Collection[str]) -> str:
+        """Return a query for the rows. It has a virtual column, such as `filename`, if the statement's `words` name it."""
+        expressions = [self._expressions(group) for group in self._groups]
+        sources = [self._sources(group, own) for group, own in zip(self._groups, expressions, strict=True)]
+        combiner = Combiner(self._database, self._warn, allows_text=bool(self._options.get("union_by_name")))
+        columns = {name: combiner.combine(name, each) for name, each in self._partitions_last(by_name(sources)).items()}
+        virtual = self._virtual_columns(words, set(map(str.lower, columns)))
+        selects = []
+        for group, own_expressions, own_sources in zip(self._groups, expressions, sources, strict=True):
+            spelled = {name.lower(): name for name in own_sources}
+            selected = {}
+            for name, column in columns.items():
+                if own := spelled.get(name.lower()):
+                    selected[name] = column.convert(own_expressions[own][0], own_sources[own])
+                else:
+                    selected[name] = f"CAST(NULL AS {column.type})"
+                    self._warn_of_missing(name, group)
+            selects.append(select_sql(selected | virtual, self._scan(group.paths)))
+        return " UNION ALL ".join(selects)
+
+    def _paths_by_schema(self) -> list[list[str]]:
+        if "schema" in self._options:  # It states the columns, and DuckDB finds them by their field ids.
+            return [self._paths]
+        if "encryption_config" in self._options:  # parquet_schema takes no key.
+            schemas = {path: str(self._describe([path]).types) for path in self._paths}
+        else:
+            rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, self._paths))]).fetchall()
+            schemas = {path: schema for path, schema, _ in rows}
+            for path, name in sorted((path, name) for path, _, name in rows if name)[:1]:
+                self._warn(
+                    f"{name} in {path} is a decimal of over 38 digits, which DuckDB rounds to a DOUBLE: a job reads it whole"
+                )
+        groups: dict[str, list[str]] = {}
+        for path in self._paths:
+            groups.setdefault(schemas.get(path, path), []).append(path)
+        return list(groups.values())
+
+    def _describe(self, paths: list[str]) -> _Group:
+        relation = self._database.sql(f"SELECT * EXCLUDE ({FILE}) FROM {self._scan(paths[:1])}")
+        return _Group(paths, dict(zip(relation.columns, relation.types, strict=True)))
+
+    def _scan(self, paths: list[str]) -> str:
+        options = self._reading | {"hive_partitioning": False, "filename": FILE}
+        return call_sql("read_parquet", list(map(for_duckdb, paths)), options)
+
+    def _has_plain_partitions(self) -> bool:
+        """Return whether every path has the same simple folders, none of which has the name of a column."""
+        if not self._partitions:
+            return True
+        names = [partition.name for partition in self._partitions]
+        for path in self._paths:
+            folders = partition_folders(path)
+            are_plain = all(_PLAIN_FOLDER.fullmatch(f"{name}={value}") for name, value in folders)
+            if not are_plain or sorted(name for name, _ in folders) != names:
+                return False
+        return set(map(str.lower, names)).isdisjoint(map(str.lower, self._groups[0].types))
+
+    def _expressions(self, group: _Group) -> dict[str, tuple[str, Type]]:
+        """Return the SQL and the type of each of a group's columns. A file's own column takes precedence over a folder."""
+        columns = {name: (quote_name(name), kind) for name, kind in group.types.items()}
+        for partition in self._partitions:
+            if partition.name.lower() in map(str.lower, group.types):
+                continue
+            if self._is_text_in_a_file(partition):
+                columns[partition.name] = (partition.text(), duckdb.sqltype("VARCHAR"))
+            else:
+                columns[partition.name] = (partition.value(), self._database.sqltype(partition.type))
+        return columns
+
+    def _is_text_in_a_file(self, partition: Partition) -> bool:
+        types = (kind for group in self._groups for name, kind in group.types.items() if name.lower() == partition.name.lower())
+        return any(kind.id == "varchar" for kind in types)
+
+    def _sources(self, group: _Group, expressions: Mapping[str, tuple[str, Type]]) -> dict[str, Source]:
+        scan = self._scan(group.paths)
+        return {name: Source(group.paths[0], kind, f"SELECT {sql} AS v FROM {scan}") for name, (sql, kind) in expressions.items()}
+
+    def _partitions_last(self, columns: dict[str, list[Source]]) -> dict[str, list[Source]]:
+        stored = {name.lower() for group in self._groups for name in group.types}
+        return dict(sorted(columns.items(), key=lambda column: column[0].lower() not in stored))
+
+    def _virtual_columns(self, words: Collection[str], taken: Collection[str]) -> dict[str, str]:
+        known = {"filename": FILE, "file_row_number": "file_row_number"}
+        if "file_index" in words:
+            known["file_index"] = f"(list_position({literal(self._paths)}, {FILE}) - 1)::UBIGINT"
+        columns = {name: sql for name, sql in known.items() if name in words and name not in taken}
+        if "filename" not in self._options:
+            return columns
+        columns.pop("filename", None)
+        if filename := self._options["filename"]:
+            columns[filename if isinstance(filename, str) else "filename"] = FILE
+        return columns
+
+    def _warn_of_missing(self, name: str, group: _Group) -> None:
+        if not self._has_warned and not self._options.get("union_by_name"):
+            self._warn(f"the files differ in their columns, which are matched by name: {name} is NULL for {group.paths[0]}")
+        self._has_warned = True

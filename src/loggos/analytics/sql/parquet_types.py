@@ -1,0 +1,211 @@
+"""Finds the type that holds a column's values from Parquet files with different types, and the SQL that converts them to it.
+
+DuckDB casts every file to the types of the first, so 2.5 can become 2. Its `union_by_name` rounds too, as with a long integer
+beside a double. Here a value either keeps its meaning, or stops the query that reads it. Structs, lists and maps are combined
+member by member. A file that has only NULLs in a place does not affect its type, since a writer had to make one up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import duckdb
+
+from loggos.analytics.sql.statements import quote_name, quote_text
+
+Type = Any  # a DuckDBPyType
+
+_SIGNED: Final = {"tinyint": 8, "smallint": 16, "integer": 32, "bigint": 64, "hugeint": 128}  # bits, by the type's id
+_UNSIGNED: Final = {"utinyint": 8, "usmallint": 16, "uinteger": 32, "ubigint": 64}
+_INTEGERS: Final = _SIGNED | _UNSIGNED
+_FLOATS: Final = ("float", "double")
+_ZONED: Final = ("timestamp with time zone", "timestamptz_ns")
+_FAMILIES: Final = {  # Types of one family can be combined.
+    **dict.fromkeys((*_INTEGERS, *_FLOATS, "decimal"), "number"),
+    **dict.fromkeys(("date", "timestamp", "timestamp_ns", *_ZONED), "instant"),
+    **dict.fromkeys(("time", "time_ns"), "time"),
+    **dict.fromkeys(("varchar", "uuid"), "text"),
+    **{nested: nested for nested in ("struct", "list", "map")},
+}
+_DECIMAL_DIGITS: Final = 38
+_DOUBLE_INTEGER_MAX: Final = 1 << 53  # Beyond it, a double has gaps between the integers.
+
+
+class Source(NamedTuple):
+    """A column, or a part of one, in files of one schema. `query` returns its values as `v`, and `file` is one of the files."""
+
+    file: str
+    type: Type
+    query: str
+
+    def members(self) -> dict[str, Source]:
+        """Return the members of a struct by name, the `child` of a list, or the `key` and `value` of a map."""
+        found = {}
+        for name, kind in self.type.children:
+            if self.type.id == "struct":
+                selected = f"v[{quote_text(name)}]"
+            else:
+                selected = "unnest(v)" if self.type.id == "list" else f"unnest(map_{name}s(v))"
+            found[name] = Source(self.file, kind, f"SELECT {selected} AS v FROM ({self.query})")
+        return found
+
+
+class Combined(NamedTuple):
+    """The type of a column in all files. `convert` takes SQL for a value of one of its sources, and that source."""
+
+    type: Type
+    convert: Callable[[str, Source], str]
+
+
+class Combiner:
+    """Combines the columns of one set of files. With `allows_text`, a column that is text in any file is text in all."""
+
+    def __init__(self, database: Any, warn: Callable[[str], None], *, allows_text: bool) -> None:
+        self._database = database
+        self._warn = warn
+        self._allows_text = allows_text
+
+    def combine(self, name: str, sources: Sequence[Source]) -> Combined:
+        """Return the common type of the column or member `name`."""
+        if len({str(source.type) for source in sources}) == 1:
+            return Combined(sources[0].type, lambda value, _: value)
+        typed = [source for source in sources if source.type.id != "null"]
+        if {_family(source.type) for source in typed} not in ({"struct"}, {"list"}, {"map"}):
+            typed = [source for source in typed if self._has_values(source)] or typed[:1]
+        texts = [source for source in typed if _family(source.type) == "text"]
+        others = [source for source in typed if _family(source.type) != "text"]
+        if texts and others and self._allows_text:
+            self._warn(f"{name} is {others[0].type} in {others[0].file}, and is read as text as in {texts[0].file}")
+            return Combined(duckdb.sqltype("VARCHAR"), lambda value, _: f"CAST({value} AS VARCHAR)")
+        # With a type other than text, a sum is accepted, and then stops with the message about the files.
+        family = _family((others or texts)[0].type)
+        related = [source for source in typed if _family(source.type) == family]
+        combined = self._nested(name, related) if family in ("struct", "list", "map") else _scalar(name, related)
+
+        def convert(value: str, source: Source) -> str:
+            if source in related:
+                return combined.convert(value, source)
+            if source not in typed:
+                return f"CAST(NULL AS {combined.type})"
+            return f"CAST(CASE WHEN {value} IS NOT NULL THEN {_error(name, source, related[0])} END AS {combined.type})"
+
+        return Combined(combined.type, convert)
+
+    def _has_values(self, source: Source) -> bool:
+        return bool(self._database.execute(f"SELECT 1 FROM ({source.query}) WHERE v IS NOT NULL LIMIT 1").fetchall())
+
+    def _nested(self, name: str, sources: Sequence[Source]) -> Combined:
+        kind = sources[0].type.id
+        by_member = by_name([source.members() for source in sources])
+        members = {key: self.combine(f"{name}.{key}" if kind == "struct" else name, each) for key, each in by_member.items()}
+        types = {key: member.type for key, member in members.items()}
+
+        def convert(value: str, source: Source) -> str:
+            own = source.members()
+            if kind == "list":
+                return f"list_transform({value}, lambda item: {members['child'].convert('item', own['child'])})"
+            if kind == "map":
+                key, entry = (members[part].convert(f"entry['{part}']", own[part]) for part in ("key", "value"))
+                return f"map_from_entries(list_transform(map_entries({value}), lambda entry: row({key}, {entry})))"
+            spelled = {key.lower(): key for key in own}
+            fields = []
+            for key, member in members.items():
+                converted = f"CAST(NULL AS {member.type})"
+                if own_key := spelled.get(key.lower()):
+                    converted = member.convert(f"{value}[{quote_text(own_key)}]", own[own_key])
+                fields.append(f"{quote_name(key)} := {converted}")
+            return f"CASE WHEN {value} IS NOT NULL THEN struct_pack({', '.join(fields)}) END"
+
+        if kind == "list":
+            return Combined(duckdb.list_type(types["child"]), convert)
+        if kind == "map":
+            return Combined(duckdb.map_type(types["key"], types["value"]), convert)
+        return Combined(duckdb.struct_type(types), convert)
+
+
+def by_name(schemas: Sequence[dict[str, Source]]) -> dict[str, list[Source]]:
+    """Return the sources of each column or member. SQL ignores the case of names, so the first spelling stands for all."""
+    spelled: dict[str, str] = {}
+    found: dict[str, list[Source]] = {}
+    for schema in schemas:
+        for name, source in schema.items():
+            found.setdefault(spelled.setdefault(name.lower(), name), []).append(source)
+    return found
+
+
+def _family(kind: Type) -> str:
+    return "JSON" if str(kind) == "JSON" else _FAMILIES.get(kind.id, str(kind))
+
+
+def _scalar(name: str, sources: Sequence[Source]) -> Combined:
+    target = _widest([source.type for source in sources])
+
+    def convert(value: str, source: Source) -> str:
+        is_exact = _exactness(value, source.type, target)
+        if not is_exact:
+            return f"CAST({value} AS {target})"
+        others = [other for other in sources if other.type != source.type]
+        cause = next((other for other in others if other.type.id == target.id), others[0])
+        return (
+            f"CASE WHEN {value} IS NULL OR {is_exact} THEN TRY_CAST({value} AS {target}) ELSE {_error(name, source, cause)} END"
+        )
+
+    return Combined(target, convert)
+
+
+def _widest(types: Sequence[Type]) -> Type:
+    """Return the type that holds most values of these types, which are of one family."""
+    if len(set(map(str, types))) == 1:
+        return types[0]
+    ids = {kind.id for kind in types}
+    family = _family(types[0])
+    if family == "number":
+        return duckdb.sqltype(_widest_number(types))
+    if family == "instant":
+        zone = "" if ids.isdisjoint(_ZONED) else "TZ"
+        unit = "" if ids.isdisjoint(("timestamp_ns", "timestamptz_ns")) else "_NS"
+        return duckdb.sqltype(f"TIMESTAMP{zone}{unit}")
+    return duckdb.sqltype("TIME_NS" if family == "time" else "VARCHAR")
+
+
+def _widest_number(types: Sequence[Type]) -> str:
+    ids = {kind.id for kind in types}
+    if not ids.isdisjoint(_FLOATS):
+        return "DOUBLE"
+    if ids <= _UNSIGNED.keys():
+        return str(max(ids, key=_UNSIGNED.__getitem__))
+    if "decimal" not in ids:
+        needed = max(_SIGNED.get(each) or 2 * _UNSIGNED[each] for each in ids)
+        return next(name for name, bits in _SIGNED.items() if bits == needed)
+    whole, scale = map(max, zip(*map(_digits, types), strict=True))
+    return f"DECIMAL({min(whole + scale, _DECIMAL_DIGITS)}, {scale})"
+
+
+def _digits(kind: Type) -> tuple[int, int]:
+    """Return how many digits an integer or decimal type has before and after the point."""
+    if kind.id in _INTEGERS:
+        return len(str(1 << _INTEGERS[kind.id])), 0
+    details = dict(kind.children)
+    return details["precision"] - details["scale"], details["scale"]
+
+
+def _exactness(value: str, source: Type, target: Type) -> str:
+    """Return the SQL condition under which a value is unchanged in the type `target`, or "" if every value is."""
+    is_wider = target.id in _INTEGERS or source.id in _FLOATS or _family(source) in ("text", "time")
+    if source == target or is_wider:
+        return ""
+    if target.id == "decimal" and _digits(source)[0] <= _digits(target)[0]:
+        return ""
+    if target.id == "double" and source.id in _INTEGERS:
+        return "" if 1 << _INTEGERS[source.id] < _DOUBLE_INTEGER_MAX else f"abs({value}::HUGEINT) <= {_DOUBLE_INTEGER_MAX}"
+    converted = f"TRY_CAST({value} AS {target})"
+    if target.id == "double":  # As a double, the decimal 0.1 is unchanged if that double is printed as 0.1.
+        converted += "::VARCHAR"
+    return f"TRY_CAST({converted} AS {source}) = {value}"
+
+
+def _error(name: str, source: Source, other: Source) -> str:
+    problem = f"the files' types of {name} cannot be combined without loss"
+    advice = "read the files separately, cast the column, and use UNION ALL BY NAME"
+    return f"error({quote_text(f'{problem}: {advice}. It is {source.type} in {source.file}, and {other.type} in {other.file}')})"

@@ -1,0 +1,88 @@
+"""Makes columns of the folders such as `year=2026` in the paths of files.
+
+DuckDB's own `hive_partitioning` replaces a file's column of the same name, and finds nothing unless all paths have the same
+folders. The columns here are expressions of a row's path, with which DuckDB still skips the files that a condition excludes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final
+from urllib.parse import unquote
+
+from loggos.analytics.sql.files import FILE
+from loggos.analytics.sql.statements import quote_text
+from loggos.client.errors import SqlError
+from loggos.lib.tabular.datasets import are_integers, partition_folders, partition_value
+
+HIVE_OPTIONS: Final = ("hive_partitioning", "hive_types", "hive_types_autocast")
+_TIME_FORMATS: Final = {"DATE": "%Y-%m-%d", "TIMESTAMP": "%Y-%m-%d %H:%M:%S"}
+
+
+@dataclass(slots=True)
+class Partition:
+    """One partition column, whose name and values are spelled in the paths as `encoded_names` and `encoded_values`."""
+
+    name: str
+    encoded_names: set[str] = field(default_factory=set)
+    encoded_values: set[str] = field(default_factory=set)
+    type: str = "VARCHAR"
+
+    def text(self) -> str:
+        """Return SQL for the value as text, which is NULL if the row's path has no such folder."""
+        names = "|".join(map(re.escape, sorted(self.encoded_names)))
+        folder = f"regexp_extract({FILE}, {quote_text(f'(?s)^(?:.*/)?(?:{names})(=[^/]*)/')}, 1)"
+        encoded = f"substr(nullif({folder}, ''), 2)"
+        branches = []
+        for each in sorted(self.encoded_values):
+            value = partition_value(each)
+            if value != each:
+                branches.append(f"WHEN {quote_text(each)} THEN {'NULL' if value is None else quote_text(value)}")
+        return f"(CASE {encoded} {' '.join(branches)} ELSE {encoded} END)" if branches else encoded
+
+    def value(self) -> str:
+        """Return SQL for the value in the column's type."""
+        if self.type == "VARCHAR":
+            return self.text()
+        return f"CAST(nullif(nullif({self.text()}, ''), 'NULL') AS {self.type})"  # These occur only with a stated type.
+
+
+def partitions_of(paths: Sequence[str], options: Mapping[str, Any]) -> list[Partition]:
+    """Return the partition columns of files by name, given the `options` of the call that reads them. Raises SqlError."""
+    if not options.get("hive_partitioning", True):
+        return []
+    found: dict[str, Partition] = {}
+    for path in paths:
+        for encoded_name, encoded_value in partition_folders(path):
+            name = unquote(encoded_name)
+            partition = found.setdefault(name.lower(), Partition(name))
+            partition.encoded_names.add(encoded_name)
+            partition.encoded_values.add(encoded_value)
+    stated = {name.lower(): str(kind) for name, kind in dict(options.get("hive_types") or {}).items()}
+    if unknown := stated.keys() - found.keys():
+        raise SqlError(f"no file is in a folder {min(unknown)}=…: remove that name from hive_types")
+    for name, partition in found.items():
+        inferred = _type_of(partition.encoded_values) if options.get("hive_types_autocast", True) else "VARCHAR"
+        partition.type = stated.get(name, inferred)
+    return sorted(found.values(), key=lambda partition: partition.name)
+
+
+def _type_of(encoded_values: Collection[str]) -> str:
+    values = [value for value in encoded_values if partition_value(value) is not None]
+    if not values:
+        return "VARCHAR"
+    if are_integers(map(partition_value, values)):
+        return "BIGINT"
+    fitting = (kind for kind, format in _TIME_FORMATS.items() if all(_is_time(value, format) for value in values))
+    return next(fitting, "VARCHAR")
+
+
+def _is_time(text: str, format: str) -> bool:
+    try:
+        datetime.strptime(text, format)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,130 @@
+"""Decides whether the first row of a CSV file is a header.
+
+A job writes tuples without a header, so the first row of each of its parts is data. One part seldom shows that, but the parts of
+a folder do together: with a header they begin alike, and a job never writes a header without a row below it.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.lib.tabular import delimited
+from loggos.lib.tabular.delimited import SAMPLE_ROWS, Row, is_number_or_date
+
+_PART: Final = re.compile(r"part-(?:(?:\d+-)?[mrw]-)?\d{5}(?:\.gz)?")  # as Loggos and Hadoop name them
+_PARTS_SAMPLED: Final = 16  # of a folder; each costs a request before the first row is read
+_SAMPLE_CELL_CHARS_MAX: Final = 64 << 20  # as long as a line may be
+_OTHER_VALUE: Final = re.compile(r"true|false|yes|no|t|f|nan|-?inf|(?:[\d/-]+[T ])?\d\d?:\d\d[-+:.\dZ]*", re.IGNORECASE)
+
+
+class PartLayout(NamedTuple):
+    """How the parts in one folder begin. An empty `delimiter` is left to be detected in each."""
+
+    has_header: bool
+    delimiter: str = ""
+
+
+class _Start(NamedTuple):
+    """The first rows of a part."""
+
+    path: str
+    line: str
+    rows: list[Row]
+
+    def names(self) -> list[str]:
+        return self.rows[0].cells
+
+    def shows_header(self) -> bool:
+        """Return whether the first row has names above numbers, or the quotation marks that a job gives only to a header."""
+        if len(self.rows) < 2:
+            return False
+        is_quoted = self.line.rstrip("\r\n") == ",".join(f'"{name}"' for name in self.names())
+        has_needless_quotes = is_quoted and any("," not in name for name in self.names())
+        if has_needless_quotes and self.line.endswith("\r\n"):
+            return True
+        return all(self.names()) and not begins_with_data(self.rows) and delimited.is_header_of(self.names(), self.rows[1:])
+
+
+def part_layouts(paths: Sequence[str], lines_of: Callable[[str], Iterator[str]]) -> dict[str, PartLayout]:
+    """Return the layout of those files that are parts of a job's output. `lines_of` yields lines with their line ends.
+
+    Raises InputError if the parts in a folder leave open whether they have a header.
+    """
+    folders: dict[str, list[str]] = {}
+    for path in paths:
+        if _PART.fullmatch(posixpath.basename(path)):
+            folders.setdefault(posixpath.dirname(path), []).append(path)
+    layouts = {}
+    for parts in folders.values():
+        starts = (_start_of(path, list(islice(lines_of(path), SAMPLE_ROWS))) for path in parts)
+        sampled = list(islice((start for start in starts if start.rows), _PARTS_SAMPLED))
+        if sampled:
+            layouts.update(dict.fromkeys(parts, _layout_of(sampled)))
+    return layouts
+
+
+def _start_of(path: str, lines: list[str]) -> _Start:
+    first = lines[0] if lines else ""
+    delimiter = delimited.delimiter_of(lines, cell_chars_max=_SAMPLE_CELL_CHARS_MAX)
+    if first.endswith("\r\n") and "," in first:  # A job's CSV has these line ends, and its text does not.
+        delimiter = ","
+    dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=_SAMPLE_CELL_CHARS_MAX)
+    return _Start(path, first, delimited.sample_rows(lines, dialect))
+
+
+def _layout_of(starts: Sequence[_Start]) -> PartLayout:
+    if _have_header(starts):
+        return PartLayout(has_header=True)
+    is_csv_of_job = all(start.line.endswith("\r\n") and "," in start.line for start in starts)
+    return PartLayout(has_header=False, delimiter="," if is_csv_of_job else "")
+
+
+def _have_header(starts: Sequence[_Start]) -> bool:
+    unproven = [start for start in starts if not start.shows_header()]
+    if not unproven:
+        return True
+    if any(begins_with_data(start.rows) for start in unproven):
+        return False
+    if all(len(start.rows) == 1 for start in starts):
+        return False
+    names = {frozenset(start.names()) for start in starts}
+    widths = {len(start.names()) for start in starts}
+    if len(names) == 1 or len(widths) > 1:
+        return True
+    if len(unproven) == len(starts) and any(len(start.rows) == 1 for start in starts):
+        return False
+    first = starts[0]
+    other = next(start for start in starts if set(start.names()) != set(first.names()))
+    rows = f"{first.path} begins with {first.names()[:5]}, and {other.path} with {other.names()[:5]}"
+    raise InputError(f"{rows}: if these rows are data, use --format 'csv?header=no', or else --format 'csv?header=yes'")
+
+
+def begins_with_data(rows: Sequence[Row]) -> bool:
+    """Return whether the first row has a value and no name above the columns of numbers, times and booleans."""
+    first, *body = ([cell.strip() for cell in row.cells] for row in rows)
+    values = list(filter(_is_value, first))
+    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]
+    if not values or is_from_pandas or (_has_rising_years(first) and not any(map(_has_rising_years, body))):
+        return False
+    if not body:
+        return any(map(is_number_or_date, values))
+    above = []
+    for place, cell in enumerate(first):
+        below = [row[place] for row in body if any(row[place : place + 1])]
+        if cell and below and all(map(_is_value, below)):
+            above.append(_is_value(cell) and any(each.isalpha() == cell.isalpha() for each in below))  # "t" above numbers
+    return bool(above) and all(above)
+
+
+def _is_value(cell: str) -> bool:
+    return is_number_or_date(cell) or bool(_OTHER_VALUE.fullmatch(cell))
+
+
+def _has_rising_years(cells: Sequence[str]) -> bool:
+    values = list(filter(_is_value, cells))
+    return len(values) > 1 and values == sorted(set(values)) and all(re.fullmatch(r"(19|20)\d\d", each) for each in values)
