@@ -74,7 +74,18 @@ def test_without_the_extra(live):
     program = "import sys; sys.modules['duckdb'] = None; from loggos.__main__ import main; main()"
     done = subprocess.run([sys.executable, "-c", program, "sql", "SELECT 1"], env=live.environment, capture_output=True)
     assert done.returncode == 2
-    assert done.stderr.endswith(b"(duckdb): pip install 'loggos[sql]'\n")
+    assert b"SQL needs the extra loggos[sql]" in done.stderr
+    assert done.stderr.endswith(b"pip install 'loggos[sql]'\n")
+
+
+@pytest.mark.parametrize("words", ["sql FROM's3://sales/a.csv'", "job run sort --input s3://sales/a --output out"])
+def test_s3_without_its_extra(live, tmp_path, words):
+    program = "import sys; sys.modules['s3fs'] = None; from loggos.__main__ import main; main()"
+    command = [sys.executable, "-c", program, *words.split()]
+    environment = {**live.environment, "LOGGOS_JOBS": str(tmp_path / "jobs")}
+    done = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode != 0
+    assert "pip install 'loggos[backup]'" in done.stderr
 
 
 def test_the_prompt(live, servers, tmp_path):

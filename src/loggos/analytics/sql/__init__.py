@@ -9,12 +9,10 @@ This module, sandbox.py, sources.py and statements.py can be imported without th
 
 from __future__ import annotations
 
-from importlib.util import find_spec
-
+from loggos.base import extras
 from loggos.client.errors import SqlError
 
 
 def require_extra() -> None:
     """Raise SqlError unless the libraries that queries need are installed. This imports none of them."""
-    if missing := [name for name in ("duckdb", "pyarrow", "numpy", "confluent_kafka") if find_spec(name) is None]:
-        raise SqlError(f"SQL needs packages that are not installed ({', '.join(missing)}): pip install 'loggos[sql]'")
+    extras.require_extra("SQL", "sql", "duckdb", "pyarrow", "numpy", "confluent_kafka", error=SqlError)

@@ -38,7 +38,7 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
     def store(self) -> Any:
         """The s3fs file system. Without any credentials it sends unsigned requests, for public buckets."""
         if not are_installed("s3fs"):
-            raise OSError(missing_extra("A query on s3://", "backup"))
+            raise OSError(missing_extra("a query on s3://", "backup"))
         options = {"use_listings_cache": False, "skip_instance_cache": True}
         store = fsspec.filesystem("s3", **options)
         store.connect()

@@ -45,6 +45,7 @@ from loggos.analytics.sql.views import View
 from loggos.analytics.tables.pointers import TableNotFound
 from loggos.base.durations import duration_in_ms
 from loggos.base.errors import LoggosError
+from loggos.base.extras import missing_extra
 from loggos.client import kafka_admin
 from loggos.client.errors import SqlError
 from loggos.client.streams.arrow_batches import ReadCancelled, UnknownTopic
@@ -330,7 +331,7 @@ class SqlSession:
         if table.schema != "tables":
             return TopicOrigin(context, table, self._registry)
         if find_spec("pyiceberg") is None:
-            raise SqlError("tables need pyiceberg: pip install 'loggos[sql]'")
+            raise SqlError(missing_extra("reading a table", "sql"))
         from loggos.analytics.sql.tables import TableOrigin  # Importing pyiceberg takes longer than most queries.
 
         return TableOrigin(context, table)

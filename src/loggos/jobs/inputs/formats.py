@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.base.errors import InputError
+from loggos.base.extras import missing_extra
 from loggos.jobs import frames
 from loggos.jobs.directories import resolve_url
 from loggos.jobs.inputs import text, topics
@@ -66,7 +67,7 @@ def arrow() -> Any:
     try:
         import pyarrow
     except ImportError:
-        raise JobError("Parquet and batches need pyarrow: pip install 'loggos[jobs]'") from None
+        raise JobError(missing_extra("reading Parquet or batches", "jobs")) from None
     return pyarrow
 
 

@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 from loggos.base.errors import InputError
+from loggos.base.extras import missing_extra
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, CONNECT_S, TOPIC_RECORD_BYTES
 from loggos.jobs.records import InputRange, JobError
 
@@ -31,7 +32,7 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
     try:
         import confluent_kafka as kafka
     except ImportError:
-        raise JobError("topics need a Kafka client: pip install 'loggos[streams]'") from None
+        raise JobError(missing_extra("reading a topic", "streams")) from None
     from loggos.security.kafka_settings import SignInErrors, librdkafka_settings
     from loggos.security.profile import find_profile
 
