@@ -269,6 +269,12 @@ def test_copy_does_not_fill_a_column_from_another(disk):
 
 
 @pytest.mark.parametrize("place", PLACES[2:], indirect=True)
+def test_a_wrong_setting_of_s3_is_reported(place):
+    with environment(AWS_SECRET_ACCESS_KEY=None), pytest.raises(SqlError, match=r"cannot reach s3://.*AWS_\* variables"):
+        place.query(f"FROM '{place.top}/a.csv'")
+
+
+@pytest.mark.parametrize("place", PLACES[2:], indirect=True)
 def test_without_credentials_only_a_public_bucket_is_read(place):
     url = place.folder({"a.csv": "n\n1\n"})
     anonymous = environment(AWS_ACCESS_KEY_ID=None, AWS_SECRET_ACCESS_KEY=None)

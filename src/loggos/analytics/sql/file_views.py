@@ -167,7 +167,7 @@ class FileViews:
         return {path: size for sizes in found for path, size in sizes.items()}
 
     def _check_none_hidden(self, call: Call) -> None:
-        """Raise SqlError if DuckDB would go on to read files that the listing has left out."""
+        """Raise SqlError if DuckDB would read files that the listing has left out."""
         for pattern in call.each_pattern():
             if not self._listing.find(pattern, format_of(call.function)) and self._listing.found_by_duckdb(pattern):
                 raise SqlError(f"{pattern} matches only names that begin with _ or a dot: write that character in the pattern")

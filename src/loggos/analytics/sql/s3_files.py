@@ -35,10 +35,8 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
         self._uploads: dict[str, Any] = {}  # the statement's files that await `commit`, by URL
 
     @cached_property
-    def store(self) -> Any:
+    def _store(self) -> Any:
         """The s3fs file system. Without any credentials it sends unsigned requests, for public buckets."""
-        if not are_installed("s3fs"):
-            raise OSError(missing_extra("a query on s3://", "backup"))
         options = {"use_listings_cache": False, "skip_instance_cache": True}
         store = fsspec.filesystem("s3", **options)
         store.connect()
@@ -49,16 +47,18 @@ class S3Files(AbstractFileSystem):  # type: ignore[misc]
     @contextmanager
     def explaining(self, url: str) -> Iterator[Any]:
         """Provide the s3fs file system, and turn its failures into OSErrors that name `url` and what to check."""
+        if not are_installed("s3fs"):
+            raise OSError(missing_extra("a query on s3://", "backup"))
+        from botocore.exceptions import BotoCoreError, ClientError
+
         try:
-            yield self.store
+            yield self._store
         except FileNotFoundError as error:
             raise FileNotFoundError(errno.ENOENT, f"{url} does not exist ({error}): check the bucket and the key") from None
         except PermissionError as error:
-            advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" if self.store.anon else "check the access key's rights"
+            advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" if self._store.anon else "check the access key's rights"
             raise PermissionError(errno.EACCES, f"access to {url} is denied ({error}): {advice}") from None
-        except Exception as error:
-            if type(error).__module__.partition(".")[0] not in ("botocore", "aiobotocore", "aiohttp"):
-                raise
+        except (BotoCoreError, ClientError) as error:
             raise OSError(f"cannot reach {url} ({error}): check AWS_ENDPOINT_URL and the other AWS_* variables") from None
 
     def open(self, path: str, mode: str = "rb", **_: Any) -> Any:
