@@ -233,6 +233,8 @@ def test_the_options_for_partitions(disk, format):
     assert disk.query(f"{call}, hive_partitioning=false)") == [{"n": 1}]
     assert disk.query(f"{call}, hive_types={{'year': 'VARCHAR'}})") == [{"n": 1, "year": "2026"}]
     assert disk.query(f"{call}, hive_types_autocast=false)") == [{"n": 1, "year": "2026"}]
+    url = disk.folder({f"year=NULL/a.{format}": encoded(format, [{"n": 1}])})
+    assert disk.query(f"FROM {FORMATS[format]}('{url}', hive_types={{'year': 'INT'}})") == [{"n": 1, "year": None}]
 
 
 def test_a_delimiter_at_the_end_of_each_line_is_not_the_partition_column(disk):

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from loggos.analytics.sql.files import FILE
 from loggos.analytics.sql.statements import quote_text
 from loggos.client.errors import SqlError
-from loggos.lib.tabular.datasets import are_integers, partition_folders, partition_value
+from loggos.lib.tabular.datasets import are_integers, partition_folders, partition_value, partition_values
 
 HIVE_OPTIONS: Final = ("hive_partitioning", "hive_types", "hive_types_autocast")
 _TIME_FORMATS: Final = {"DATE": "%Y-%m-%d", "TIMESTAMP": "%Y-%m-%d %H:%M:%S"}
@@ -30,6 +30,12 @@ class Partition:
     encoded_names: set[str] = field(default_factory=set)
     encoded_values: set[str] = field(default_factory=set)
     type: str = "VARCHAR"
+
+    def text_in(self, path: str) -> str | None:
+        """Return the value in a file's path. "NULL" is a missing value only if a type other than text was stated."""
+        values = {name.lower(): value for name, value in partition_values(path).items()}
+        value = values.get(self.name.lower())
+        return None if value == "NULL" and self.type != "VARCHAR" else value
 
     def text(self) -> str:
         """Return SQL for the value as text, which is NULL if the row's path has no such folder."""

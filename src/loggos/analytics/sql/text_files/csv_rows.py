@@ -15,11 +15,11 @@ import pyarrow.compute as pc
 from pyarrow import csv
 
 from loggos.analytics.sql.files import FILE
+from loggos.analytics.sql.partitions import Partition
 from loggos.analytics.sql.scans import Batches
 from loggos.base.errors import InputError
 from loggos.client.errors import SqlError
 from loggos.lib.tabular import delimited
-from loggos.lib.tabular.datasets import partition_values
 from loggos.lib.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
 from loggos.lib.tabular.encoding import encoding_of
 from loggos.lib.tabular.headers import begins_with_data, part_layouts
@@ -166,7 +166,7 @@ class CsvRows:
         read: Callable[[str], Iterator[bytes]],
         delimiter: str,
         header: bool | None,
-        partitions: Sequence[str],
+        partitions: Sequence[Partition],
         warn: Callable[[str], None],
     ) -> None:
         self.layouts: dict[str, Layout] = {}  # by path, without empty files
@@ -200,14 +200,14 @@ class CsvRows:
             self._lines(path), path, options, _LINE_CHARS_MAX, lambda message: self._warn(for_sql(message))
         )
         reader.detects_header = self._detects_header and part is None
-        folders = {name.lower(): value for name, value in partition_values(path).items()}
+        folders = {each.name: pa.scalar(each.text_in(path), pa.string()) for each in self.partitions}
         for (cells,) in reader.blocks():
             digits = len(str(cells.num_columns - 1))
             given = [name.strip() if reader.layout.has_header else "" for name in cells.column_names]
             table = cells.rename_columns(_distinct([name or f"column{index:0{digits}}" for index, name in enumerate(given)]))
-            for name in self.partitions:
+            for name, value in folders.items():
                 if name.lower() not in map(str.lower, table.column_names):
-                    table = table.append_column(name, pa.repeat(pa.scalar(folders.get(name.lower()), pa.string()), len(table)))
+                    table = table.append_column(name, pa.repeat(value, len(table)))
             if cells.num_columns:
                 is_plain = reader.layout.is_plain and table.num_columns == cells.num_columns
                 self.layouts[path] = reader.layout._replace(names=tuple(table.column_names), is_plain=is_plain)

@@ -111,7 +111,7 @@ class TextFiles:
         scan = None
         if _suits_shared_reader(options) and all(map(self._listing.can_open, paths)):
             read = partial(self._read, encoding=options.get("encoding", ""))
-            partitions = [partition.name for partition in partitions_of(paths, options)]
+            partitions = partitions_of(paths, options)
             try:
                 scan = CsvRows(paths, read, _delimiter(options), options.get("header"), partitions, self._warn)
             except InputError:
@@ -176,7 +176,7 @@ class TextFiles:
         """Return the types that a call states for partition columns. The others get theirs from their cells."""
         stated = {name.lower(): str(self._database.sqltype(kind)) for name, kind in options.get("hive_types", {}).items()}
         if scan and not options.get("hive_types_autocast", True):
-            return dict.fromkeys(map(str.lower, scan.partitions), "VARCHAR") | stated
+            return {partition.name.lower(): "VARCHAR" for partition in scan.partitions} | stated
         return stated
 
     def _regular_cells(
