@@ -14,18 +14,28 @@ import pytest
 import uv
 from confluent_kafka import Producer
 
-from loggos.base.extras import failed_import, missing_extra
+from loggos.base.extras import EXTRAS, failed_import, missing_extra
 from loggos.testing import start_cluster
 from loggos.ui.formatting import prose
 from tests.chaos.releases import ROOT
 from tests.cli.kit import DEADLINE_S, environment, variables
 from tests.fleet.code.projects import write_wheel
+from tests.release.public_api import documented
+from tests.reserved_ports import free_ports
 
 SHOW_MESSAGE = f"""
 import sys
 sys.path.append({str(ROOT / "src")!r})
 from loggos.base.extras import missing_extra
 print(missing_extra("SQL", "sql"))
+"""
+SHOW_FAILED_IMPORTS = """
+import importlib, sys
+for module in sys.argv[1:]:
+    try:
+        importlib.import_module(module)
+    except Exception as error:
+        print(module, error)
 """
 
 
@@ -104,6 +114,34 @@ def test_an_import_that_a_command_does_not_expect_to_fail_names_the_extra(tmp_pa
     done = run(sys.executable, "-m", "loggos", "bench", "sql", PYTHONPATH=hiding(tmp_path, "pyiceberg"))
     (line,) = done.stderr.splitlines()
     assert done.returncode == 2 and line.endswith("pip install 'loggos[sql]'")
+
+
+@pytest.mark.slow
+def test_every_public_module_is_imported_without_the_extras_or_names_one(tmp_path):
+    optional = {module for modules in EXTRAS.values() for module in modules}
+    done = run(sys.executable, "-c", SHOW_FAILED_IMPORTS, *documented(), PYTHONPATH=hiding(tmp_path, *optional))
+    errors = done.stdout.splitlines()
+    assert done.returncode == 0 and errors, done.stderr
+    assert [error for error in errors if "pip install 'loggos[" not in error] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        "backup ls s3://bucket/a",
+        "backup ls sftp://{address}/a",
+        "fs mirror {folder} s3://bucket/a",
+        "job run sort --input s3://bucket/a --output {folder}/sorted",
+    ],
+)
+def test_a_url_names_the_extra_of_its_scheme(tmp_path, line):
+    hidden = hiding(tmp_path, "s3fs", "botocore", "paramiko")
+    address = f"127.0.0.1:{free_ports(1)[0]}"  # so that no request could leave this machine
+    amazon = {"AWS_ENDPOINT_URL": f"http://{address}", "AWS_EC2_METADATA_DISABLED": "true"}
+    words = line.format(folder=tmp_path, address=address).split()
+    done = run(sys.executable, "-m", "loggos", *words, PYTHONPATH=hidden, HOME=str(tmp_path), **amazon)
+    assert done.returncode != 0 and "pip install 'loggos[backup]'" in done.stderr, done.stderr
 
 
 @pytest.mark.process

@@ -17,6 +17,7 @@ import typer
 from typer.core import TyperCommand
 
 from loggos.base.errors import ConfigError, InputError
+from loggos.base.extras import missing_extra
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.measure import measure
@@ -59,7 +60,7 @@ def require_plan_extra(load: Callable[[str], object] = importlib.import_module) 
         try:
             load(name)
         except ImportError:
-            raise ConfigError(f"planning needs {name}, which is not installed: pip install 'loggos[plan]'") from None
+            raise ConfigError(missing_extra("planning", "plan")) from None
 
 
 def read_text(path: Path) -> str:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyiceberg.io.fsspec import FsspecFileIO, FsspecInputFile, FsspecOutputFile
-
+from loggos.base.extras import importing_extra
 from loggos.client.files.filesystem import LoggosFileSystem
+
+with importing_extra(__name__, "sql"):
+    from pyiceberg.io.fsspec import FsspecFileIO, FsspecInputFile, FsspecOutputFile
 
 
 def _filesystem(location: str) -> LoggosFileSystem | None:

@@ -215,7 +215,8 @@ class BlockManager:
             self.stores.put(replace(self.stores[node], is_live=False))
 
     def set_filling(self, change: SetFilling, origin: ChangeOrigin) -> int:
-        """Record whether the data node that sent the command is still copying its fair share of block replicas from the others."""
+        """Record whether the data node that sent the command is still copying its fair share of block replicas from the others.
+        """
         self.stores.put(replace(self._store(origin.node), is_filling=change.is_filling))
         return 0
 

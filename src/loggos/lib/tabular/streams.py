@@ -15,6 +15,7 @@ from typing import IO, Final
 from fsspec.compression import compr
 
 from loggos.base.errors import InputError
+from loggos.base.extras import install_advice
 
 _COMPRESSED: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b\x08[\x00-\x1f])|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P))|(?P<xz>\xfd7zXZ\x00)|(?P<zip>PK\x03\x04)"
@@ -54,7 +55,7 @@ def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:
         return archive.open(names[0])
     if compression not in compr:
         package = {"zstd": "backports.zstd"}.get(compression, compression)
-        raise InputError(f"{path} is compressed by {compression}: pip install {package}, or unpack it")
+        raise InputError(f"{path} is compressed by {compression}, so unpack it, or add {package}. {install_advice(package)}")
     unpacked: IO[bytes] = compr[compression](file, mode="rb")
     return unpacked
 

@@ -24,6 +24,7 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import get_protocol
 
 from loggos.base.errors import ConfigError
+from loggos.base.extras import failed_import, missing_extra
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.store_connection import (
     Connection,
@@ -110,7 +111,9 @@ def _opening(url: str, options: Options) -> Iterator[None]:
     except Exception as error:
         reason = _reason(error, url, options)
         if isinstance(error, ImportError) and get_protocol(url) in (*_S3, *_SFTP):
-            reason += ": install Loggos with its extra, as loggos[backup]"
+            reason = missing_extra("this kind of store", "backup")
+        elif isinstance(error, ImportError):
+            reason = failed_import("this kind of store", error)
         elif isinstance(error, OSError) and error.filename:
             reason += f": {error.filename}"
         kind = StoreUnavailableError if is_network_error(error) else ConfigError

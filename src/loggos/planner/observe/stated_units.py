@@ -1,4 +1,4 @@
-"""Applies the units that the user gives with `--csv unit=…` to the series of any source."""
+"""Applies the units that the user gives with the option `unit` of `--csv` to the series of any source."""
 
 from __future__ import annotations
 

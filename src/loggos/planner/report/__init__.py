@@ -11,3 +11,8 @@
 
 Nothing in this package does I/O.
 """
+
+from loggos.base.extras import importing_extra
+
+with importing_extra(__name__, "plan"):  # Programs import this package's public modules directly.
+    import numpy  # noqa: F401

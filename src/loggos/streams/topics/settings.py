@@ -63,7 +63,7 @@ class TopicSettings:
     compression_lz4_level: int = _number(9, "No effect: brokers use LZ4's fast mode, as Kafka does at level 9.", 1, 17)
     compression_type: str = _choice(
         PRODUCER,
-        "Keep the producer's compression, or recompress on the broker, which costs CPU time and needs loggos[streams].",
+        "Keep the producer's compression, or recompress on the broker, which costs CPU time.",
         *(PRODUCER, UNCOMPRESSED, "gzip", "snappy", "lz4", "zstd"),
     )
     compression_zstd_level: int = _number(3, "The level at which brokers compress with compression.type=zstd.", -131_072, 22)
