@@ -12,7 +12,9 @@ import pytest
 from loggos.fleet.postgres.wal import SEGMENT_BYTES
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
+from loggos.operations.backup.session import BackupSession
 from loggos.operations.backup.tail import is_interim, tail_files
+from loggos.operations.backup.take_backup import take_backup
 from loggos.operations.databases.drill import BackupDrills, needed_objects
 from loggos.operations.monitor.duties import SPEED_VARIABLE
 from loggos.operations.offsite.archives import latest_backup, stored_archives, tail_problems
@@ -246,6 +248,23 @@ def test_a_backup_of_a_damaged_archive_ends_the_promise_until_a_base_backup_foll
     site.back_up(segment(2), name="20260201T140500")
     assert site.await_shipped(segment(2)).text == "nothing"
     assert (stored(folder).obstacle, stored(folder).last_segment) == ("", segment(2))
+
+
+def test_a_base_backup_that_ends_during_a_backup_does_not_count_as_stored(machine, tmp_path):
+    folder = tmp_path / "store"
+    site = start(machine("only"))
+    site.found(segment(1))
+    schedule(site, folder)
+    site.await_shipped(segment(1))
+    site.put("/postgres.db/1/base/20260131T140500/data.tar.snappy", b"")
+
+    def repair(step, done_bytes, total_bytes):
+        if step == "copying" and site.read("/postgres.db/1/base/20260201T140500/backup.info") is None:
+            site.back_up(segment(1), name="20260201T140500")
+
+    take_backup(BackupSession(site.api), opened(folder), repair)
+    wait_for(lambda: not stored(folder).obstacle, "an interim backup has the base backup", poll_s=1)
+    site.await_shipped(segment(1))
 
 
 def test_a_wal_file_takes_one_request(machine, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import sys
@@ -70,23 +71,28 @@ class _Steps:
             require_folder(Path(self._job.schedule.location), self._job.schedule.folder_id)
         os.write(sys.stdout.fileno(), b"\n")
 
-    def _keys(self, source: Source, folder: str, since: str = "") -> dict[str, int]:
-        """Return the sizes of the files in a folder of a generation, without the folders of WAL before the segment `since`."""
+    def _keys(self, source: Source, folder: str, since: str = "", until_ms: float = math.inf) -> dict[str, int]:
+        """Return the sizes of the files in a folder of a generation.
+
+        The folders of WAL before the segment `since` are left out, and so are the files that were written after `until_ms`.
+        """
         keys = {}
         for path, status in self._files.listing(f"{source.path}/{folder}"):
             key = path.removeprefix(f"{source.path}/")
-            if status["type"] != "DIRECTORY":
+            if status["type"] == "DIRECTORY":
+                if key[-16:] >= since[:16]:
+                    keys |= self._keys(source, key, until_ms=until_ms)
+            elif status["modificationTime"] <= until_ms:
                 keys[key] = status["length"]
-            elif key[-16:] >= since[:16]:
-                keys |= self._keys(source, key)
         return keys
 
     def _read(self, source: Source, key: str) -> bytes:
         return self._files.content(f"{source.path}/{key}")
 
-    def _contents(self, source: Source) -> Contents:
+    def _contents(self, source: Source, began_ms: float = math.inf) -> Contents:
+        """Return what a backup that began at `began_ms` has of a generation, with the WAL that can follow that backup."""
         bucket = source.path.rpartition("/")[0]
-        keys = self._keys(source, "base") | self._keys(source, "wals")
+        keys = self._keys(source, "base", until_ms=began_ms) | self._keys(source, "wals")
         sizes = {f"{source.generation}/{key}": size for key, size in keys.items()}
         return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
 
@@ -116,11 +122,13 @@ class _Steps:
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
         """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
-        plan = plan_recovery(self._contents(source), source.generation)
+        name = self._survey.newest_backup(self._job.schedule.location)
+        began_ms = next((row.began_wall_ms for row in self._survey.backups if row.name == name), 0)
+        plan = plan_recovery(self._contents(source, began_ms), source.generation)
         obstacle = plan.obstacle
         if not obstacle and plan.last_segment < shipped.segment:
             obstacle = f"its archive has lost the WAL after the segment {plan.last_segment}"
-        return replace(shipped, judged=self._survey.newest_backup(self._job.schedule.location), obstacle=obstacle)
+        return replace(shipped, judged=name, obstacle=obstacle)
 
     def _ship(self, source: Source, shipped: Shipped) -> None:
         keys = self._keys(source, "wals", shipped.segment) | {key_of(shipped.segment): 0}
