@@ -316,3 +316,68 @@ def test_a_setting_that_this_server_rejects_is_named(server):
     report = imported(server, dump)
     assert report["settings"] == ["work_mem"]
     assert re.search(r"left out: lc_monetary \(invalid value.*of_a_later_version \(unrecognized", report["differences"])
+
+
+COMPUTED = """
+CREATE EXTENSION citext;
+ALTER DATABASE old SET timezone = 'Asia/Tokyo'; ALTER DATABASE old SET default_text_search_config = german;
+\\connect old former
+CREATE FUNCTION is_ann(name citext) RETURNS bool IMMUTABLE LANGUAGE sql AS $$SELECT name = 'ann'$$;
+CREATE TABLE users (name citext, joined timestamptz, is_ann bool GENERATED ALWAYS AS (is_ann(name)) STORED);
+INSERT INTO users VALUES ('ANN', '2020-01-01 20:00Z');
+CREATE INDEX anns ON users (joined) WHERE is_ann(name);
+CREATE FUNCTION everyone() RETURNS SETOF users LANGUAGE sql AS 'TABLE users';
+CREATE MATERIALIZED VIEW days AS SELECT joined::date, is_ann(name), to_tsvector('Katzen') FROM everyone();
+CREATE MATERIALIZED VIEW copied AS TABLE days;
+SET tenant.id = 1; CREATE MATERIALIZED VIEW tenant AS SELECT current_setting('tenant.id');
+"""
+
+
+def test_materialized_views_are_filled_with_the_sources_settings_and_other_computed_data_is_named(server):
+    query = "SELECT joined, is_ann, to_tsvector FROM copied"
+    with source(server, COMPUTED) as old:
+        dump = old.dump("--format=custom")
+        expected = old.answers(query)
+    differences = imported(server, dump)["differences"]
+    assert server.sql(query, "app") == expected == "2020-01-02|t|'katz':1"
+    assert "Queries of public.tenant fail until you run REFRESH" in differences
+    assert "citext as plain text: public.anns, public.users.is_ann." in differences
+    assert server.sql("UPDATE users SET name = name RETURNING is_ann", "app") == "t"
+    assert server.sql("REINDEX INDEX anns; SET enable_seqscan = off; SELECT name FROM users WHERE is_ann(name)", "app") == "ANN"
+
+
+def test_an_index_of_earthdistance_loads(server):
+    table = "CREATE TABLE shop AS SELECT 52.5 AS north, 13.4 AS east; CREATE INDEX ON shop USING gist (ll_to_earth(north, east))"
+    with source(server, f"CREATE EXTENSION earthdistance CASCADE; {table}") as old:
+        dump = old.dump()
+    assert imported(server, dump)["tables"] == 1
+
+
+def test_a_function_that_needs_a_search_path_is_named_with_a_remedy_that_works(server):
+    script = """
+    CREATE EXTENSION unaccent;
+    CREATE FUNCTION slug(name text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN unaccent(name); END';
+    CREATE TABLE users AS SELECT 'Ann' AS name; CREATE INDEX ON users (slug(name));
+    """
+    with source(server, script) as old:
+        dump = old.dump()
+        server.sql("ALTER FUNCTION slug SET search_path FROM CURRENT", database="old")
+        repaired = old.dump()
+    assert "the function public.slug seems to need one" in refusal(server, dump)
+    assert imported(server, repaired)["tables"] == 1
+
+
+def test_the_import_says_when_policies_treat_the_application_differently(server):
+    script = """
+    CREATE ROLE tenants ROLE former;
+    CREATE TABLE plain AS SELECT 1; CREATE TABLE forced AS SELECT 1;
+    ALTER TABLE plain ENABLE ROW LEVEL SECURITY; ALTER TABLE forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+    CREATE POLICY everything ON forced TO tenants USING (true);
+    """
+    with source(server, script) as old:
+        dump = old.dump()
+    differences = imported(server, dump)["differences"]
+    assert "because it owns them: public.plain." in differences and "or none: tenants." in differences
+    assert server.sql("TABLE forced", "app") == ""
+    server.sql("GRANT tenants TO app")
+    assert server.sql("TABLE forced", "app") == "1"

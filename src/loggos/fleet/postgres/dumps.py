@@ -9,7 +9,18 @@ from collections.abc import Callable, Iterator
 from typing import IO, Final
 
 from loggos.fleet.postgres.dump_source import Completeness, Source
-from loggos.fleet.postgres.dump_text import COPY, NAME, CutShortError, literal, name_of, pattern, rows, statements, unquoted
+from loggos.fleet.postgres.dump_text import (
+    COPY,
+    NAME,
+    CutShortError,
+    decoded,
+    literal,
+    name_of,
+    pattern,
+    rows,
+    statements,
+    unquoted,
+)
 from loggos.fleet.postgres.modules import GRANT_CONFIGURATION
 from loggos.fleet.postgres.names import OWNER
 from loggos.fleet.postgres.omissions import MISSING, TABLE, Omissions
@@ -22,6 +33,7 @@ _OWNER: Final = pattern(r"ALTER .* OWNER TO (<name>);\s*\Z")
 _EXTENSION: Final = pattern(r"CREATE EXTENSION IF NOT EXISTS (<name>) WITH SCHEMA (<name>)")
 _PUBLICATION: Final = pattern(r"ALTER PUBLICATION (<name>) ADD ")
 _SUBSCRIPTION: Final = pattern(r"CREATE SUBSCRIPTION (<name>) .*\bconnect = false")
+_REFRESH: Final = pattern(r"REFRESH MATERIALIZED VIEW (<name>\.<name>);")
 _ROLES: Final = pattern(
     r"CREATE (?:POLICY <name> ON <name>\.<name>(?: AS \w+)?(?: FOR \w+)? TO|USER MAPPING FOR) (<name>(?:, <name>)*)"
 )
@@ -32,8 +44,9 @@ _LEFT_OUT: Final = pattern(
     r"|SET (default_tablespace|transaction_timeout) |BEGIN;|COMMIT;"
 )
 # SQL has no place for the schema of the "=" that these imply. With pg_dump's empty path, citext would be compared as text.
+# The function ll_to_earth of earthdistance 1.1, which indexes call, does not name its own schema either.
 _IMPLIED_OPERATOR: Final = pattern(
-    r"(?:CREATE|ALTER) .*?(?: DISTINCT FROM |NULLIF\(|\bJOIN [^;]* USING \(|\bCASE (?!\s*WHEN)| IN \()"
+    r"(?:CREATE|ALTER) .*?(?: DISTINCT FROM |NULLIF\(|\bJOIN [^;]* USING \(|\bCASE (?!\s*WHEN)| IN \(|\bll_to_earth\b)"
 )
 _EMPTY_PATH: Final = b"SELECT pg_catalog.set_config('search_path', '', false);"
 # Such a statement gets the extensions' schemas as its path, except those with the application's code (CVE-2018-1058).
@@ -90,6 +103,7 @@ class Import:
         self.tables = 0
         self.roles: dict[str, bool] = {}  # those that policies and user mappings name, and whether each was an owner
         self.extensions: list[str] = []
+        self.unfilled_views: list[str] = []  # materialized, in the order in which the caller must refresh them
         self.source = Source()
         self._omissions = omissions
         self._completeness = Completeness()
@@ -107,6 +121,9 @@ class Import:
                 yield statement
                 continue
             if self._is_left_out(statement):
+                continue
+            if view := _REFRESH.match(statement):
+                self.unfilled_views.append(decoded(view[1]))
                 continue
             yield from self._prerequisites(statement)
             before, after = self._context(statement)

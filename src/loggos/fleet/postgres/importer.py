@@ -15,16 +15,19 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import IO, Final, cast
 
+from loggos.fleet.postgres.computed_data import computed_as_text, refresh_views
 from loggos.fleet.postgres.dump_text import encoded
 from loggos.fleet.postgres.dumps import FINISH, UNSAFE_SCHEMAS, Import
 from loggos.fleet.postgres.names import OWNER
 from loggos.fleet.postgres.omissions import IncompleteServerError, Omissions
+from loggos.fleet.postgres.policies import policy_differences
 from loggos.fleet.postgres.programs import DatabaseError, find_programs
 from loggos.fleet.postgres.psql_pipe import SCRIPT_ERROR, PsqlPipe
 from loggos.fleet.postgres.source_settings import Adopted, adopt
 
 _UNREADABLE: Final = (DatabaseError, OSError, EOFError, zlib.error)
 _ABSENT_SCHEMA: Final = re.compile(r'ERROR: +(?:schema "([^"]+)"|relation "([^".]+)\.[^"]+") does not exist')
+_ABSENT_IN_FUNCTION: Final = re.compile(r'does not exist.*\nCONTEXT: +(?:SQL|PL/pgSQL) function "?([^\s"(]+)', re.DOTALL)
 _WITHOUT_OPERATORS: Final = (
     "The schema {} already had functions of the application, so its operators were not on the search_path during the import. "
     "Views and constraints may compare citext as plain text in JOIN USING, CASE, NULLIF and IS DISTINCT FROM. "
@@ -49,6 +52,9 @@ def load(without: Collection[str], *, as_json: bool) -> str:
         adopted = adopt(psql, loaded.source, loaded.extensions)
         if unsafe := psql.ask("current_setting($1, true)", UNSAFE_SCHEMAS):
             adopted.differences.append(_WITHOUT_OPERATORS.format(unsafe))
+        adopted.differences += policy_differences(psql)
+        adopted.differences += computed_as_text(psql)
+        adopted.differences += refresh_views(psql, loaded.unfilled_views, adopted.search_path)
         psql.run("COMMIT;")
         psql.ask("true")  # the answer proves the commit
         report = _Report(loaded, omissions, adopted)
@@ -75,6 +81,11 @@ def _failure(code: int, messages: str, without: Collection[str]) -> str:
     absent = _ABSENT_SCHEMA.search(messages)
     schema = absent and (absent[1] or absent[2])
     advice = "remove its cause, and repeat the import."
+    if function := _ABSENT_IN_FUNCTION.search(messages):
+        advice = (
+            f"a dump loads with an empty search_path, and the function {function[1]} seems to need one. "
+            "In the source, run ALTER FUNCTION with SET search_path FROM CURRENT for it, and dump again."
+        )
     if without:
         advice += " If a table, a type or a constraint needs an extension, install it: --without does not leave those out."
     elif schema and schema != "public":

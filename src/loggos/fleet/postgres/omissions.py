@@ -24,7 +24,7 @@ _TITLE_CHARS_MAX: Final = 100
 _EXTENSION: Final = pattern(r"CREATE EXTENSION (?:IF NOT EXISTS )?(<name>)")
 _ROWS: Final = pattern(r"(?:COPY|INSERT INTO) ((<name>)\.<name>)")
 _DESCRIPTION: Final = pattern(
-    r"COMMENT ON |SELECT pg_catalog\.setval\(|REFRESH MATERIALIZED VIEW |ALTER (?:EVENT TRIGGER|INDEX) "
+    r"COMMENT ON |SELECT pg_catalog\.setval\(|ALTER (?:EVENT TRIGGER|INDEX) "
     r"|ALTER TABLE (?:ONLY )?<name>\.<name> "
     r"(?:(?:ENABLE|FORCE) ROW LEVEL SECURITY;|(?:ENABLE|DISABLE) (?:\w+ )?TRIGGER |CLUSTER ON )"
 )
