@@ -1,4 +1,4 @@
-"""Tasks that 0.23.0 has launched keep their databases while a secured node is upgraded, first its agent and then its runner."""
+"""A workload that 0.23.0 has deployed keeps its variables while a secured node is upgraded, until its owner changes it."""
 
 import os
 import subprocess
@@ -29,6 +29,15 @@ def variables(fleet):
     return psutil.Process(fleet.ready("shop.web")[0]["pid"]).environ()
 
 
+def has_former_variables(environment):
+    has_direct_port = f"@{environment['DB_ADDRESS']}/" in environment["DATABASE_URL"]
+    return environment["REDIS_URL"].startswith("rediss://") and has_direct_port and "NODE_EXTRA_CA_CERTS" not in environment
+
+
+def changed(seconds):
+    return FLEET_FILE.replace("sleep 3600", f"sleep {seconds}")
+
+
 def connects(script, environment):
     clients = subprocess.run(["sh", "-c", script], env=environment, stdout=subprocess.PIPE, text=True, check=False)
     return clients.stdout.strip() == "PONG" and clients.returncode == 0
@@ -39,7 +48,7 @@ def relay_of(fleet):
     return next(each for each in runner.children() if each.name() == "loggos-relay")
 
 
-def test_urls_keep_their_tls_until_the_runner_can_add_it(tmp_path):
+def test_urls_keep_their_tls_until_a_change_is_applied_to_upgraded_nodes(tmp_path):
     cluster = ProcessCluster(tmp_path / "cluster", nodes=1)
     add_data_services(cluster)
     node = cluster[1]
@@ -65,18 +74,31 @@ def test_urls_keep_their_tls_until_the_runner_can_add_it(tmp_path):
             fleet.cli("fleet", "restart", "shop.web")
             restarted = variables(fleet)
             assert relay_of(fleet) == former_relay
-            assert restarted["REDIS_URL"].startswith("rediss://") and connects(WITH_TLS, restarted)
+            assert has_former_variables(restarted) and connects(WITH_TLS, restarted)
 
             former_relay.kill()  # its successor runs the upgraded code
             former_relay.wait()
             assert connects(WITH_TLS, restarted)
+            assert "must set up TLS themselves" in apply(fleet, tmp_path, changed(3601)).stderr
 
             shut_down_runner(f"{node.data}-fleet")
             fleet.cli("fleet", "restart", "shop.web")
+            rebooted = variables(fleet)
+            assert has_former_variables(rebooted) and rebooted.keys() == former.keys()
+            wait_for(lambda: connects(WITH_TLS, rebooted), "the databases", poll_s=1)
+            apply(fleet, tmp_path, changed(3601))
+            assert variables(fleet) == rebooted
+            assert fleet.cli("fleet", "exec", "shop.web", "--", "printenv", "REDIS_URL").stdout.startswith("rediss://")
+            fleet.cli("secret", "set", "TOKEN", "--app", "shop", input="1")
+            assert variables(fleet)["TOKEN"] == "1" and has_former_variables(variables(fleet))
+
+            apply(fleet, tmp_path, changed(3602))
             upgraded = variables(fleet)
-            assert upgraded["REDIS_URL"].startswith("redis://")
-            wait_for(lambda: connects(WITHOUT_TLS, upgraded), "the databases", poll_s=1)
-            assert connects(WITH_TLS, upgraded)
+            assert upgraded["REDIS_URL"].startswith("redis://") and "NODE_EXTRA_CA_CERTS" in upgraded
+            assert connects(WITHOUT_TLS, upgraded) and connects(WITH_TLS, upgraded)
+
+            fleet.cli("fleet", "revert", "shop", "1")
+            assert has_former_variables(variables(fleet)) and connects(WITH_TLS, variables(fleet))
     finally:
         node.end()
         shut_down_runner(f"{node.data}-fleet")

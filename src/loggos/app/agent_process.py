@@ -155,7 +155,7 @@ class AgentProcess(NodeChild):
         def has_other_node() -> bool:
             return any(node.is_open and node.node != self.config.id for node in agent.machine.nodes)
 
-        self._node_checks = NodeChecks(agent, runner.is_older, self._has_older_proxy, self._knows_route_options)
+        self._node_checks = NodeChecks(agent, runner, self._has_older_proxy, self._knows_route_options)
         images = ImageApi(agent, self.code_store)
         self._archive_rights = ArchiveRights(agent, self.code_store)
         uploads = CodeApi(self.code_store, self._archive_rights, self.private_directory, has_other_node)

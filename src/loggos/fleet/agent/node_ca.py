@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.runner.node_ca import NODE_CA_FILE, NODE_CA_VARIABLE
 from loggos.fleet.runner.protocol import IMAGES_NODE_CA
+from loggos.fleet.specs.uses import has_relay_tls
 
 if TYPE_CHECKING:
     from loggos.fleet.runner.client import RunnerClient
@@ -23,7 +24,7 @@ def trusting(launch: Launch, authorities: str) -> Launch:
 
 async def name_node_ca(runner: RunnerClient, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
     """Name the file in the task's variables, unless it sets that variable itself. This is a launch step."""
-    if NODE_CA_FILE not in launch.files:
+    if NODE_CA_FILE not in launch.files or not has_relay_tls(spec):
         return launch
     if launch.bundle and IMAGES_NODE_CA not in await runner.features():
         return launch

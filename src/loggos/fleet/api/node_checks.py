@@ -6,7 +6,7 @@ of 0.7.0 ignores what it does not know. A node that does not respond is not chec
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from loggos.base.addresses import address_parts
 from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.references import reference_warnings
+from loggos.fleet.api.relay_tls import with_relay_tls
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.managed.registry import built_in, is_database, managed_of
+from loggos.fleet.runner.protocol import ENCRYPTING_PORTS
 from loggos.fleet.specs.levels import SPEC_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.protocols.routes import split_route
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.agent.calls import FleetRoute, Routes
     from loggos.fleet.api.workloads import Submit
+    from loggos.fleet.runner.client import RunnerClient
     from loggos.node.api import Call
 
 FACTS: Final = "node.facts"  # the request between agents
@@ -43,6 +46,7 @@ class NodeFacts(msgspec.Struct, frozen=True):
     has_older_runner: bool
     has_older_proxy: bool
     knows_route_options: bool = False
+    has_encrypting_ports: bool = False
 
 
 class NodeChecks:
@@ -51,12 +55,12 @@ class NodeChecks:
     def __init__(
         self,
         agent: Agent,
-        is_older_runner: Callable[[], Awaitable[bool]],
+        runner: RunnerClient,
         has_older_proxy: Callable[[], bool],
         knows_route_options: Callable[[], bool],
     ) -> None:
         self._agent = agent
-        self._is_older_runner = is_older_runner
+        self._runner = runner
         self._has_older_proxy = has_older_proxy
         self._knows_route_options = knows_route_options
         agent.answer(FACTS, bool, self._facts)
@@ -72,8 +76,14 @@ class NodeChecks:
         ports += [config.console.port] if config.console else []
         addresses = [one.at for each in self._agent.members.registrations if each.node == config.id for one in each.addresses]
         ports += [int(port) for address in addresses if (port := address_parts(address)[1]).isdecimal()]
-        has_older_runner = await self._is_older_runner()
-        return NodeFacts(tuple(ports), section.task_ports, has_older_runner, self._has_older_proxy(), self._knows_route_options())
+        return NodeFacts(
+            tuple(ports),
+            section.task_ports,
+            has_older_runner=await self._runner.is_older(),
+            has_older_proxy=self._has_older_proxy(),
+            knows_route_options=self._knows_route_options(),
+            has_encrypting_ports=ENCRYPTING_PORTS in await self._runner.features(),
+        )
 
     async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Submission:
         agent = self._agent
@@ -85,12 +95,25 @@ class NodeChecks:
         proxy = _older("proxy", [node for node, facts in nodes.items() if facts.has_older_proxy])
         if refusals := [each for spec in specs for each in (*_taken_ports(spec, nodes), *unsupported(spec, runner, proxy))]:
             return Submission(refusals=tuple(refusals))
-        submission: Submission = await route.handler(call, arguments)
+        without_ports = sorted(node for node, facts in nodes.items() if not facts.has_encrypting_ports)
+        marked = with_relay_tls(agent.machine, arguments.specs, is_supported=not without_ports)
+        withheld = list(self._withheld_tls(arguments.specs, marked, without_ports))  # before the revisions are added
+        submission: Submission = await route.handler(call, replace(arguments, specs=marked))
         replaces_proxy = any(built_in(each.name).serves_routes and each.action == "updated" for each in submission.workloads)
         unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
         older = _warnings(specs, runner, "" if replaces_proxy else proxy)
         ignored = () if replaces_proxy else ignored_options(specs, nodes)
-        return replace(submission, warnings=(*submission.warnings, *older, *ignored, *unknown))
+        return replace(submission, warnings=(*submission.warnings, *older, *ignored, *withheld, *unknown))
+
+    def _withheld_tls(self, given: Sequence[WorkloadSpec], marked: Sequence[WorkloadSpec], nodes: Sequence[int]) -> Iterator[str]:
+        """Yield a warning if workloads must use TLS themselves only because of these nodes."""
+        if not nodes or self._agent.access.secrets is None:
+            return
+        wanted = with_relay_tls(self._agent.machine, given, is_supported=True)
+        if names := [spec.name for spec in wanted if spec not in marked]:
+            cause = f"the runner of node {nodes[0]} was started before Loggos 0.24.0"
+            effect = f"the clients in {', '.join(names)} must set up TLS themselves"
+            yield f"{cause}, so {effect}: upgrade the node, {_RUNNER_ADVICE}, and apply a change to their code or env"
 
 
 def _older(process: str, nodes: Sequence[int]) -> str:

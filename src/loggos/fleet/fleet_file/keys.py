@@ -36,6 +36,7 @@ from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.levels import CAPACITY_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.route_options import redirect_target
+from loggos.fleet.specs.uses import own_variables
 from loggos.fleet.specs.workloads import READY_TCP, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
@@ -193,7 +194,7 @@ SHARED_KEYS: Final = key_table(
     Key("image", "image", heir=Heir.SESSION,
         shown={"image": lambda spec: (spec.image.reference or spec.image.sha256[:12]) if spec.image else ""}),
     Key("env", "environment", read=lambda section, _: read_environment(section), heir=Heir.SESSION,
-        shown={"variables": "{0[0]}"}),  # only the names, since the values may be confidential
+        shown={"variables": lambda spec: ", ".join(dict(own_variables(spec)))}),  # no values, since they may be confidential
     Key("secrets", "secrets", read=lambda section, spec: read_secrets(section, spec.environment), heir=Heir.SESSION,
         shown={"secrets": "{0.name} (version {0.version})"}),
     Key("roles", "roles", lambda value: tuple(sorted(each(parse_word)(value))), shown="roles", heir=Heir.SESSION,

@@ -18,7 +18,7 @@ from loggos.fleet.relay.targets import Rank, Target, encrypting_port
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
 from loggos.fleet.runner.protocol import ENCRYPTING_PORTS, Message
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.specs.uses import address_variables, expand, sets_up_tls, variable_prefix
+from loggos.fleet.specs.uses import address_variables, expand, has_relay_tls, sets_up_tls, variable_prefix
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, TaskState
 
@@ -123,7 +123,7 @@ class Addresses:
 
     async def _encrypted_for(self, spec: WorkloadSpec) -> dict[str, str]:
         """Return the databases that a task reaches through their encrypting ports, with the names of those."""
-        if self._authority_of is None:
+        if self._authority_of is None or not has_relay_tls(spec):
             return {}
         without_tls = (used for used in spec.uses if not sets_up_tls(spec, used))
         ports = {used: port for used in without_tls if (port := _encrypting_port_of(self._agent.machine, used))}

@@ -7,11 +7,12 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
-from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+from loggos.fleet.specs.workloads import Pairs, WorkloadSpec, scoped
 
 PORT_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,14}")
 PORT_NAME_RULE: Final = "use up to 15 of a-z, 0-9 and _, starting with a letter"
 WAITS_FOR: Final = "it waits for "  # begins the `health` of a task that has not started for that reason
+RELAY_TLS_VARIABLE: Final = "LOGGOS_RELAY_TLS"  # the mark that api/relay_tls.py adds to a specification's `environment`
 REFERENCE: Final = re.compile(r"\$\{(\w+)\}")
 _CREDENTIALS: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/@]*@")
 
@@ -31,6 +32,17 @@ def address_variables(prefix: str, host: str, ports: Mapping[str, int]) -> dict[
     """Return the variables of one used service. `ports` are by name, with "" for its $PORT."""
     named = {f"{prefix}_PORT_{name.upper()}": str(port) for name, port in ports.items() if name}
     return {f"{prefix}_HOST": host, f"{prefix}_PORT": str(ports[""]), f"{prefix}_ADDRESS": f"{host}:{ports['']}", **named}
+
+
+def has_relay_tls(spec: WorkloadSpec) -> bool:
+    """Return whether a workload's tasks get the encrypting ports and the CAs for Node.js. A session on a database always does."""
+    is_on_database = spec.session is not None and spec.session.workload in spec.uses
+    return is_on_database or RELAY_TLS_VARIABLE in dict(spec.environment)
+
+
+def own_variables(spec: WorkloadSpec) -> Pairs:
+    """Return the variables that a workload's `env` sets."""
+    return tuple((name, value) for name, value in spec.environment if name != RELAY_TLS_VARIABLE)
 
 
 def sets_up_tls(spec: WorkloadSpec, used: str) -> bool:

@@ -1,0 +1,45 @@
+"""Chooses the submitted specifications whose tasks leave TLS to the relay (docs/decisions/security.md).
+
+A program keeps the variables with which it was first deployed. So only a program that is applied for the first time gets the
+mark, and only if its rollout can try it with the variables that it will have later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.specs.uses import RELAY_TLS_VARIABLE, has_relay_tls, own_variables
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.tables import FleetTables
+
+
+def with_relay_tls(tables: FleetTables, specs: Sequence[WorkloadSpec], *, is_supported: bool) -> tuple[WorkloadSpec, ...]:
+    """Return the specifications, with the mark where it belongs. `is_supported` says whether all nodes would honour it."""
+    present = (tables.spec_of(row) for row in tables.workloads)
+    databases = {spec.name for spec in (*present, *specs) if is_database(spec)}
+    completed = []
+    for spec in specs:
+        has_servers = bool(spec.bucket) or not databases.isdisjoint(spec.uses)
+        if has_servers and not is_database(spec) and _gets_mark(tables, spec, is_supported):
+            variables = {RELAY_TLS_VARIABLE: "1", **dict(spec.environment)}
+            completed.append(replace(spec, environment=tuple(sorted(variables.items()))))
+        else:
+            completed.append(spec)
+    return tuple(completed)
+
+
+def _gets_mark(tables: FleetTables, spec: WorkloadSpec, is_supported: bool) -> bool:
+    for earlier in reversed(tables.revisions_of(spec.name)):
+        if _program(earlier.spec) == _program(spec):
+            return has_relay_tls(earlier.spec)
+    return is_supported
+
+
+def _program(spec: WorkloadSpec) -> tuple[object, ...]:
+    """Return what decides how a workload connects. A change in any of it replaces the tasks anyway."""
+    archive = spec.code.archive if spec.code else ""
+    image = spec.image.sha256 if spec.image else ""
+    return archive, image, spec.command, own_variables(spec), spec.uses, spec.bucket
