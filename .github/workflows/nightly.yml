@@ -29,6 +29,7 @@ jobs:
           - databases
           - failovers
           - recoveries
+          - interruptions
           - operations
           - backups
           - procedures
