@@ -111,6 +111,21 @@ def test_keys_that_are_not_paths_are_named_and_nothing_is_deleted(s3, url, tmp_p
     assert files_in(tmp_path) == expected
 
 
+@pytest.mark.parametrize("source", ["s3", "loggos"])
+def test_a_directory_of_loggos_that_is_not_in_a_bucket_names_the_objects_that_lose_headers(s3, url, file_server, source):
+    plain = {"bytes": b"1", "page.html": {"Body": b"2", "ContentType": "text/html"}}
+    typed = {"app.js": {"Body": b"3", "ContentEncoding": "gzip"}, "photo": {"Body": b"4", "ContentType": "image/png"}}
+    folder = f"Not_{new_name()}"
+    mirror(url(source, new_bucket(s3, plain)), url("loggos", folder))
+    bucket = new_bucket(s3, plain | typed)
+    for _ in range(2):
+        said = mirror(url(source, bucket), url("loggos", folder), code=1)
+        assert "`app.js': its copy lacks content-encoding" in said
+        assert "`photo': its copy lacks content-type" in said
+        assert said.count("its copy lacks") == 2
+    assert LoggosFileSystem(file_server.hosts).cat_file(f"/{folder}/photo") == b"4"
+
+
 def test_a_local_copy_of_loggos_gives_its_keys_back(s3, url, tmp_path):
     old, new = new_bucket(s3, {key: key.encode() for key in NOT_PATHS + PATHS}), new_name()
     assert "the object docs is copied as docs.loggos-object" in mirror(url("loggos", old), tmp_path)

@@ -1,6 +1,7 @@
 """Random trees and buckets are mirrored out to MinIO and back. Each copy is exact, or the mirror fails and names what is not."""
 
 import tempfile
+from itertools import product
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -117,6 +118,16 @@ def test_a_header_that_minio_drops_is_named(minio, ours, file_server):
     urls = f"loggos://{file_server.hosts}/{source}", f"s3://{new_name()}"
     for _ in range(2):
         assert "`moved': the target has changed its headers (x-amz-website-redirect-location is absent" in mirror(*urls, code=1)
+
+
+def test_a_mirror_out_of_minio_warns_of_the_keys_that_no_listing_shows(minio, tmp_path):
+    source = new_bucket(minio, {"docs": b"hides the page", "docs/index.html": b"page"})
+    for prefix, delimiter in product(["", "docs", "docs/"], ["", "/"]):
+        page = minio.list_objects_v2(Bucket=source, Prefix=prefix, Delimiter=delimiter)
+        assert {each["Key"] for each in page.get("Contents", [])} <= {"docs"}
+        assert "CommonPrefixes" not in page
+    assert "MinIO lists no key a/b" in mirror(f"s3://{source}", tmp_path)
+    assert "MinIO" not in mirror(tmp_path, f"s3://{new_name()}")
 
 
 def test_an_object_that_minio_does_not_list_is_not_deleted_from_its_copy(minio, ours, file_server):

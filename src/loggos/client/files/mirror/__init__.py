@@ -2,6 +2,7 @@
 
 choice                    the steps of a mirror, and which of the two kinds suits a source and a target
 objects                   the mirror into an object store; the mirror into a tree of files is in ../directory_sync.py
+stripped_objects          the mirror of objects into a directory of Loggos that cannot store their headers
 urls, overlap             opening a source and a target, and the check that neither contains the other
 s3_root, loggos_root      the keys and headers of S3 and of Loggos
 roots                     a source or target on any fsspec file system

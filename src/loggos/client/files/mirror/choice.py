@@ -11,6 +11,7 @@ from loggos.client.files.mirror.listings import keys_by_path
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.objects import ObjectMirror
 from loggos.client.files.mirror.roots import ObjectRoot, Root
+from loggos.client.files.mirror.stripped_objects import StrippedObjectMirror
 from loggos.client.files.mirror.urls import open_root
 
 
@@ -54,16 +55,21 @@ class Mirror(Protocol):
 
 
 def open_mirror(source_url: str, target_url: str, dry_run: bool, profile: str) -> tuple[Mirror, list[str]]:
-    """List a source and a target, and return their mirror, with a note on each thing that the target has no place for."""
+    """List a source and a target, and return their mirror, with a note on what may be left out without an error."""
     source = open_root(source_url, profile)
     target = open_root(target_url, profile)
     mirror: Mirror
     if isinstance(target, ObjectRoot) and _takes_objects(source, target):
         mirror = ObjectMirror(source, target, dry_run)
         notes = [_old_server(source)] if _hides_headers(source) else []
+    elif why := _why_loggos_drops_headers(source, target):
+        mirror = StrippedObjectMirror(source, target, dry_run, why)
+        notes = []
     else:
         mirror = DirectoryMirror(source, target, dry_run)
         notes = _notes_on_files(source, target)
+    if source.listing_caveat:
+        notes.append(source.listing_caveat)
     return mirror, notes
 
 
@@ -71,8 +77,20 @@ def _takes_objects(source: Root, target: ObjectRoot) -> bool:
     """Return whether to write objects. Loggos takes files as files, so that they keep the rules of its file system."""
     if not isinstance(target, LoggosRoot):
         return True
-    is_object_source = isinstance(source, ObjectRoot) and source.exists() and source.has_objects
-    return is_object_source and target.is_in_bucket and target.serves_objects
+    return _has_objects(source) and target.is_in_bucket and target.serves_objects
+
+
+def _has_objects(source: Root) -> bool:
+    return isinstance(source, ObjectRoot) and source.exists() and source.has_objects
+
+
+def _why_loggos_drops_headers(source: Root, target: Root) -> str:
+    """Return why a target that takes no objects loses headers, and what to do. It is empty unless the target is Loggos."""
+    if not isinstance(target, LoggosRoot) or not target.fs.is_loggos or not _has_objects(source):
+        return ""
+    if target.is_in_bucket:
+        return f"{target.url} runs a release before 0.24.0: upgrade it, and mirror again"
+    return f"{target.url} is not in a bucket: mirror each bucket into a top-level directory with a name such as my-files"
 
 
 def _hides_headers(root: Root) -> bool:
@@ -88,8 +106,6 @@ def _notes_on_files(source: Root, target: Root) -> list[str]:
         return [_old_server(source)]
     if not source.has_objects:
         return []
-    if _hides_headers(target):
-        return [_old_server(target)]
     notes = [f"Content-Type and other headers of objects are not copied, because {target.url} is not in a bucket"]
     if isinstance(source, LoggosRoot):
         for path, key in keys_by_path(source.tree.entries).items():

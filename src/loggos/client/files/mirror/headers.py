@@ -16,6 +16,7 @@ _STANDARD: Final = (
     "x-amz-website-redirect-location",
 )  # fmt: skip
 _OCTETS: Final = "application/octet-stream"
+_S3_DEFAULT_TYPE: Final = "binary/octet-stream"
 
 
 def encode_tags(tags: Iterable[tuple[str, str]]) -> str:
@@ -41,6 +42,12 @@ def of_file(name: str) -> Headers:
     """Return the headers for the copy of a file that has none: the content type that its extension implies."""
     extension = posixpath.splitext(name)[1].lower()
     return {"content-type": mimetypes.types_map.get(extension) or mimetypes.common_types.get(extension) or _OCTETS}
+
+
+def not_implied(name: str, headers: Headers) -> list[str]:
+    """Return the names of an object's headers, without a content type that is a store's default or that of its extension."""
+    implied_types = (_OCTETS, _S3_DEFAULT_TYPE, of_file(name)["content-type"])
+    return [header for header in sorted(headers) if header != "content-type" or headers[header] not in implied_types]
 
 
 def differences(source: Headers, copy: Headers) -> list[str]:

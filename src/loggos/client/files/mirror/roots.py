@@ -65,6 +65,7 @@ class Root:
         self.fs = fs
         self.top = f"{path.rstrip('/')}/"
         self.is_local = isinstance(fs, LocalFiles)
+        self.listing_caveat = ""  # what the store is known to leave out of listings. It is set by a listing.
 
     def exists(self) -> bool:
         """Return whether the directory exists. Raises OSError if it is a file, or if the file system cannot answer."""

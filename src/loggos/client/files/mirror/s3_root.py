@@ -33,6 +33,10 @@ _PARTS_MAX: Final = 10_000  # of one object, in S3
 _READ_TRIES: Final = 4  # for a response that is cut off; botocore repeats only requests that get none
 # Uploads carry Content-MD5 instead of botocore's own checksums, which several stores reject.
 _CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")  # of botocore 1.36 and later
+_MINIO_CAVEAT: Final = (
+    "MinIO lists no key a/b while it has any version of an object a, so such keys are not copied: "
+    "if your application writes them, copy them by name"
+)
 
 
 def _set_headers_aside(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
@@ -106,6 +110,8 @@ class S3Root(ObjectRoot):
         bucket, prefix = self.locate(start)
         with _as_os_error(self.url):
             for page in list_pages(self.fs, bucket, prefix, **options):
+                if page["ResponseMetadata"]["HTTPHeaders"].get("server", "").startswith("MinIO"):
+                    self.listing_caveat = _MINIO_CAVEAT
                 for listed in page.get("Contents", []):
                     if listed["Key"].startswith(prefix):  # A store may have normalised the prefix.
                         yield start + listed["Key"].removeprefix(prefix), Listed(listed["Size"])
