@@ -138,6 +138,29 @@ def test_columns_are_matched_by_name(query, warnings):
     assert warnings == ["the files differ in their columns, which are matched by name: c is NULL for 0.parquet"]
 
 
+def test_names_that_differ_in_the_case_of_another_alphabet_are_two_columns(query):
+    selected = [f'{n} AS "Σ", 2 AS "σ", {{"Δ": {n}, "δ": 4}} AS s' for n in (1, 0.5)]
+    assert query("FROM '*.parquet'", *selected) == [(n, 2, {"Δ": n, "δ": 4}) for n in (1, 0.5)]
+
+
+def test_members_that_differ_only_in_case_are_not_swapped(query, tmp_path):
+    pq.write_table(pa.table({"s": [{"id": 1, "ID": 2}], "id": [3]}), tmp_path / "0.parquet")
+    pq.write_table(pa.table({"s": [{"id": 0.5, "ID": 2}], "ID": [4]}), tmp_path / "1.parquet")
+    assert query("SELECT s.id, id FROM '*.parquet'") == [(1, 3), (0.5, 4)]
+    pq.write_table(pa.table({"s": [{"ID": 2, "id": 1}]}), tmp_path / "1.parquet")
+    with pytest.raises(SqlError, match=r"0.parquet has s.id and s.ID, but 1.parquet has s.ID and s.id"):
+        query("FROM '*.parquet'")
+
+
+def test_durations_in_different_units_stop_a_query_that_reads_them(query, tmp_path):
+    for number, unit in enumerate(["ns", "ns", "us"]):
+        pq.write_table(pa.table({"n": [1], "wait": pa.array([5], pa.duration(unit))}), tmp_path / f"{number}.parquet")
+    assert query("SELECT sum(wait) FROM '[01].parquet'") == [(10,)]
+    assert query("SELECT sum(n) FROM '*.parquet'") == [(3,)]
+    with pytest.raises(SqlError, match=rf"wait {CONFLICT}.*duration\[us\] in 2.parquet.*duration\[ns\] in 0.parquet"):
+        query("SELECT sum(wait) FROM '*.parquet'")
+
+
 def test_ordinality_needs_equal_files(query):
     text = "FROM read_parquet('*.parquet') WITH ORDINALITY"
     assert query(text, "5 AS n", "6 AS n") == [(5, 1), (6, 2)]

@@ -237,6 +237,20 @@ def test_the_options_for_partitions(disk, format):
     assert disk.query(f"FROM {FORMATS[format]}('{url}', hive_types={{'year': 'INT'}})") == [{"n": 1, "year": None}]
 
 
+def test_a_file_that_is_named_twice_is_read_twice_as_in_a_job(disk):
+    for format, function in FORMATS.items():
+        url = disk.folder({f"a.{format}": encoded(format, [{"n": 1}]), f"b.{format}": encoded(format, [{"n": 0.5}])})
+        assert disk.query(f"SELECT sum(n) AS n FROM {function}(['{url}/a.{format}', '{url}/*'])") == [{"n": 2.5}]
+
+
+@pytest.mark.parametrize("format", ["csv", "parquet"])
+@pytest.mark.parametrize("second", [{"ID": 20, "id": 10}, {"ID": 20}])
+def test_columns_that_differ_only_in_case_are_not_swapped(disk, format, second):
+    url = disk.folder({f"a.{format}": encoded(format, [{"id": 1, "ID": 2}]), f"b.{format}": encoded(format, [second])})
+    with pytest.raises(SqlError, match=rf"a.{format} has id and ID, but .*b.{format} has ID"):
+        disk.query(f"FROM '{url}/*.{format}'")
+
+
 def test_a_delimiter_at_the_end_of_each_line_is_not_the_partition_column(disk):
     url = disk.folder({"p=7/a.csv": "a,b,\n1,2,\n"})
     assert disk.query(f"SELECT max(p) AS p FROM read_csv('{url}')") == [{"p": 7}]

@@ -13,7 +13,7 @@ from typing import Any, Final
 import duckdb
 
 from loggos.analytics.sql.files import ClusterFiles
-from loggos.analytics.sql.listing import Listing, Sizes
+from loggos.analytics.sql.listing import Files, Listing
 from loggos.analytics.sql.origins import Context
 from loggos.analytics.sql.parquet_files import ParquetFiles
 from loggos.analytics.sql.references import Call, Reference, find_references, format_of, number_parameters
@@ -74,13 +74,13 @@ class FileViews:
         """Define a view, or return the origin from which the caller defines it. Raises SqlError."""
         self._database.execute(f"CREATE SCHEMA IF NOT EXISTS {view.schema}")
         call = self._calls[view]
-        sizes = self._find(call)
-        if not sizes:
+        files = self._find(call)
+        if not files:
             raise SqlError(f"no file matches {call.patterns}: check the path")
         if format_of(call.function) != "parquet":
             is_csv = format_of(call.function) == "csv"  # DuckDB's reader would find a column in an empty file.
-            paths = [path for path, size in sizes.items() if size != 0 or not is_csv]
-            return self._text_files.define(view, call, paths or list(sizes), usage, context)
+            paths = [path for path, size in files if size != 0 or not is_csv]
+            return self._text_files.define(view, call, paths or [path for path, _ in files], usage, context)
         query = self._parquet_files(call).query(usage.words)
         self._database.execute(f"CREATE OR REPLACE VIEW {view.schema}.{quote_name(view.name)} AS {query}")
         return None
@@ -112,7 +112,7 @@ class FileViews:
             self._check_none_hidden(call)
             return "", []  # DuckDB reports that, unless the name is also a table's.
         if format == "parquet" and (direct := self._parquet_files(call).direct_call()):
-            if list(self._find(call)) == [call.patterns] and not re.search(r"[=*?\[]", call.patterns):
+            if [path for path, _ in self._find(call)] == [call.patterns] and not re.search(r"[=*?\[]", call.patterns):
                 return "", []
             needs_view = is_saved or _uses_alias(reference, statement)  # A saved query must find the files again.
             if has_ordinality or not needs_view:
@@ -159,12 +159,12 @@ class FileViews:
         options = {_SYNONYMS.get(name, name): value for name, value in zip(reference.options, values, strict=True)}
         return Call(reference.function, patterns, options)
 
-    def _find(self, call: Call) -> Sizes:
+    def _find(self, call: Call) -> Files:
         """Return the call's files, or none if a pattern has no match."""
         found = [self._listing.find(pattern, format_of(call.function)) for pattern in call.each_pattern()]
         if not all(found) and not call.options.get("allow_empty"):
-            return {}
-        return {path: size for sizes in found for path, size in sizes.items()}
+            return []
+        return [file for sizes in found for file in sizes.items()]
 
     def _check_none_hidden(self, call: Call) -> None:
         """Raise SqlError if DuckDB would read files that the listing has left out."""

@@ -9,7 +9,7 @@ import glob
 import os
 import posixpath
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import IO, Any, Final
 
@@ -23,6 +23,7 @@ from loggos.client.errors import SqlError
 from loggos.lib.tabular.datasets import is_data
 
 Sizes = Mapping[str, int | None]  # of files by path, as far as they are known
+Files = Sequence[tuple[str, int | None]]  # paths and sizes. A file is repeated for each pattern that selects it.
 
 COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"
 SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # by format

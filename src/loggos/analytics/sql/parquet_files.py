@@ -11,8 +11,10 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
+from loggos.analytics.sql.column_names import check_spellings, fold_case
 from loggos.analytics.sql.files import FILE
-from loggos.analytics.sql.listing import Sizes, for_duckdb
+from loggos.analytics.sql.listing import Files, for_duckdb
+from loggos.analytics.sql.parquet_footers import dotted_names, duration_units
 from loggos.analytics.sql.parquet_types import Combiner, Source, Type, by_name
 from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, partitions_of
 from loggos.analytics.sql.statements import call_sql, literal, quote_name, select_sql
@@ -22,11 +24,21 @@ _SCHEMAS: Final = """
     SELECT file_name, list(
         (name, type, repetition_type, num_children, converted_type, scale, precision, logical_type, duckdb_type)::VARCHAR
         ORDER BY column_id
-    )::VARCHAR, any_value(name) FILTER (precision > 38)
+    )::VARCHAR, any_value(name) FILTER (precision > 38),
+    bool_or(type = 'INT64' AND converted_type IS NULL AND logical_type IS NULL),
+    list((name, num_children) ORDER BY column_id)
     FROM parquet_schema(?) GROUP BY file_name
 """
 _HANDLED_OPTIONS: Final = ("filename", "union_by_name", *HIVE_OPTIONS)
 _PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")  # DuckDB's parser differs from ours on others
+
+
+class _Footer(NamedTuple):
+    path: str
+    schema: str
+    wide_decimal: str | None  # the name of a column that DuckDB rounds
+    may_have_durations: bool
+    elements: list[tuple[str, int | None]]
 
 
 class _Group(NamedTuple):
@@ -37,15 +49,16 @@ class _Group(NamedTuple):
 class ParquetFiles:
     """The files of one call of `read_parquet`, which has these `options`. Their schemas are read here."""
 
-    def __init__(self, database: Any, sizes: Sizes, options: Mapping[str, Any], warn: Callable[[str], None]) -> None:
+    def __init__(self, database: Any, files: Files, options: Mapping[str, Any], warn: Callable[[str], None]) -> None:
         self._database = database
         self._options = options
         self._reading = {name: value for name, value in options.items() if name not in _HANDLED_OPTIONS}
         self._has_warned = False
         self._warn = warn
-        self._paths = [path for path, size in sizes.items() if size != 0] or list(sizes)
-        if empty := sizes.keys() - set(self._paths):
+        self._paths = [path for path, size in files if size != 0] or [path for path, _ in files]
+        if empty := {path for path, _ in files} - set(self._paths):
             warn(f"{len(empty):,} file(s) such as {min(empty)} are left out, because they have 0 bytes")
+        self._units: dict[str, dict[str, str]] = {}  # of durations, by path and column
         self._groups = [self._describe(paths) for paths in self._paths_by_schema()]
         self._partitions = partitions_of(self._paths, options)
 
@@ -65,13 +78,13 @@ class ParquetFiles:
         sources = [self._sources(group, own) for group, own in zip(self._groups, expressions, strict=True)]
         combiner = Combiner(self._database, self._warn, allows_text=bool(self._options.get("union_by_name")))
         columns = {name: combiner.combine(name, each) for name, each in self._partitions_last(by_name(sources)).items()}
-        virtual = self._virtual_columns(words, set(map(str.lower, columns)))
+        virtual = self._virtual_columns(words, set(map(fold_case, columns)))
         selects = []
         for group, own_expressions, own_sources in zip(self._groups, expressions, sources, strict=True):
-            spelled = {name.lower(): name for name in own_sources}
+            spelled = {fold_case(name): name for name in own_sources}
             selected = {}
             for name, column in columns.items():
-                if own := spelled.get(name.lower()):
+                if own := spelled.get(fold_case(name)):
                     selected[name] = column.convert(own_expressions[own][0], own_sources[own])
                 else:
                     selected[name] = f"CAST(NULL AS {column.type})"
@@ -85,16 +98,25 @@ class ParquetFiles:
         if "encryption_config" in self._options:  # parquet_schema takes no key.
             schemas = {path: str(self._describe([path]).types) for path in self._paths}
         else:
-            rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, self._paths))]).fetchall()
-            schemas = {path: schema for path, schema, _ in rows}
-            for path, name in sorted((path, name) for path, _, name in rows if name)[:1]:
-                self._warn(
-                    f"{name} in {path} is a decimal of over 38 digits, which DuckDB rounds to a DOUBLE: a job reads it whole"
-                )
+            schemas = self._read_schemas()
         groups: dict[str, list[str]] = {}
         for path in self._paths:
             groups.setdefault(schemas.get(path, path), []).append(path)
         return list(groups.values())
+
+    def _read_schemas(self) -> dict[str, str]:
+        """Return a text for each path that is equal for files with equal schemas. Raises SqlError if their names are unclear."""
+        rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, dict.fromkeys(self._paths)))]).fetchall()
+        footers = [_Footer(*row) for row in sorted(rows)]
+        if wide := next((footer for footer in footers if footer.wide_decimal), None):
+            problem = f"{wide.wide_decimal} in {wide.path} is a decimal of over 38 digits, which DuckDB rounds to a DOUBLE"
+            self._warn(f"{problem}: a job reads it whole")
+        by_schema = {footer.schema: footer for footer in footers}
+        check_spellings({footer.path: dotted_names(footer.elements) for footer in by_schema.values()})
+        with_integers = [footer.path for footer in footers if footer.may_have_durations]
+        if len(with_integers) > 1:
+            self._units = duration_units(self._database, with_integers)
+        return {footer.path: f"{footer.schema} {self._units.get(footer.path, {})}" for footer in footers}
 
     def _describe(self, paths: list[str]) -> _Group:
         relation = self._database.sql(f"SELECT * EXCLUDE ({FILE}) FROM {self._scan(paths[:1])}")
@@ -114,13 +136,13 @@ class ParquetFiles:
             are_plain = all(_PLAIN_FOLDER.fullmatch(f"{name}={value}") for name, value in folders)
             if not are_plain or sorted(name for name, _ in folders) != names:
                 return False
-        return set(map(str.lower, names)).isdisjoint(map(str.lower, self._groups[0].types))
+        return set(map(fold_case, names)).isdisjoint(map(fold_case, self._groups[0].types))
 
     def _expressions(self, group: _Group) -> dict[str, tuple[str, Type]]:
         """Return the SQL and the type of each of a group's columns. A file's own column takes precedence over a folder."""
         columns = {name: (quote_name(name), kind) for name, kind in group.types.items()}
         for partition in self._partitions:
-            if partition.name.lower() in map(str.lower, group.types):
+            if fold_case(partition.name) in map(fold_case, group.types):
                 continue
             if self._is_text_in_a_file(partition):
                 columns[partition.name] = (partition.text(), duckdb.sqltype("VARCHAR"))
@@ -129,16 +151,22 @@ class ParquetFiles:
         return columns
 
     def _is_text_in_a_file(self, partition: Partition) -> bool:
-        types = (kind for group in self._groups for name, kind in group.types.items() if name.lower() == partition.name.lower())
+        folded = fold_case(partition.name)
+        types = (kind for group in self._groups for name, kind in group.types.items() if fold_case(name) == folded)
         return any(kind.id == "varchar" for kind in types)
 
     def _sources(self, group: _Group, expressions: Mapping[str, tuple[str, Type]]) -> dict[str, Source]:
         scan = self._scan(group.paths)
-        return {name: Source(group.paths[0], kind, f"SELECT {sql} AS v FROM {scan}") for name, (sql, kind) in expressions.items()}
+        path = group.paths[0]
+        units = self._units.get(path, {})
+        return {
+            name: Source(path, kind, f"SELECT {sql} AS v FROM {scan}", units.get(name, ""))
+            for name, (sql, kind) in expressions.items()
+        }
 
     def _partitions_last(self, columns: dict[str, list[Source]]) -> dict[str, list[Source]]:
-        stored = {name.lower() for group in self._groups for name in group.types}
-        return dict(sorted(columns.items(), key=lambda column: column[0].lower() not in stored))
+        stored = {fold_case(name) for group in self._groups for name in group.types}
+        return dict(sorted(columns.items(), key=lambda column: fold_case(column[0]) not in stored))
 
     def _virtual_columns(self, words: Collection[str], taken: Collection[str]) -> dict[str, str]:
         known = {"filename": FILE, "file_row_number": "file_row_number"}

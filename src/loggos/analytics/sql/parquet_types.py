@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
+from loggos.analytics.sql.column_names import fold_case
 from loggos.analytics.sql.statements import quote_name, quote_text
 
 Type = Any  # a DuckDBPyType
@@ -38,6 +39,7 @@ class Source(NamedTuple):
     file: str
     type: Type
     query: str
+    unit: str = ""  # the Arrow type of a column's durations, which DuckDB reads as integers
 
     def members(self) -> dict[str, Source]:
         """Return the members of a struct by name, the `child` of a list, or the `key` and `value` of a map."""
@@ -68,6 +70,17 @@ class Combiner:
 
     def combine(self, name: str, sources: Sequence[Source]) -> Combined:
         """Return the common type of the column or member `name`."""
+        by_type = self._by_type(name, sources)
+        first = next((source for source in sources if source.unit), sources[0])
+
+        def convert(value: str, source: Source) -> str:
+            if source.unit in ("", first.unit):
+                return by_type.convert(value, source)
+            return _refusal(value, by_type.type, _error(name, source, first))
+
+        return Combined(by_type.type, convert)
+
+    def _by_type(self, name: str, sources: Sequence[Source]) -> Combined:
         if len({str(source.type) for source in sources}) == 1:
             return Combined(sources[0].type, lambda value, _: value)
         typed = [source for source in sources if source.type.id != "null"]
@@ -88,7 +101,7 @@ class Combiner:
                 return combined.convert(value, source)
             if source not in typed:
                 return f"CAST(NULL AS {combined.type})"
-            return f"CAST(CASE WHEN {value} IS NOT NULL THEN {_error(name, source, related[0])} END AS {combined.type})"
+            return _refusal(value, combined.type, _error(name, source, related[0]))
 
         return Combined(combined.type, convert)
 
@@ -108,11 +121,11 @@ class Combiner:
             if kind == "map":
                 key, entry = (members[part].convert(f"entry['{part}']", own[part]) for part in ("key", "value"))
                 return f"map_from_entries(list_transform(map_entries({value}), lambda entry: row({key}, {entry})))"
-            spelled = {key.lower(): key for key in own}
+            spelled = {fold_case(key): key for key in own}
             fields = []
             for key, member in members.items():
                 converted = f"CAST(NULL AS {member.type})"
-                if own_key := spelled.get(key.lower()):
+                if own_key := spelled.get(fold_case(key)):
                     converted = member.convert(f"{value}[{quote_text(own_key)}]", own[own_key])
                 fields.append(f"{quote_name(key)} := {converted}")
             return f"CASE WHEN {value} IS NOT NULL THEN struct_pack({', '.join(fields)}) END"
@@ -130,7 +143,7 @@ def by_name(schemas: Sequence[dict[str, Source]]) -> dict[str, list[Source]]:
     found: dict[str, list[Source]] = {}
     for schema in schemas:
         for name, source in schema.items():
-            found.setdefault(spelled.setdefault(name.lower(), name), []).append(source)
+            found.setdefault(spelled.setdefault(fold_case(name), name), []).append(source)
     return found
 
 
@@ -205,7 +218,12 @@ def _exactness(value: str, source: Type, target: Type) -> str:
     return f"TRY_CAST({converted} AS {source}) = {value}"
 
 
+def _refusal(value: str, kind: Type, error: str) -> str:
+    return f"CAST(CASE WHEN {value} IS NOT NULL THEN {error} END AS {kind})"
+
+
 def _error(name: str, source: Source, other: Source) -> str:
     problem = f"the files' types of {name} cannot be combined without loss"
     advice = "read the files separately, cast the column, and use UNION ALL BY NAME"
-    return f"error({quote_text(f'{problem}: {advice}. It is {source.type} in {source.file}, and {other.type} in {other.file}')})"
+    found = f"It is {source.unit or source.type} in {source.file}, and {other.unit or other.type} in {other.file}"
+    return f"error({quote_text(f'{problem}: {advice}. {found}')})"

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
+from loggos.analytics.sql.column_names import check_spellings
 from loggos.analytics.sql.files import FILE
 from loggos.analytics.sql.partitions import Partition
 from loggos.analytics.sql.scans import Batches
@@ -73,6 +74,7 @@ class _TableReader(RecordReader):
     """A RecordReader whose blocks each hold one Arrow table. Arrow's faster parser gets the lines on which both agree."""
 
     detects_header = False
+    spelled: Sequence[str] = ()  # the header's names, before they are made distinct
     layout = Layout((), "", is_quoted=True, has_header=True, is_plain=False)
 
     def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
@@ -130,7 +132,8 @@ class _TableReader(RecordReader):
         return None
 
     def _name_unnamed_columns(self, names: list[str], body: Sequence[Row]) -> list[str]:
-        return _distinct(super()._name_unnamed_columns(names, body))
+        self.spelled = super()._name_unnamed_columns(names, body)
+        return _distinct(self.spelled)
 
 
 def _sparse_first_row(lines: Sequence[str]) -> Row | None:
@@ -170,6 +173,7 @@ class CsvRows:
         warn: Callable[[str], None],
     ) -> None:
         self.layouts: dict[str, Layout] = {}  # by path, without empty files
+        self._spelled: dict[str, Sequence[str]] = {}  # by path
         self._paths = paths
         self._read = read
         self._options = CsvOptions(delimiter, header=header is None or bool(header))
@@ -180,6 +184,7 @@ class CsvRows:
         if headerless := [path for path, part in self._parts.items() if not part.has_header]:
             warn(f"{headerless[0]} and the parts beside it are read without a header: pass header=false or true to read_csv")
         headers = {path: table.column_names for path in paths for table in islice(self._tables(path), 1)}
+        check_spellings(self._spelled)
         names: dict[str, str] = {}
         for name in chain.from_iterable(headers.values()):
             names.setdefault(name.lower(), name)
@@ -211,6 +216,7 @@ class CsvRows:
             if cells.num_columns:
                 is_plain = reader.layout.is_plain and table.num_columns == cells.num_columns
                 self.layouts[path] = reader.layout._replace(names=tuple(table.column_names), is_plain=is_plain)
+                self._spelled[path] = reader.spelled
                 yield table
 
     def batches(self, rows_min: int | None = None) -> Batches:

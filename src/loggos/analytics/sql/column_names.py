@@ -1,0 +1,37 @@
+"""The rules for matching the columns of several files by name, although SQL ignores the case of names."""
+
+from __future__ import annotations
+
+import string
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from loggos.client.errors import SqlError
+
+_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+def fold_case(name: str) -> str:
+    """Return the form in which DuckDB compares names. It ignores the case of ASCII letters only."""
+    return name.translate(_ASCII_LOWER)
+
+
+def check_spellings(names_by_file: Mapping[str, Iterable[str]]) -> None:
+    """Raise SqlError if a file has names such as `id` and `ID`, and another has them in another order, or only one of them.
+
+    Such columns are told apart by their order, so one would get the values of the other.
+    """
+    found = defaultdict[str, dict[tuple[str, ...], str]](dict)  # a file for each sequence of spellings, by lower-case name
+    for file, names in names_by_file.items():
+        spellings = defaultdict[str, list[str]](list)
+        for name in names:
+            spellings[name.lower()].append(name)
+        for lowered, sequence in spellings.items():
+            found[lowered].setdefault(tuple(sequence), file)
+    for files in found.values():
+        first, *others = sorted(files, key=lambda sequence: -len(set(sequence)))
+        if others and len(set(first)) > 1:
+            problem = f"{files[first]} has {' and '.join(first)}, but {files[others[0]]} has {' and '.join(others[0])}"
+            advice = "read the files separately, rename the columns, and use UNION ALL BY NAME"
+            raise SqlError(f"{problem}, and SQL ignores the case of names: {advice}")
