@@ -20,7 +20,7 @@ def fold_case(name: str) -> str:
 def check_spellings(names_by_file: Mapping[str, Iterable[str]]) -> None:
     """Raise SqlError if a file has names such as `id` and `ID`, and another has them in another order, or only one of them.
 
-    Such columns are told apart by their order, so one would get the values of the other.
+    Such columns are distinguished by their order, so one would get the values of the other.
     """
     found = defaultdict[str, dict[tuple[str, ...], str]](dict)  # a file for each sequence of spellings, by lower-case name
     for file, names in names_by_file.items():

@@ -76,7 +76,7 @@ class _Steps:
 
         The folders of WAL before the segment `since` are left out, and so are the files that were written after `until_ms`.
         """
-        keys = {}
+        keys: dict[str, int] = {}
         for path, status in self._files.listing(f"{source.path}/{folder}"):
             key = path.removeprefix(f"{source.path}/")
             if status["type"] == "DIRECTORY":
