@@ -4,6 +4,7 @@ import threading
 import time
 from contextlib import suppress
 
+import psutil
 import psycopg
 import pytest
 
@@ -79,3 +80,26 @@ def test_every_commit_that_was_reported_as_safe_returns(tmp_path, disasters):
         _, fleet = start(third, "--restore", store)
         with fleet.api:
             assert {number for (number,) in query(url_of(fleet), "SELECT number FROM orders")} == {-1, *returned}
+
+
+def test_a_commit_that_patroni_has_not_recorded_is_not_promised(tmp_path):
+    with machine_at(tmp_path / "only") as machine:
+        site, fleet = start(machine)
+        with fleet.api:
+            apply(fleet, tmp_path, SHOP + 'replicas = 1\nsettings.archive_timeout = "5s"\n')
+            url = url_of(fleet)
+            launcher = psutil.Process(fleet.ready("shop.db")[0]["pid"])
+        site.cli("backup", "schedule", tmp_path / "store", "--drill-every", "off")
+        wait_for(lambda: (loss := site.loss("shop.db")) and loss.lost_ms == 0, "the idle database is wholly safe", poll_s=1)
+        (patroni,) = [child for child in launcher.children() if "patroni" in child.cmdline()]
+        with psycopg.connect(url, autocommit=True) as connection:
+            patroni.suspend()
+            try:
+                connection.execute("CREATE TABLE orders ()")
+                committed_ms = time.time_ns() // 1_000_000
+                for _ in range(4):  # during which the monitor takes further samples
+                    loss = site.loss("shop.db")
+                    assert loss.lost_ms != 0 and loss.safe_ms < committed_ms
+            finally:
+                with suppress(psutil.NoSuchProcess):  # it was replaced
+                    patroni.resume()

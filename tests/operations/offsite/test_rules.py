@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from loggos.fleet.postgres.wal import SEGMENT_BYTES, key_of, replay_path
 from loggos.operations.backup.schedule import HOUR_MS, Failure
 from loggos.operations.backup.state_machine import BackupRow
-from loggos.operations.offsite.duty import StoreChecks, merged
+from loggos.operations.offsite.duty import StoreChecks, last_valid_ms, merged
 from loggos.operations.offsite.job import Report
 from loggos.operations.offsite.status import (
     STALL_MS,
@@ -173,3 +173,9 @@ def test_the_store_is_checked_at_first_after_trouble_and_once_in_a_while():
     for trouble in Report(error="refused"), Report(Progress(rival="b2"), key_id=b"key"):
         checks.end(trouble)
         assert checks.key_id is None and checks.begin(931)
+
+
+@pytest.mark.parametrize(("age_s", "is_running", "doubted_s"), [(0, True, 2), (5, True, 7), (600, True, 22), (600, False, 2)])
+def test_an_unchanged_position_proves_nothing_about_the_time_in_which_patroni_may_hang(age_s, is_running, doubted_s):
+    source = replace(SOURCE, recorded_ms=NOW_MS - 1_000 * age_s, is_running=is_running)
+    assert last_valid_ms(source, NOW_MS) == NOW_MS - 1_000 * doubted_s

@@ -19,6 +19,7 @@ from loggos.operations.backup.schedule import Result, Step
 from loggos.operations.backup.schedule_health import Destination
 from loggos.operations.backup.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
 from loggos.operations.backup.tail import is_interim
+from loggos.operations.offsite.positions import present_positions
 from loggos.operations.offsite.status import OFFSITE_LEVEL, Loss, Survey
 from loggos.operations.offsite.survey import all_losses, take_survey
 from loggos.operations.runtime.backup_results import record_drill, record_result
@@ -172,7 +173,11 @@ async def survey(call: AdminCall, arguments: Arguments) -> Survey:
 async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
     """Return what each database would lose in a disaster, for each schedule."""
     replica = call.node.member.replica
-    return all_losses(replica.registry, call.node.env.clock.wall_ms(), has_leader=bool(replica.leader)) if replica else []
+    if replica is None:
+        return []
+    clock = call.node.env.clock
+    positions = await present_positions(call.node.config, replica.registry, clock.wall_ms())
+    return all_losses(replica.registry, clock.wall_ms(), has_leader=bool(replica.leader), positions=positions)
 
 
 async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Destination]:

@@ -11,10 +11,9 @@ from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.keeper import TAG, socket_folder
 from loggos.fleet.postgres.names import API_USER, KEEPER, REPLICATOR, SUPERUSER, archive_bucket, member_name
-from loggos.fleet.postgres.rules import SHARED_SETTINGS
+from loggos.fleet.postgres.rules import LEADER_TTL_S, SHARED_SETTINGS
 from loggos.fleet.postgres.statements import with_library
 
-TTL_S: Final = 20  # the least that Patroni accepts
 LOOP_S: Final = 1  # after a promotion, commits wait until the other standby's next loop
 
 
@@ -60,7 +59,7 @@ def shared_configuration(instance: Instance, before: Mapping[str, Any]) -> dict[
     """Return Patroni's dynamic configuration, which replaces `before` in ZooKeeper."""
     settings = tunable_settings(instance)
     return {
-        "ttl": TTL_S,
+        "ttl": LEADER_TTL_S,
         "loop_wait": LOOP_S,
         "retry_timeout": 5,
         "failsafe_mode": True,

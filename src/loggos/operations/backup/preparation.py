@@ -16,6 +16,7 @@ from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state.commands import FLEET
 
 if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
     from loggos.fleet.state.tables import FleetTables
     from loggos.node.config import NodeConfig
     from loggos.node.state_machine_registry import StateMachineRegistry
@@ -48,15 +49,20 @@ async def prepare(config: NodeConfig, registry: StateMachineRegistry) -> dict[st
     return {step.name: warning for step, warning in zip(steps, warnings, strict=True) if warning}
 
 
-def _call(config: NodeConfig, step: Preparation) -> str:
+def node_fleet_client(config: NodeConfig) -> FleetClient:
+    """Return a client of the fleet's API that acts in this node's name."""
     from loggos.client.fleet.api import FleetClient
     from loggos.security.profile import node_profile
     from loggos.security.secrets_directory import SecretsDirectory
 
     address = config.seen_locally(config.client_address)
     secrets = config.security.secrets
+    return FleetClient(address, node_profile(SecretsDirectory(secrets), [address], ()) if secrets else None)
+
+
+def _call(config: NodeConfig, step: Preparation) -> str:
     try:
-        with FleetClient(address, node_profile(SecretsDirectory(secrets), [address], ()) if secrets else None) as fleet:
+        with node_fleet_client(config) as fleet:
             fleet.call(step.route, timeout_s=step.timeout_s, name=step.name)
     except LoggosError as error:
         return f"the backup {step.loss}: {error}"

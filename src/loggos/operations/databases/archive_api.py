@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
@@ -14,11 +15,12 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError, LoggosError, NotReadyError
 from loggos.fleet.agent.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
-from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, STATUS_ZNODE, ArchiveStatus, utc_text
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, POSITION_S, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.postgres.archive import Contents
 from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.postgres.server import wal_position
 from loggos.fleet.postgres.wal import reaches
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.specs.workloads import WorkloadSpec, scoped
@@ -94,6 +96,7 @@ class ArchiveApi:
         self.routes: Routes = {
             "db.archive": Route(FleetRight.VIEW, Named, lambda _, named: self.status(named.name)),
             "db.flush": Route(FleetRight.SUBMIT, Named, lambda _, named: self._complete(named.name)),
+            "db.position": Route(FleetRight.VIEW, Named, lambda _, named: self._position(named.name)),
             "db.plan_restore": Route(FleetRight.SUBMIT, Restoring, self._plan_restore),
             "db.delete_archive": Route(FleetRight.SUBMIT, Named, self._delete),
         }
@@ -134,6 +137,16 @@ class ArchiveApi:
         """Return what a database has last published about its archive. Raises ApiError."""
         data = await published(self._agent, self.database(name).name, STATUS_ZNODE)
         return msgspec.json.decode(data or b"{}", type=ArchiveStatus)
+
+    async def _position(self, name: str) -> int:
+        """Return the LSN up to which a database's primary has written at this moment, or 0 if no primary responds."""
+        self.database(name)
+        for task in self._agent.machine.open_tasks_of(name):
+            if task.is_primary and self._agent.machine.is_visible(task):
+                with suppress(LoggosError, OSError):
+                    server = await self._databases.server(task)
+                    return wal_position(await asyncio.to_thread(server.api, "/primary", timeout_s=POSITION_S)) or 0
+        return 0
 
     async def flush(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
         """Return once a recovery would have every commit that was acknowledged before the call. Raises ApiError."""

@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.fleet.postgres.rules import LEADER_TTL_S
 from loggos.operations.backup.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext, Setting
 from loggos.operations.offsite.job import Job, JobProcess, Report
-from loggos.operations.offsite.status import OFFSITE, Progress, Survey, Task, due_tasks, safe_ms
+from loggos.operations.offsite.status import OFFSITE, Progress, Source, Survey, Task, due_tasks, safe_ms
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +34,7 @@ _DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}
 _SHIP_PATIENCE_S: Final = 300.0
 _SAMPLES_MAX: Final = 1_200  # an hour of a busy database
 _LSN_AGE_MS: Final = 2_000  # Patroni records the primary's position once a second
+_LEADER_LOCK_MS: Final = 1_000 * LEADER_TTL_S
 _IDLE_RECORD_MS: Final = 30_000  # between two records that an idle database is still safe
 _CHECK_STORE_S: Final = 300.0  # between two listings of the store, which providers charge for
 _NOT_DONE: Final = (AdminError, ConnectError, OutcomeUnknown)
@@ -66,12 +68,22 @@ def run(context: DutyContext) -> None:
             worker.stop()
 
 
+def last_valid_ms(source: Source, now_ms: int) -> int:
+    """Return the last time at which a primary is known to have been at `source.lsn`.
+
+    A record that does not change shows either an idle primary or a Patroni that hangs, until its leader lock expires.
+    """
+    if not source.is_running:
+        return now_ms - _LSN_AGE_MS
+    return max(source.recorded_ms, now_ms - _LEADER_LOCK_MS) - _LSN_AGE_MS
+
+
 def _add_samples(samples: dict[int, dict[int, int]], survey: Survey, now_ms: int) -> None:
     for folder in samples.keys() - {source.folder for source in survey.sources}:
         del samples[folder]
     for source in survey.sources:
         seen = samples.setdefault(source.folder, {})
-        seen[source.lsn] = now_ms - _LSN_AGE_MS
+        seen[source.lsn] = last_valid_ms(source, now_ms)
         if len(seen) > _SAMPLES_MAX:
             del seen[next(iter(seen))]
 

@@ -44,6 +44,9 @@ class Source(msgspec.Struct, frozen=True):
     wal_files: int = 0
     base_bytes: int = 0
     lsn: int = 0  # of the primary, or 0 if unknown
+    recorded_lsn: int = 0  # as Patroni has last recorded it. `lsn` is lower if the records in between are no commits
+    recorded_ms: int = 0  # when it did so
+    is_running: bool = False
 
     @property
     def generation(self) -> int:

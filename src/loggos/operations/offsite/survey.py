@@ -78,7 +78,9 @@ def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner:
     recorded = _znodes(registry).get(f"{scope}/status".encode())  # Patroni writes it only when it changes.
     age_ms = now_ms - recorded.mtime if recorded else 0
     lsn = primary_position(lambda name: _znode(registry, f"{scope}/{name}"), newest, is_stopped=is_stopped, age_ms=age_ms)
-    return Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
+    source = Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
+    recorded_lsn = _number(_znode(registry, f"{scope}/status"), "optime")
+    return replace(source, recorded_lsn=recorded_lsn, recorded_ms=now_ms - age_ms, is_running=not is_stopped)
 
 
 def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool, age_ms: int) -> int:
@@ -130,11 +132,18 @@ def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]
         yield progress if progress.schedule_ms == schedule.created_ms else Progress(), schedule.location
 
 
-def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool) -> list[Loss]:
-    """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded."""
+def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool, positions: Mapping[str, int] = {}) -> list[Loss]:
+    """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded.
+
+    `positions` has the answers of the primaries that were asked for their LSN just before, with 0 for those that gave none.
+    """
     survey = take_survey(registry, now_ms)
-    if not has_leader:
-        survey = replace(survey, sources=[replace(source, lsn=0) for source in survey.sources])
+    sources = []
+    for source in survey.sources:
+        position = positions.get(source.database)
+        is_recorded = position is None or 0 < position <= source.recorded_lsn
+        sources.append(source if has_leader and is_recorded else replace(source, lsn=0))
+    survey = replace(survey, sources=sources)
     return [loss for each in _progresses(registry) for loss in status.losses(survey, *each, now_ms)]
 
 
