@@ -154,9 +154,13 @@ def test_a_broker_without_its_compression_library_is_named_by_the_commands(tmp_p
         loggos("topic", "create", "events", "--partitions=1").check_returncode()
         producer = Producer({"bootstrap.servers": cluster.kafka, "compression.type": "lz4", "linger.ms": 60_000})
         start_s = int(time.time()) - 60
+        # Without the topic's metadata, the flush could send the records one by one, and a lookup would decode none of them.
+        producer.produce("events", b"first", timestamp=(start_s - 1) * 1000)
+        assert producer.flush(DEADLINE_S) == 0
         for second in range(10):
             producer.produce("events", b"x" * 300, timestamp=(start_s + second) * 1000)
         assert producer.flush(DEADLINE_S) == 0
+        del producer
         middle = datetime.fromtimestamp(start_s + 5, UTC).isoformat()
         reset = loggos("group", "reset", "billing", "--topic", "events", "--to", middle)
         assert reset.returncode != 0 and "loggos[streams]" in reset.stderr
