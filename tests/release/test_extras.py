@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 import venv
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -15,10 +16,10 @@ import uv
 from confluent_kafka import Producer
 
 from loggos.base.extras import EXTRAS, failed_import, missing_extra
-from loggos.testing import start_cluster
+from loggos.testing.cluster import Cluster, Server
 from loggos.ui.formatting import prose
 from tests.chaos.releases import ROOT
-from tests.cli.kit import DEADLINE_S, environment, variables
+from tests.cli.kit import DEADLINE_S, environment
 from tests.fleet.code.projects import write_wheel
 from tests.release.public_api import documented
 from tests.reserved_ports import free_ports
@@ -146,7 +147,8 @@ def test_a_url_names_the_extra_of_its_scheme(tmp_path, line):
 
 @pytest.mark.process
 def test_a_broker_without_its_compression_library_is_named_by_the_commands(tmp_path):
-    with variables(PYTHONPATH=hiding(tmp_path, "cramjam")), start_cluster(1, kafka=True) as cluster:
+    server = Server(PYTHONPATH=hiding(tmp_path, "cramjam"))  # The shared fork server keeps the environment of its start.
+    with closing(server), Cluster(server, 1, kafka=True) as cluster:
 
         def loggos(*words):
             return run(sys.executable, "-m", "loggos", *words, "--cluster", cluster.hosts)
@@ -154,9 +156,6 @@ def test_a_broker_without_its_compression_library_is_named_by_the_commands(tmp_p
         loggos("topic", "create", "events", "--partitions=1").check_returncode()
         producer = Producer({"bootstrap.servers": cluster.kafka, "compression.type": "lz4", "linger.ms": 60_000})
         start_s = int(time.time()) - 60
-        # Without the topic's metadata, the flush could send the records one by one, and a lookup would decode none of them.
-        producer.produce("events", b"first", timestamp=(start_s - 1) * 1000)
-        assert producer.flush(DEADLINE_S) == 0
         for second in range(10):
             producer.produce("events", b"x" * 300, timestamp=(start_s + second) * 1000)
         assert producer.flush(DEADLINE_S) == 0

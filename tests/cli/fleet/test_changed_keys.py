@@ -9,6 +9,8 @@ from loggos.fleet.fleet_file.keys import COMMON_KEYS, SERVICE_KEYS, SHARED_KEYS,
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 
+pytestmark = pytest.mark.slow
+
 DATABASES = """
 [application]
 name = "shop"
