@@ -3,13 +3,9 @@
 import asyncio
 import json
 
-import pytest
-
 from loggos.security.grants import Operation
 from tests.files.s3.kit import s3_story
 from tests.files.webhdfs.secured_play import allow, deny, secured_story
-
-pytestmark = pytest.mark.slow
 
 
 @s3_story()
