@@ -20,7 +20,7 @@ CORES = os.cpu_count() or 1
 # The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
 JOBS = {
     "slow": {
-        "slow-platform": ("fleet/", "cli/fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
+        "slow-platform": ("fleet/", "cli/fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "guest/"),
         "slow-services": ("",),
     },
     "full": {
