@@ -35,7 +35,7 @@ from loggos.planner.types import Series
 
 _LENGTH: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)", re.ASCII)
 _STEP_TOLERANCE: Final = 0.15  # February is 10 % shorter than most months
-_LONGER_RUN_MIN: Final = 10  # so many equal longer steps in a row are a coarser period, not gaps
+_LONGER_RUN_MIN: Final = 10  # a run of this many equal longer steps is a coarser period, not gaps
 _AVERAGED_S_MAX: Final = 3_600.0  # a mean over a longer period hides the daily peak
 
 

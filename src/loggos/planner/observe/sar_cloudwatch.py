@@ -137,7 +137,9 @@ def read_cloudwatch(path: Path) -> Observation:
     results = answer.MetricDataResults or []
     for result in results:
         is_label_shared = any(other.Label == result.Label and other.Id != result.Id for other in results)
-        key = SeriesKey(result.Label or result.Id, "", (("id", result.Id),) if result.Label and is_label_shared else ())
+        needs_id = bool(result.Label) and is_label_shared
+        labels = (("id", result.Id),) if needs_id else ()
+        key = SeriesKey(result.Label or result.Id, "", labels)
         _add_points(builder, key, zip(result.Timestamps, result.Values, strict=False), source, finding_log)
     points = [point for point in answer.Datapoints or () if "Timestamp" in point]
     for name in sorted({name for point in points for name in point if name not in ("Timestamp", "Unit")}):
