@@ -18,6 +18,8 @@ BUCKETS_PER_DOUBLING: Final = 8  # latency buckets are 9 % wide, which is fine e
 UNANSWERED_S: Final = 5.0  # without the head of a response, after which a request counts as unanswered
 ABANDONED_S: Final = 1.0  # the same, if its client leaves
 HANGING_S: Final = 90.0  # without the head of a response; longer than the default `request_timeout`, which ends it as an error
+DELAYED_S: Final = 0.1  # in a proxy's queue, from which a request counts as delayed; finding a limit causes shorter waits
+NO_CONCURRENCY_LIMIT: Final = -1  # as a service's `concurrency`
 NAMED_STATUSES: Final = range(500, 512)  # the registered 5xx codes, which are counted one by one
 SHIFTED_MAX: Final = 4_000  # requests in one report; those of a node must fit into a message between agents
 PROBE_FIELD: Final = "loggos-probe"  # a request with this field is no visitor's, and a proxy counts it nowhere
@@ -103,6 +105,8 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     is_sticky: bool = False
     rate: RequestRate | None = None
     redirects: tuple[tuple[str, str], ...] = ()  # host names, each with the one to which it leads
+    concurrency: int = 0  # the requests that one proxy sends to a replica at once, or NO_CONCURRENCY_LIMIT
+    streams_responses: bool = False
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -125,12 +129,14 @@ class Outcomes(msgspec.Struct, frozen=True, omit_defaults=True):
     """Cumulative counts of one replica's requests, including those that were then retried on another.
 
     A request that ends after it was counted as `unanswered` is counted again. `waiting_ms` is the longest present wait.
+    Neither includes time in the proxy's queue. `is_full` says that requests are waiting there, and the replica can take none.
     """
 
     succeeded: Count = 0
     failed: Count = 0
     unanswered: Count = 0
     waiting_ms: Count = 0
+    is_full: bool = False
 
 
 class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -151,6 +157,11 @@ class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):
     - `is_timed`: whether the proxy knows a latency by which it counts `slow`.
     - `shifted`: the age in µs, latency in µs and success of each request that has ended at a `Shift`'s replica since the last
       call, or None without a shift. Sums and differences leave it out.
+    - `has_queue`: whether the proxy limits the service's concurrency. Only then do the following counts mean anything.
+    - `arrived`: the requests that have begun, whether or not they have finished.
+    - `refused`: the errors that got 503 from the proxy's queue.
+    - `delayed`: the requests that have left the queue, in whatever way, after at least DELAYED_S.
+    - `queued_us`: the integral of the queue's length over time, which is the sum of all waits. It is a part of `busy_us`.
     """
 
     requests: Count = 0
@@ -166,6 +177,11 @@ class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):
     hanging: Count = 0
     is_timed: bool = False
     shifted: Annotated[list[tuple[Count, Count, bool]], msgspec.Meta(max_length=SHIFTED_MAX)] | None = None
+    has_queue: bool = False
+    arrived: Count = 0
+    refused: Count = 0
+    delayed: Count = 0
+    queued_us: Count = 0
 
     def plus(self, other: Traffic) -> Traffic:
         """Return the sum of both counts, of which `other` is the later."""
@@ -180,6 +196,11 @@ class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):
             left=self.left + other.left,
             hanging=self.hanging + other.hanging,
             is_timed=other.is_timed,
+            has_queue=other.has_queue,
+            arrived=self.arrived + other.arrived,
+            refused=self.refused + other.refused,
+            delayed=self.delayed + other.delayed,
+            queued_us=self.queued_us + other.queued_us,
         )
 
     def since(self, earlier: Traffic) -> Traffic:
@@ -195,6 +216,11 @@ class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):
             left=max(self.left - earlier.left, 0),
             hanging=max(self.hanging - earlier.hanging, 0),
             is_timed=self.is_timed,
+            has_queue=self.has_queue,
+            arrived=max(self.arrived - earlier.arrived, 0),
+            refused=max(self.refused - earlier.refused, 0),
+            delayed=max(self.delayed - earlier.delayed, 0),
+            queued_us=max(self.queued_us - earlier.queued_us, 0),
         )
 
     def quantile_s(self, share: float) -> float | None:

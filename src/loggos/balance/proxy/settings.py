@@ -48,7 +48,9 @@ class Settings:
     tick_s: float = 0.25
     trusted: Networks = ()  # of the balancers whose forwarding fields are believed
     body_bytes_max: int = 0  # of a request to a service without a limit of its own, or 0 for none
+    concurrency: int = 0  # as in a service's listing, for the services that set none
     buffers_uploads: bool = True
+    buffers_responses: bool = True
     compresses: bool = True
     spool_bytes_max: int = 1 << 30  # of disk for all buffered uploads
     asset_bytes_max: int = 512 << 20  # of disk for the copies of all services' assets
