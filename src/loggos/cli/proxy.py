@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import typer
 
 from loggos.base.addresses import split_address
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, InputError
 from loggos.base.task_identity import PROFILE_FILE, own_task
 from loggos.cli.connection import fleet_client
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
@@ -45,6 +45,8 @@ _BODY_HELP: Final = "The largest request body, such as 100MiB. [default: no limi
 _HEAD_HELP: Final = "Time for a TLS handshake and a request's headers."
 _IDLE_HELP: Final = "How long a connection may stay open between requests."
 _DISK_HELP: Final = "The space in $TMPDIR for buffered uploads."
+_CONCURRENCY_HELP: Final = "Requests that a replica gets at once, unless its service sets a limit: a number, auto or off."
+_RESPONSES_HELP: Final = "Buffer responses, so that a slow client does not occupy a replica."
 _ZONE_HELP: Final = "Prefer the fleet's replicas in this zone, named as in `loggos status`."
 _LOG_HELP: Final = "Print a line for each request. With --json, the lines go to standard error."
 _TRUSTED_OPTION: Final = typer.Option(envvar="LOGGOS_PROXY_TRUSTED", metavar="NETWORK", help=_TRUSTED_HELP)
@@ -67,6 +69,8 @@ def proxy(
     idle_timeout: Annotated[float, _TIMEOUT.option(envvar="LOGGOS_PROXY_IDLE_TIMEOUT", help=_IDLE_HELP)] = as_typed("75s"),
     max_body: Annotated[int | None, _BODY_BYTES.option(help=_BODY_HELP)] = None,
     buffer_uploads: Annotated[bool, typer.Option(help="Receive a request's whole body before forwarding it.")] = True,
+    buffer_responses: Annotated[bool, typer.Option(help=_RESPONSES_HELP)] = True,
+    concurrency: Annotated[str, typer.Option(metavar="LIMIT", help=_CONCURRENCY_HELP)] = "auto",
     compress: Annotated[bool, typer.Option(help="Compress responses that are text, with zstd or gzip.")] = True,
     upload_disk: Annotated[int, MEBIBYTES.option(envvar="LOGGOS_PROXY_UPLOAD_DISK", help=_DISK_HELP)] = as_typed("1GiB"),
     access_log: Annotated[bool, typer.Option(envvar="LOGGOS_PROXY_ACCESS_LOG", help=_LOG_HELP)] = True,
@@ -98,7 +102,9 @@ def proxy(
         idle_s=idle_timeout,
         trusted=EVERYONE if trust_forwarded else tuple(map(parse_network, trusted_proxy or ())),
         body_bytes_max=max_body or 0,
+        concurrency=_concurrency_limit(concurrency),
         buffers_uploads=buffer_uploads,
+        buffers_responses=buffer_responses,
         compresses=compress,
         spool_bytes_max=upload_disk << 20,
         access_log=(_STDERR if as_json else _STDOUT) if access_log else None,
@@ -133,6 +139,15 @@ def fixed_services(routes: list[str], policy: str) -> list[ServiceListing]:
         replicas = tuple(Replica(_checked_address(address.strip().lower())) for address in addresses.split(","))
         services[host] = ServiceListing(host, replicas, (host,), policy)
     return list(services.values())
+
+
+def _concurrency_limit(text: str) -> int:
+    from loggos.fleet.fleet_file.concurrency import parse_concurrency
+
+    try:
+        return parse_concurrency(int(text) if text.isdecimal() else text)
+    except (InputError, ValueError) as error:
+        raise typer.BadParameter(str(error), param_hint="--concurrency") from None
 
 
 def _checked_address(address: str) -> str:

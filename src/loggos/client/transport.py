@@ -151,7 +151,7 @@ def send(
     connection: HTTPConnection, path: str, body: bytes | None, authorization: str, timeout_s: float, keep_s: float = 0.0
 ) -> http.client.HTTPResponse:
     """POST the JSON `body` to `path`, or GET it, and return the unread response. Raises OSError or HTTPException."""
-    headers = {"Content-Type": "application/json", "Accept": "*/*; level=7"}  # see fleet/api/older_clients.py
+    headers = {"Content-Type": "application/json", "Accept": "*/*; level=8"}  # see fleet/api/older_clients.py
     if authorization:
         headers["Authorization"] = authorization
     if keep_s:

@@ -187,6 +187,13 @@ async def test_a_watcher_that_vanishes_or_leaves_holds_no_drain(agent):
 
 
 @with_agent
+async def test_a_listing_has_the_settings_for_overloads(agent):
+    agent.world.apply(service(count=2, routes=("shop",), concurrency=4, streams_responses=True), ticks=1)
+    (listed,) = (await agent.watch(service="api")).services
+    assert (listed.concurrency, listed.streams_responses) == (4, True)
+
+
+@with_agent
 async def test_the_replicas_of_a_silent_node_stay_listed(agent):
     agent.world.silence(2)
     replicas = (await agent.watch()).services[0].replicas

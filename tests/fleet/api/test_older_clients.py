@@ -24,3 +24,12 @@ def test_only_a_client_of_level_7_gets_objectives(accept, is_known):
     for route, result in ("fleet.show", {"spec": spec}), ("plan.inputs", inputs):
         sent = msgspec.json.encode(for_older_client(route, result, accept))
         assert (b"objective" in sent, b'"signal":3' in sent) == (is_known, is_known)
+
+
+@pytest.mark.parametrize(("accept", "is_known"), [("", False), ("*/*", False), ("*/*; level=7", False), ("*/*; level=8", True)])
+def test_only_a_client_of_level_8_gets_the_settings_for_overloads(accept, is_known):
+    spec = replace(service(), concurrency=4, streams_responses=True)
+    inputs = {"tables": {"revisions": [Revision("web", 1, spec)]}, "specs": [spec]}
+    for route, result in ("fleet.show", {"spec": spec}), ("plan.inputs", inputs):
+        sent = msgspec.json.encode(for_older_client(route, result, accept))
+        assert (b"concurrency" in sent, b"streams_responses" in sent) == (is_known, is_known)

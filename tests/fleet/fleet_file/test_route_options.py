@@ -1,4 +1,4 @@
-"""The keys compress, sticky, rate_limit, rate_burst and redirect_from."""
+"""The keys compress, sticky, rate_limit, rate_burst, redirect_from, concurrency and buffer_responses."""
 
 from pathlib import Path
 
@@ -25,28 +25,39 @@ def read(text, route="a.org", choice=None):
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "words", "level"),
     [
-        ("compress = false", "off"),
-        ("sticky = true", "yes"),
-        ('rate_limit = "20/s"', "20/s for each client, in bursts of up to 200"),
-        ('rate_limit = "5/minute"', "5/min for each client, in bursts of up to 5"),
-        ('rate_limit = "1000/h"\nrate_burst = 7', "1,000/h for each client, in bursts of up to 7"),
-        ('redirect_from = ["WWW.a.org.", "b.org"]', "www.a.org, b.org to a.org"),
+        ("compress = false", "off", 7),
+        ("sticky = true", "yes", 7),
+        ('rate_limit = "20/s"', "20/s for each client, in bursts of up to 200", 7),
+        ('rate_limit = "5/minute"', "5/min for each client, in bursts of up to 5", 7),
+        ('rate_limit = "1000/h"\nrate_burst = 7', "1,000/h for each client, in bursts of up to 7", 7),
+        ('redirect_from = ["WWW.a.org.", "b.org"]', "www.a.org, b.org to a.org", 7),
+        ("concurrency = 1", "1 at once from each proxy to each replica", 8),
+        ("concurrency = false", "no limit", 8),
+        ('concurrency = "off"', "no limit", 8),
+        ("buffer_responses = false", "not buffered", 8),
     ],
 )
-def test_an_option_is_in_the_plan_and_the_export_and_needs_level_7_and_an_http_route(text, words):
+def test_an_option_is_in_the_plan_and_the_export_and_needs_its_level_and_an_http_route(text, words, level):
     file, key = read(text), text.split()[0]
     assert [each.after for each in differences(*read("").specs, *file.specs)] == [words]
-    assert needed_level(*file.specs) == (7, key)
+    assert needed_level(*file.specs) == (level, key)
     assert f"{key} is not exported" in str(not_exported(file))
     with pytest.raises(InputError, match=f"{key}.*no HTTP route"):
         read(text, "tcp:5000")
 
 
+def test_the_defaults_of_level_8_are_not_stored():
+    (spec,) = read('concurrency = "auto"\nbuffer_responses = true').specs
+    assert spec == read("").specs[0] and needed_level(spec)[0] < 7
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
+        *((f"concurrency = {value}", "not a concurrency limit") for value in ("0", "-1", "1.0", "true", "[]", "1_000_001")),
+        ('concurrency = "4"', "without quotes"),
         ("rate_limit = 5", "is not a rate"),
         ('rate_limit = "0/s"', "between 1 and"),
         ("rate_burst = 5", "has no rate limit"),
@@ -62,7 +73,9 @@ def test_a_mistake_is_named(text, message):
         read(text)
 
 
-@pytest.mark.parametrize("fields", [{"rate": Rate(0, 1, 1)}, {"rate": Rate(1, 0, 1)}, {"redirected": ("b.org\r\n",)}])
+@pytest.mark.parametrize(
+    "fields", [{"rate": Rate(0, 1, 1)}, {"rate": Rate(1, 0, 1)}, {"redirected": ("b.org\r\n",)}, {"concurrency": -2}]
+)
 def test_the_state_machine_checks_the_options_too(fields):
     (spec,) = read("").specs
     assert not spec_problem(spec) and spec_problem(replace(spec, **fields))
@@ -73,6 +86,14 @@ def test_a_proxy_that_would_ignore_the_options_is_named():
     nodes = {1: replace(older, knows_route_options=True), 2: older}
     (warning,) = ignored_options(read("sticky = true").specs, nodes)
     assert "node 2" in warning and not list(ignored_options(read("").specs, nodes))
+
+
+def test_a_proxy_without_a_queue_is_named_only_for_a_setting_that_it_would_not_follow():
+    older = NodeFacts((), (1, 2), False, False, knows_route_options=True)
+    nodes = {1: replace(older, knows_overload_options=True), 2: older}
+    (warning,) = ignored_options(read("concurrency = 4").specs, nodes)
+    assert "node 2" in warning and "ignores concurrency" in warning
+    assert not list(ignored_options(read('concurrency = "off"\nbuffer_responses = false').specs, nodes))
 
 
 def test_an_environment_has_only_its_own_redirects_and_a_preview_none():

@@ -313,6 +313,8 @@ class Endpoints:
             is_sticky=spec.is_sticky,
             rate=RequestRate(spec.rate.requests, spec.rate.period_s, spec.rate.burst) if spec.rate else None,
             redirects=() if workload.is_stopped else tuple((host, redirect_target(spec)) for host in spec.redirected),
+            concurrency=spec.concurrency,
+            streams_responses=spec.streams_responses,
         )
 
     # --- drains -----------------------------------------------------------------------------------------------------------------

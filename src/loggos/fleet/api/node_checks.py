@@ -47,6 +47,7 @@ class NodeFacts(msgspec.Struct, frozen=True):
     has_older_proxy: bool
     knows_route_options: bool = False
     has_encrypting_ports: bool = False
+    knows_overload_options: bool = False
 
 
 class NodeChecks:
@@ -58,11 +59,13 @@ class NodeChecks:
         runner: RunnerClient,
         has_older_proxy: Callable[[], bool],
         knows_route_options: Callable[[], bool],
+        knows_overload_options: Callable[[], bool],
     ) -> None:
         self._agent = agent
         self._runner = runner
         self._has_older_proxy = has_older_proxy
         self._knows_route_options = knows_route_options
+        self._knows_overload_options = knows_overload_options
         agent.answer(FACTS, bool, self._facts)
 
     def guarded(self, routes: Routes) -> Routes:
@@ -83,6 +86,7 @@ class NodeChecks:
             has_older_proxy=self._has_older_proxy(),
             knows_route_options=self._knows_route_options(),
             has_encrypting_ports=ENCRYPTING_PORTS in await self._runner.features(),
+            knows_overload_options=self._knows_overload_options(),
         )
 
     async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Submission:
@@ -149,6 +153,9 @@ def ignored_options(specs: Sequence[WorkloadSpec], nodes: Mapping[int, NodeFacts
         if not facts.knows_route_options and any(spec.is_sticky or spec.rate or spec.redirected for spec in specs):
             effect = "it ignores sticky, rate_limit and redirect_from"
             yield f"the proxy of node {node} was started before Loggos 0.23.0, so {effect}: {_PROXY_ADVICE}"
+        if not facts.knows_overload_options and any(spec.concurrency > 0 for spec in specs):
+            effect = "it has no queue, and ignores concurrency"
+            yield f"the proxy of node {node} was started before Loggos 0.24.0, so {effect}: {_PROXY_ADVICE}"
 
 
 def _warnings(specs: Sequence[WorkloadSpec], runner: str, proxy: str) -> Iterator[str]:

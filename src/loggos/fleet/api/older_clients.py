@@ -6,14 +6,17 @@ none. Views need nothing, since every release ignores their unknown fields.
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 import msgspec
 
 from loggos.fleet.fleet_file.levels import LATER_FIELDS
-from loggos.fleet.specs.levels import LEVEL_5_FIELDS
+from loggos.fleet.specs.levels import CAPACITY_LEVEL, LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.specs.workloads import Signal
 
+_NAMED_LEVEL: Final = re.compile(r"level=([0-9]{1,9})")
+_UNDERSTANDS_ALL: Final = max(LATER_FIELDS.values())  # the level from which a client knows every field
 # By route, the key of the result that has such records.
 _RECORDS: Final = {"fleet.show": "spec", "fleet.node": "offer", "plan.inputs": "tables"}
 _LATER_ROW_FIELDS: Final = {"revisions": "commit"}  # that level 6 lacks, by the key that holds the rows
@@ -31,31 +34,35 @@ _KNOWN_FIELDS: Final = {  # by the key that holds the record
 
 def for_older_client(route: str, result: object, accept: str = "") -> object:
     """Return a route's result without what a client with this Accept header would fail on."""
-    if (key := _RECORDS.get(route)) is None or "level=" in accept:
+    key = _RECORDS.get(route)
+    named = _NAMED_LEVEL.search(accept)
+    level = int(named[1]) if named else SPEC_LEVEL
+    if key is None or level >= _UNDERSTANDS_ALL:
         return result
-    values = _at_level_6("", msgspec.to_builtins(result))
+    values = _at_level(level, "", msgspec.to_builtins(result))
     return values if accept else values | {key: _pruned(key, values[key])}
 
 
-def _at_level_6(holder: str, value: Any) -> Any:
+def _at_level(level: int, holder: str, value: Any) -> Any:
     if isinstance(value, list | tuple):
-        return [_at_level_6(holder, item) for item in value]
+        return [_at_level(level, holder, item) for item in value]
     if not isinstance(value, dict):
         return value
     if holder not in ("spec", "specs"):
-        later = _LATER_ROW_FIELDS.get(holder, "").split()
-        return {field: _at_level_6(field, inner) for field, inner in value.items() if field not in later}
-    spec = _without_later_fields("", value)
-    if (autoscale := spec.get("autoscale")) and autoscale["signal"] == Signal.OBJECTIVE:
+        later = _LATER_ROW_FIELDS.get(holder, "").split() if level <= SPEC_LEVEL else []
+        return {field: _at_level(level, field, inner) for field, inner in value.items() if field not in later}
+    spec = _without_later_fields(level, "", value)
+    autoscale = spec.get("autoscale")
+    if level < CAPACITY_LEVEL and autoscale and autoscale["signal"] == Signal.OBJECTIVE:
         spec["autoscale"] = autoscale | {"signal": Signal.REQUESTS.value}  # the nearest that such a client knows
     return spec
 
 
-def _without_later_fields(prefix: str, value: Any) -> Any:
+def _without_later_fields(level: int, prefix: str, value: Any) -> Any:
     if isinstance(value, dict):
-        known = [field for field in value if prefix + field not in LATER_FIELDS]
-        return {field: _without_later_fields(f"{prefix}{field}.", value[field]) for field in known}
-    return [_without_later_fields(prefix, item) for item in value] if isinstance(value, list | tuple) else value
+        known = [field for field in value if LATER_FIELDS.get(prefix + field, 0) <= level]
+        return {field: _without_later_fields(level, f"{prefix}{field}.", value[field]) for field in known}
+    return [_without_later_fields(level, prefix, item) for item in value] if isinstance(value, list | tuple) else value
 
 
 def _pruned(holder: str, value: Any) -> Any:

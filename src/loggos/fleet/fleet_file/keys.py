@@ -12,6 +12,7 @@ from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
 from loggos.fleet.fleet_file.assets import assets_words, read_assets
 from loggos.fleet.fleet_file.autoscale import autoscale_words, read_autoscale
+from loggos.fleet.fleet_file.concurrency import concurrency_words, parse_concurrency
 from loggos.fleet.fleet_file.environment import read_environment, read_secrets
 from loggos.fleet.fleet_file.key import Heir, Key, key_table, pick, seconds
 from loggos.fleet.fleet_file.logs import retention_words
@@ -34,7 +35,7 @@ from loggos.fleet.rules.buckets import bucket_problem, bucket_url_problem, publi
 from loggos.fleet.rules.trials import NO_TRIAL_MS
 from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.specs.goal import goal_of
-from loggos.fleet.specs.levels import CAPACITY_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
+from loggos.fleet.specs.levels import CAPACITY_LEVEL, OVERLOAD_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.uses import own_variables
 from loggos.fleet.specs.workloads import READY_TCP, Kind, Signal, WorkloadSpec
@@ -249,6 +250,10 @@ SERVICE_KEYS: Final = key_table(
     Key("request_timeout", "silence_ms", values.parse_timeout, shown="request timeout", export=_IN_INGRESS),
     Key("buffer_uploads", "streams_uploads", lambda value: not parse_flag(value), shown={"uploads": "not buffered"},
         export=_IN_INGRESS),
+    Key("buffer_responses", "streams_responses", lambda value: not parse_flag(value), level=OVERLOAD_LEVEL,
+        shown={"responses": "not buffered"}, after="uploads", export=_IN_INGRESS),
+    Key("concurrency", "concurrency", parse_concurrency, level=OVERLOAD_LEVEL, shown={"concurrency": concurrency_words},
+        after="routes", export=_IN_INGRESS),
     Key("compress", "is_uncompressed", lambda value: not parse_flag(value), level=RELEASES_LEVEL, shown={"compression": "off"},
         after="uploads", export=_IN_INGRESS),
     Key("sticky", "is_sticky", parse_flag, level=RELEASES_LEVEL, shown="sticky sessions", after="routes",

@@ -7,8 +7,9 @@ from typing import Final
 
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.protocols.routes import is_single_host, split_route
+from loggos.protocols.service_watch import NO_CONCURRENCY_LIMIT
 
-REQUESTS_MAX: Final = 1_000_000  # in a rate or a burst; more than one proxy can serve
+REQUESTS_MAX: Final = 1_000_000  # in a rate or a burst, or at once; more than one proxy can serve
 PERIODS_S: Final = {"s": 1, "min": 60, "h": 3_600}
 
 
@@ -20,7 +21,14 @@ def redirect_target(spec: WorkloadSpec) -> str:
 def option_problems(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     """Yield each key that is wrong, with the reason."""
     rate = spec.rate
-    options = {"compress": spec.is_uncompressed, "sticky": spec.is_sticky, "rate_limit": rate, "redirect_from": spec.redirected}
+    options = {
+        "compress": spec.is_uncompressed,
+        "sticky": spec.is_sticky,
+        "rate_limit": rate,
+        "redirect_from": spec.redirected,
+        "concurrency": spec.concurrency,
+        "buffer_responses": spec.streams_responses,
+    }
     for key, value in options.items():
         if value and all(split_route(route).port for route in spec.routes):
             yield key, f'the service has no HTTP route: add one, such as route = "shop.example.org", or remove {key}'
@@ -28,6 +36,8 @@ def option_problems(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "rate_limit", f"a rate and its burst must be between 1 and {REQUESTS_MAX:,} requests"
     if rate and rate.period_s not in PERIODS_S.values():
         yield "rate_limit", "a rate must be per second, minute or hour"
+    if not NO_CONCURRENCY_LIMIT <= spec.concurrency <= REQUESTS_MAX:
+        yield "concurrency", f"a limit must be between 1 and {REQUESTS_MAX:,} requests"
     for host in spec.redirected:
         if not is_single_host(host):
             yield "redirect_from", f'"{host[:80]}" is not a single host name: write it like "www.example.org"'

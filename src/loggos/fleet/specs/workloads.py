@@ -278,6 +278,8 @@ class WorkloadSpec(Record, frozen=True):
     rate: Rate | None = None
     redirected: tuple[str, ...] = ()  # the hosts that the proxy redirects to that of its route
     bucket_public: tuple[str, ...] = ()  # the key prefixes of its bucket that anyone may read; "" is all of it
+    concurrency: int = 0  # the requests that each proxy sends to a replica at once, NO_CONCURRENCY_LIMIT, or 0 for automatic
+    streams_responses: bool = False
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""
