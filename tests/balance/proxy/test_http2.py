@@ -244,7 +244,7 @@ async def test_a_head_that_stops_within_a_frame_has_the_timeout_for_heads(rig, s
 async def test_the_many_small_streams_of_one_client_are_reset_before_a_visitor_who_has_just_connected(rig, tmp_path):
     client = await served(rig, tmp_path)
     visitor = await rig.client(GET[:5])
-    await async_wait_for(lambda: any(each._input for each in rig.proxy.connections))
+    await async_wait_for(lambda: any(each.input for each in rig.proxy.connections))
     for _ in range(20):
         client.request(fields_of("POST"), ends=False)
     await client.ping()

@@ -42,7 +42,7 @@ async def test_a_running_request_outlasts_https_clients_that_are_idle_or_slow(ri
         visitors.append(await load_script(rig, options))
         if crowd == "slow":
             visitors[-1].send(b"GET /")
-            await async_wait_for(lambda: all(each.exchange or each._input for each in rig.proxy.connections))
+            await async_wait_for(lambda: all(each.exchange or each.input for each in rig.proxy.connections))
     assert len(rig.proxy.connections) < 100
     assert sum(connection.held_bytes() for connection in rig.proxy.connections) < 5 << 19
     checkout.send(OK)

@@ -265,7 +265,7 @@ async def test_a_slow_reader_holds_up_the_sender_and_then_gets_everything(rig, i
 async def test_an_unknown_method_is_forwarded_and_not_repeated(rig, method):
     await rig.serve(3)
     client = await rig.client(method + b" /")
-    await async_wait_for(lambda: any(each._input for each in rig.proxy.connections))
+    await async_wait_for(lambda: any(each.input for each in rig.proxy.connections))
     client.send(b" HTTP/1.1\r\nHost: shop\r\n\r\n")
     replica = await rig.accept()
     assert replica.received.startswith(method + b" / HTTP/1.1\r\n")

@@ -4,8 +4,11 @@
     downstream.py   a client's connection, which takes one request at a time
     http2/          a client's connection of HTTP/2, and its streams
     tls.py          a client's TLS, and the choice between the two versions
-    client.py       what both versions do with a request until it has an exchange
-    exchange.py     one request and its response: the choice of a replica, retries and WebSocket tunnels
+    client.py       what both versions have in common
+    reception.py    the stage *route*: answers a request, or gives it a service and an exchange
+    exchange.py     one request through the stages, with its body and its accounts; the stage *admit*
+    sending.py      the stage *send*: the choice of a replica, attempts and retries
+    responding.py   the stage *respond*: a response's way to the client
     repeats.py      keeps a request that may have crashed a replica from the last one
     uploads.py      an exchange whose body is buffered first
     probes.py       an exchange for the agent's probe, which is not counted

@@ -23,6 +23,7 @@ from loggos.balance.proxy.client import Client
 from loggos.balance.proxy.forwarding import is_trusted
 from loggos.balance.proxy.heads import Request, check_request_start, find_head_end
 from loggos.balance.proxy.memory import BUFFER_FACTOR, CONNECTION_BYTES, EXCHANGE_BYTES
+from loggos.balance.proxy.reception import serve
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, FIRST_REQUEST_S
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class ClientConnection(Client, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if not self._is_closing:
-            self._input += data
+            self.input += data
             self.advance()
             self.proxy.budget.spend(len(data) + EXCHANGE_BYTES // BUFFER_FACTOR)  # it may have begun one
 
@@ -77,7 +78,7 @@ class ClientConnection(Client, asyncio.Protocol):
     # --- memory -----------------------------------------------------------------------------------------------------------------
 
     def held_bytes(self) -> int:
-        held = CONNECTION_BYTES + self.tls_bytes + BUFFER_FACTOR * (len(self._input) + self.transport.get_write_buffer_size())
+        held = CONNECTION_BYTES + self.tls_bytes + BUFFER_FACTOR * (len(self.input) + self.transport.get_write_buffer_size())
         return held + (self.exchange.held_bytes() if self.exchange is not None else 0)
 
     @property
@@ -87,7 +88,7 @@ class ClientConnection(Client, asyncio.Protocol):
 
     def is_unused(self, now_s: float) -> bool:
         """Return whether no request and no output is pending. A client that has just connected is about to send a request."""
-        if self.exchange is not None or self._input or self.transport.get_write_buffer_size():
+        if self.exchange is not None or self.input or self.transport.get_write_buffer_size():
             return False
         return not self._is_waiting or now_s >= self.deadline_s - self.settings.head_s + FIRST_REQUEST_S
 
@@ -102,16 +103,16 @@ class ClientConnection(Client, asyncio.Protocol):
             return
         try:
             if self.exchange is not None:
-                if self._input and self.exchange.takes_body:
-                    self._input = self.exchange.body_received(self._input)
+                if self.input and self.exchange.takes_body:
+                    self.input = self.exchange.body_received(self.input)
                 self.extend_deadline()
-            elif self._input and not self.is_blocked:
+            elif self.input and not self.is_blocked:
                 self._begin_request()
         except BadMessageError as error:
             self._reject_input(error)
         if self._has_sent_eof and not self._is_closing:
             self._handle_eof()
-        if self._is_paused != (len(self._input) > BUFFER_BYTES_MAX) and not self._is_closing:
+        if self._is_paused != (len(self.input) > BUFFER_BYTES_MAX) and not self._is_closing:
             self._is_paused = not self._is_paused
             if self._is_paused:
                 self.transport.pause_reading()
@@ -119,20 +120,20 @@ class ClientConnection(Client, asyncio.Protocol):
                 self.transport.resume_reading()
 
     def _begin_request(self) -> None:
-        data = self._input.lstrip(b"\r\n")  # RFC 9112, section 2.2
+        data = self.input.lstrip(b"\r\n")  # RFC 9112, section 2.2
         now_s = monotonic()
         end = find_head_end(data)
         if not end:
             check_request_start(data)
-            self._input = data
+            self.input = data
             if data and not self._is_waiting:
                 self._is_waiting = True
                 self.deadline_s = now_s + self.settings.head_s
             return
         request = Request(data[:end])
         self._is_waiting = False
-        self._input = data[end:]
-        self._serve(request, now_s)
+        self.input = data[end:]
+        serve(self, request, now_s)
 
     def write(self, heads: bytes, content: bytes) -> None:
         self.transport.write(heads + content)
@@ -140,11 +141,11 @@ class ClientConnection(Client, asyncio.Protocol):
     def _handle_eof(self) -> None:
         exchange = self.exchange
         if exchange is None:
-            if not (self._input and self.is_blocked):
+            if not (self.input and self.is_blocked):
                 self._close(lingers=False)
         elif exchange.body is None:
             self.extend_deadline()
-        elif not self._input:
+        elif not self.input:
             exchange.input_ended()
 
     def _may_have_left(self, exchange: Exchange) -> bool:
@@ -157,11 +158,11 @@ class ClientConnection(Client, asyncio.Protocol):
     def exchange_finished(self, exchange: Exchange, now_s: float) -> None:
         """Continue after a complete response: with the next request, or by closing."""
         if not exchange.request.keeps_alive:
-            has_input_left = bool(self._input) or (exchange.body is not None and not exchange.is_tunnel)
+            has_input_left = bool(self.input) or (exchange.body is not None and not exchange.is_tunnel)
             self._close(lingers=has_input_left or self.transport.can_write_eof())
             return
         self.deadline_s = now_s + (self.settings.upstream_idle_s if self.is_stopping else self.settings.idle_s)
-        if self._input or self._has_sent_eof:
+        if self.input or self._has_sent_eof:
             self.advance()
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
@@ -178,8 +179,8 @@ class ClientConnection(Client, asyncio.Protocol):
             self.reset()
         elif exchange is not None:
             self._time_out(exchange)
-        elif self._input:
-            self._log(408)
+        elif self.input:
+            self.log(408)
             self.reject(408, f"the request's head did not arrive within {self.settings.head_s:g} s")
         else:
             self._close(lingers=False)
@@ -187,7 +188,7 @@ class ClientConnection(Client, asyncio.Protocol):
     def stop(self) -> None:
         """Close after the next response. An idle client gets a moment, because its next request may be on its way."""
         self.is_stopping = True
-        if self.exchange is None and not (self._input or self._is_closing or self.transport.get_write_buffer_size()):
+        if self.exchange is None and not (self.input or self._is_closing or self.transport.get_write_buffer_size()):
             self.deadline_s = min(self.deadline_s, monotonic() + self.settings.upstream_idle_s)
 
     def dismiss(self) -> None:
@@ -237,6 +238,6 @@ class ClientConnection(Client, asyncio.Protocol):
 
     def _stop_input(self) -> None:
         self._is_closing = True
-        self._input = b""
+        self.input = b""
         if self.exchange is not None:
             self.exchange.abandon()

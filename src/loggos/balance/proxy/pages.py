@@ -47,12 +47,12 @@ class OwnPages:
             return _response(request, 503, b"application/json", _DEFAULT_JSON, _MAINTENANCE_FIELDS)
         return _response(request, 503, _HTML, (pages.maintenance or _DEFAULT_PAGE).encode(), _MAINTENANCE_FIELDS)
 
-    def error(self, request: Request, status: int) -> bytes | None:
+    def error(self, request: Request, status: int, more_lines: bytes = b"") -> bytes | None:
         """Return the whole response for an error of the proxy's own, if the request's application has a page for it."""
         pages = self._find(request) if status in _PAGE_STATUSES else None
         if pages is None or not pages.error or _wants_json(request):
             return None
-        return _response(request, status, _HTML, pages.error.encode())
+        return _response(request, status, _HTML, pages.error.encode(), more_lines)
 
     def _find(self, request: Request) -> SitePages | None:
         host = request.host.rstrip(b".")

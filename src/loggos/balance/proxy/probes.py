@@ -21,7 +21,7 @@ class ProbeExchange(Exchange):
     __slots__ = ()
 
     def begin(self, now_s: float) -> None:
-        self.send(now_s)
+        self.sender.send(now_s)
 
     def waited_s(self, now_s: float) -> float:
         return 0.0

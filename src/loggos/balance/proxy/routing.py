@@ -7,7 +7,7 @@ import logging
 import random
 from collections.abc import Iterator, Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -31,9 +31,6 @@ from loggos.balance.types import Endpoint
 from loggos.protocols.routes import ANY_HOST, STICKY_POLICIES, split_route
 from loggos.protocols.service_watch import Replica, ServiceListing, Traffic, usable_addresses
 
-if TYPE_CHECKING:
-    from loggos.balance.proxy.uploads import BufferedExchange
-
 log = logging.getLogger("loggos.proxy")
 
 FAILURE_LOG_S: Final = 1.0  # so that an outage under load does not flood the log
@@ -41,6 +38,13 @@ _PANIC_BELOW: Final = 1e-9  # ejections are ignored only when no replica would b
 _POLICY_OPTIONS: Final[dict[str, dict[str, object]]] = {
     "prequal": {"probes": 0, "use_reports": True}
 }  # the proxy sends no probes
+
+
+class Upload(Protocol):
+    """A request whose body is being buffered."""
+
+    def continue_unbuffered(self) -> None:
+        """Choose a replica at once, and send it the rest of the body as it arrives."""
 
 
 class Service:
@@ -53,7 +57,7 @@ class Service:
         self.meter = meter
         self.replicas: dict[str, Upstream] = {}
         self.usable: list[str] = []  # the addresses that the balancer chooses from
-        self.uploads: dict[BufferedExchange, None] = {}  # those that have no replica yet
+        self.uploads: dict[Upload, None] = {}  # those that have no replica yet
         if policy and policy not in POLICIES:  # from a later release; the service must still be served
             log.warning("service %r has the unknown policy %r: using %s", name, policy, DEFAULT_POLICY)
         known = policy if policy in POLICIES else DEFAULT_POLICY

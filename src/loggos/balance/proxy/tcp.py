@@ -52,15 +52,16 @@ class Relay(Exchange):
     def is_trickling(self, now_s: float) -> bool:
         return not self._uploaded_bytes and now_s - self._began_s > UPLOAD_GRACE_S
 
-    def _send_on(self, connection: UpstreamConnection) -> None:
-        super()._send_on(connection)
-        self._kept = None
-        self._begin_tunnel()
+    def send_on(self, connection: UpstreamConnection) -> None:
+        super().send_on(connection)
+        self.kept = None
+        self.begin_tunnel()
 
     def response_received(self, data: bytes) -> None:
-        self._sent_bytes += len(data)
+        self.responder.sent_bytes += len(data)
         self.client.transport.write(data)
         self.client.extend_deadline()
+        self.client.proxy.budget.spend(len(data))
 
     def input_ended(self) -> None:
         if self.upstream is not None and not self._has_client_ended:
@@ -81,12 +82,11 @@ class Relay(Exchange):
     def upstream_failed(self, reason: str) -> None:
         now_s = monotonic()
         if not self._has_replica_ended:
-            if self._tunnel_s and now_s - self._tunnel_s < HANGING_S and not self._sent_bytes:
-                self._service.meter.left += 1  # no error, since a replica may treat a port scanner like this
+            if self.tunnel_s and now_s - self.tunnel_s < HANGING_S and not self.responder.sent_bytes:
+                self.service.meter.left += 1  # no error, since a replica may treat a port scanner like this
             super().upstream_failed(reason)
             return
-        self._end(now_s, None, 200)
-        self.client.exchange_finished(self, now_s)
+        self.finish(now_s, 200)
 
     def replica_ended(self, *, was_silent: bool) -> None:
         if was_silent or self.upstream is None or self._has_replica_ended:
@@ -116,7 +116,7 @@ class TcpConnection(ClientConnection):
             self.extend_deadline()
             self.exchange.begin(now_s)
 
-    def reject(self, status: int, reason: str, request: Request | None = None) -> None:
+    def reject(self, status: int, reason: str, request: Request | None = None, more_lines: bytes = b"") -> None:
         self.reset()
 
 

@@ -50,19 +50,19 @@ class BufferedExchange(Exchange):
 
     @property
     def takes_body(self) -> bool:
-        return not self._started_s or (not (self._blocks or self._tail) and super().takes_body)
+        return not self.started_s or (not (self._blocks or self._tail) and super().takes_body)
 
     # --- from the client --------------------------------------------------------------------------------------------------------
 
     def begin(self, now_s: float) -> None:
         """Ask for the body, and take what has arrived of it."""
-        self._service.uploads[self] = None
+        self.service.uploads[self] = None
         if self.request.take_expectation():
             self.client.write(CONTINUE, b"")
         self.client.advance()
 
     def body_received(self, data: bytes) -> bytes:
-        if self._started_s:
+        if self.started_s:
             return super().body_received(data)
         content, rest = self._take_body(data)
         self._tail += content
@@ -85,7 +85,7 @@ class BufferedExchange(Exchange):
                 if 2 * len(self._blocks) >= spool.blocks_max:
                     return False
                 advice = "free the disk, or raise the proxy's `upload_disk`"
-                self._service.log_failure(None, f"cannot buffer its body: {error.strerror}: {advice}")
+                self.service.log_failure(None, f"cannot buffer its body: {error.strerror}: {advice}")
                 raise BadMessageError("there is no space for the request's body: try again later", 503) from None
             self._tail = self._tail[BLOCK_BYTES:]
         return True
@@ -93,7 +93,7 @@ class BufferedExchange(Exchange):
     def _end_trickling(self) -> bool:
         """End the uploads that hold blocks and trickle, and return whether there were any."""
         exchanges = (client.exchange for client in self.client.proxy.clients())
-        uploads = [each for each in exchanges if isinstance(each, BufferedExchange) and each._blocks and not each._started_s]
+        uploads = [each for each in exchanges if isinstance(each, BufferedExchange) and each._blocks and not each.started_s]
         trickling = [each for each in uploads if self._stored_s - each._stored_s > BLOCK_S_MAX]
         for upload in trickling:
             upload.fail(408, "the request's body arrived too slowly")
@@ -109,21 +109,21 @@ class BufferedExchange(Exchange):
             self.fail(error.status, str(error))
 
     def _forward(self) -> None:
-        del self._service.uploads[self]
+        del self.service.uploads[self]
         request = self.request
         service = self.client.proxy.router.find(request.host, request.target)
-        if service is None or service.application != self._service.application:
+        if service is None or service.application != self.service.application:
             raise BadMessageError("the route was removed during the upload", 503)
-        self._service = service
+        self.service = service
         if self.body is None:
             request.set_size(self._uploaded_bytes)
-        self._kept = self.client.head_for(request)
+        self.kept = self.client.head_for(request)
         if self.body is None and self._uploaded_bytes <= BUFFER_BYTES_MAX:  # it can be retried
-            self._kept += b"".join(iter(self._next_piece, b""))
+            self.kept += b"".join(iter(self._next_piece, b""))
         super().begin(monotonic())
 
-    def _is_sending(self) -> bool:
-        return bool(self._blocks or self._tail) or super()._is_sending()
+    def is_sending(self) -> bool:
+        return bool(self._blocks or self._tail) or super().is_sending()
 
     def _next_piece(self) -> bytes:
         if not self._blocks:
@@ -134,15 +134,15 @@ class BufferedExchange(Exchange):
         except OSError as error:
             raise BadMessageError(f"cannot read the buffered body: {error.strerror}", 503) from None
 
-    def _send_on(self, connection: UpstreamConnection) -> None:
-        super()._send_on(connection)
+    def send_on(self, connection: UpstreamConnection) -> None:
+        super().send_on(connection)
         if self._blocks or self._tail:
             # What the replica does not take stays on disk. The kernel's buffers count as the proxy's memory too.
             connection.transport.set_write_buffer_limits(0)
             with suppress(OSError):
                 sender = connection.transport.get_extra_info("socket")
                 sender.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, BLOCK_BYTES)
-            self._kept = None
+            self.kept = None
             self.client.proxy.loop.call_soon(self.upstream_drained)
 
     def upstream_drained(self) -> None:
@@ -163,11 +163,8 @@ class BufferedExchange(Exchange):
         self.client.advance()
         self.client.proxy.budget.spend(upstream.transport.get_write_buffer_size())
 
-    def _finish(self, *, is_reusable: bool) -> None:
-        super()._finish(is_reusable=is_reusable and not (self._blocks or self._tail))
-
-    def _end(self, now_s: float, ok: bool | None, status: int) -> None:
-        self._service.uploads.pop(self, None)
+    def _end(self, now_s: float, status: int, *, has_failed: bool = False) -> None:
+        self.service.uploads.pop(self, None)
         while self._blocks:
             self.client.proxy.spool.free(self._blocks.pop())
-        super()._end(now_s, ok, status)
+        super()._end(now_s, status, has_failed=has_failed)

@@ -15,7 +15,7 @@ import sys
 import termios
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, Settings
 from loggos.base.addresses import split_address
@@ -25,11 +25,29 @@ from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:
     from loggos.balance.balancer import Balancer
-    from loggos.balance.proxy.exchange import Exchange
+    from loggos.balance.proxy.heads import Request, Response
 
 log = logging.getLogger("loggos.proxy")
 Spawn = Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 NodeTls = Callable[[], ssl.SSLContext | None]  # returns the context that trusts the cluster's present CAs, if it has any
+
+
+class Carried(Protocol):
+    """An exchange as its replica and its connection know it. exchange.py explains each member."""
+
+    request: Request
+    response: Response | None
+
+    @property
+    def is_tunnel(self) -> bool: ...
+    def waited_s(self, now_s: float) -> float: ...
+    def client_waited_s(self, now_s: float) -> float: ...
+    def response_received(self, data: bytes) -> None: ...
+    def upstream_drained(self) -> None: ...
+    def upstream_closed(self, unacknowledged_bytes: int) -> None: ...
+    def upstream_failed(self, reason: str) -> None: ...
+    def replica_silent(self) -> None: ...
+    def replica_ended(self, *, was_silent: bool) -> None: ...
 
 
 class _ToNode(TlsConnection):
@@ -71,7 +89,7 @@ class UpstreamConnection(asyncio.Protocol):
 
     def __init__(self, replica: Upstream) -> None:
         self.replica = replica
-        self.exchange: Exchange | None = None
+        self.exchange: Carried | None = None
         self.idle_until_s = 0.0
         self.is_blocked = False  # the replica reads more slowly than the client sends
         self._greeting: bytes | None = b""  # what has arrived before the first exchange, and None from then on
@@ -81,9 +99,7 @@ class UpstreamConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.exchange is not None:
-            client = self.exchange.client
             self.exchange.response_received(data)
-            client.proxy.budget.spend(len(data))
         elif self._greeting is not None:  # a server that speaks first, as in gRPC, can do so before `connect` has returned
             self._greeting += data
             self.transport.pause_reading()
@@ -144,8 +160,8 @@ class Upstream:
 
     def __init__(self, address: str, balancer: Balancer, settings: Settings, spawn: Spawn, tls: NodeTls | None = None) -> None:
         self.address = address
-        self.exchanges: dict[Exchange, None] = {}
-        self.repeats: set[Exchange] = set()  # the exchanges that a replica has dropped before
+        self.exchanges: dict[Carried, None] = {}
+        self.repeats: set[Carried] = set()  # the exchanges that a replica has dropped before
         self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
         self.revision = 0  # while several serve
         self.is_published = True

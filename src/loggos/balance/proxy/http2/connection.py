@@ -138,7 +138,7 @@ class Http2Connection(ClientConnection):
                     self.proxy.loop.call_soon(self._read_frames)
                     return
         except Http2Error as error:
-            self._log(400)
+            self.log(400)
             self._go_away(error.code, str(error))
             self._close(lingers=True)
         if self._reader.is_within_head():
@@ -158,7 +158,7 @@ class Http2Connection(ClientConnection):
             if stream := self._streams.get(frame.stream_id):
                 stream.close(error.code)
             else:
-                self._log(429 if error.code is ErrorCode.REFUSED_STREAM else 400)
+                self.log(429 if error.code is ErrorCode.REFUSED_STREAM else 400)
                 self.send(RstStreamFrame(frame.stream_id, error.code))
 
     def _count_overhead(self) -> None:

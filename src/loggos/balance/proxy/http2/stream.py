@@ -16,6 +16,7 @@ from loggos.balance.proxy.heads import Request, find_head_end
 from loggos.balance.proxy.http2.fields import response_block
 from loggos.balance.proxy.http2.frames import FIRST_WINDOW_BYTES, NUMBER_MAX, ErrorCode, StreamError
 from loggos.balance.proxy.memory import BUFFER_FACTOR, STREAM_BYTES
+from loggos.balance.proxy.reception import serve
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class Stream(Client):
         self._is_complete = False  # all of the response is queued
 
     def held_bytes(self) -> int:
-        buffered = len(self._head) + len(self._input) + len(self._heads) + len(self._output)
+        buffered = len(self._head) + len(self.input) + len(self._heads) + len(self._output)
         return STREAM_BYTES + BUFFER_FACTOR * buffered + (self.exchange.held_bytes() if self.exchange is not None else 0)
 
     # --- the request ------------------------------------------------------------------------------------------------------------
@@ -62,7 +63,7 @@ class Stream(Client):
         try:
             request = Request(head[: find_head_end(head)])
             request.version = b"2.0"
-            self._serve(request, monotonic())
+            serve(self, request, monotonic())
         except BadMessageError as error:
             self._reject_input(error)
         if not self._has_input_ended:
@@ -83,7 +84,7 @@ class Stream(Client):
             if self._left_bytes < 0 or (is_last and self._left_bytes):
                 raise StreamError("the body's size is not its Content-Length")
         if content and not self._is_complete:
-            self._input += content
+            self.input += content
             self.advance()
 
     def trailers_received(self, *, are_valid: bool) -> None:
@@ -96,12 +97,12 @@ class Stream(Client):
         if self.exchange is None:
             return
         try:
-            if self._input and self.exchange.takes_body:
-                self._input = self.exchange.body_received(self._input)
+            if self.input and self.exchange.takes_body:
+                self.input = self.exchange.body_received(self.input)
         except BadMessageError as error:
             self._reject_input(error)
         self.extend_deadline()
-        wants_more = not (self._input or self._has_input_ended) and self.exchange is not None
+        wants_more = not (self.input or self._has_input_ended) and self.exchange is not None
         if wants_more and self._receive_window < UPLOAD_WINDOW_BYTES // 2:
             self._connection.send(WindowUpdateFrame(self.id, UPLOAD_WINDOW_BYTES - self._receive_window))
             self._receive_window = UPLOAD_WINDOW_BYTES
@@ -130,7 +131,7 @@ class Stream(Client):
 
     def check_busy(self) -> None:
         """Let a further request begin, unless this one's response waits for the connection or for its compression."""
-        if not (self._awaits_connection or (self.exchange is not None and self.exchange.is_encoding)):
+        if not (self._awaits_connection or (self.exchange is not None and self.exchange.responder.is_encoding)):
             self._connection.end_busy(self)
 
     @property
