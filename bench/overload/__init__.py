@@ -1,0 +1,1 @@
+"""The proxy in front of overloaded services, and of healthy ones. bench/README.md has the method."""
