@@ -45,6 +45,7 @@ _BODY_HELP: Final = "The largest request body, such as 100MiB. [default: no limi
 _HEAD_HELP: Final = "Time for a TLS handshake and a request's headers."
 _IDLE_HELP: Final = "How long a connection may stay open between requests."
 _DISK_HELP: Final = "The space in $TMPDIR for buffered uploads."
+_BACKLOG_HELP: Final = "The most space in $TMPDIR for buffered responses."
 _CONCURRENCY_HELP: Final = "Requests that a replica gets at once, unless its service sets a limit: a number, auto or off."
 _RESPONSES_HELP: Final = "Buffer responses, so that a slow client does not occupy a replica."
 _ZONE_HELP: Final = "Prefer the fleet's replicas in this zone, named as in `loggos status`."
@@ -73,6 +74,7 @@ def proxy(
     concurrency: Annotated[str, typer.Option(metavar="LIMIT", help=_CONCURRENCY_HELP)] = "auto",
     compress: Annotated[bool, typer.Option(help="Compress responses that are text, with zstd or gzip.")] = True,
     upload_disk: Annotated[int, MEBIBYTES.option(envvar="LOGGOS_PROXY_UPLOAD_DISK", help=_DISK_HELP)] = as_typed("1GiB"),
+    response_disk: Annotated[int, MEBIBYTES.option(envvar="LOGGOS_PROXY_RESPONSE_DISK", help=_BACKLOG_HELP)] = as_typed("8GiB"),
     access_log: Annotated[bool, typer.Option(envvar="LOGGOS_PROXY_ACCESS_LOG", help=_LOG_HELP)] = True,
     all_interfaces: Annotated[bool, typer.Option(envvar="LOGGOS_PROXY_ALL_INTERFACES", help=_ALL_HELP)] = False,
     zone: Annotated[str, typer.Option(envvar="LOGGOS_ZONE", help=_ZONE_HELP, show_default=False)] = "",
@@ -107,6 +109,7 @@ def proxy(
         buffers_responses=buffer_responses,
         compresses=compress,
         spool_bytes_max=upload_disk << 20,
+        response_disk_bytes_max=response_disk << 20,
         access_log=(_STDERR if as_json else _STDOUT) if access_log else None,
         shares_ports=bool(os.environ.get(SHARED_VARIABLE)),
         zone=zone,

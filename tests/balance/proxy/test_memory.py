@@ -58,7 +58,7 @@ async def test_idle_connections_are_closed_before_a_slow_download(rig, tmp_path)
     await rig.serve()
     options = await listen_with_tls(rig, tmp_path)
     slow, replica = await rig.client(GET, **options), await rig.accept()
-    replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 8000000\r\n\r\n" + bytes(8_000_000))
+    replica.send(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 8000000\r\n\r\n" + bytes(8_000_000))
     await async_wait_for(lambda: any(connection.is_blocked for connection in rig.proxy.connections))
     visitors = [await load_script(rig, options) for _ in range(100)]
     assert await visitors[0].rest() == b""

@@ -9,6 +9,7 @@
     exchange.py     one request through the stages, with its body and its accounts; the stage *admit*
     sending.py      the stage *send*: the choice of a replica, attempts and retries
     responding.py   the stage *respond*: a response's way to the client
+    backlog.py      what a slow client has yet to take of a response, in memory and on disk
     repeats.py      keeps a request that may have crashed a replica from the last one
     uploads.py      an exchange whose body is buffered first
     probes.py       an exchange for the agent's probe, which is not counted

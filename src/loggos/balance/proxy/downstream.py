@@ -1,7 +1,7 @@
 """A client's connection. It has at most one exchange, and pipelined requests wait in its input.
 
 Memory is bounded by backpressure in both directions. The proxy stops reading from the client while too much input waits, and
-stops reading from the replica, and starting requests, while the client does not read.
+starts no request while the client does not read. It stops reading from the replica when the response's backlog is full.
 
 Every state has a deadline, which the server's one timer checks.
 
@@ -149,7 +149,7 @@ class ClientConnection(Client, asyncio.Protocol):
             exchange.input_ended()
 
     def _may_have_left(self, exchange: Exchange) -> bool:
-        return self._has_sent_eof and exchange.body is None and not self.is_blocked
+        return self._has_sent_eof and exchange.body is None and not (self.is_blocked or exchange.responder.has_backlog)
 
     def extend_deadline(self) -> None:
         if (exchange := self.exchange) is not None:

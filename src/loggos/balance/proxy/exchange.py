@@ -199,6 +199,11 @@ class Exchange:
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 
+    def response_read(self, now_s: float, status: int, is_reusable: bool) -> None:
+        """Free the replica, whose response has been read to its end. The time that the client still takes is no load."""
+        self.sender.response_ended(now_s, is_reusable=is_reusable)
+        self._count(now_s, status, self.sender.is_server_error)
+
     def finish(self, now_s: float, status: int) -> None:
         """End after the client has been given the whole response."""
         self._end(now_s, status)
@@ -223,6 +228,7 @@ class Exchange:
 
     def _end(self, now_s: float, status: int, *, has_failed: bool = False) -> None:
         client, service, sender, responder = self.client, self.service, self.sender, self.responder
+        responder.close()
         if (access_log := client.proxy.access_log) is not None:
             replica = sender.replica or sender.answered_by
             address = "-" if replica is None else replica.address
@@ -230,16 +236,19 @@ class Exchange:
             access_log.add(client.origin, line, self.request.host, status, responder.sent_bytes, service.label, address, took_s)
         if sender.answered_by is None:
             sender.end_attempt(now_s, ok=False if has_failed else None)
-        responder.close()
+            self._count(now_s, status, has_failed)
+        client.exchange = None
+        del self.sender, self.responder  # they refer to the exchange, and the collector of cycles is slow
+
+    def _count(self, now_s: float, status: int, has_failed: bool) -> None:
+        """Count the request as finished for its service."""
         if self.started_s:
-            meter, latency_s = service.meter, (self.tunnel_s or now_s) - self.started_s
+            meter, latency_s = self.service.meter, (self.tunnel_s or now_s) - self.started_s
             meter.ended(now_s, latency_s)
-            if has_failed or sender.is_server_error:
+            if has_failed:
                 meter.failed(status)
             elif latency_s > meter.good_s:
                 self._count_wait(now_s)
-        client.exchange = None
-        del self.sender, self.responder  # they refer to the exchange, and the collector of cycles is slow
 
     def _count_wait(self, now_s: float) -> None:
         """Count the time from the request's last byte to the response's first. The rest depends on the client and on sizes."""

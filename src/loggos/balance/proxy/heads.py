@@ -48,6 +48,7 @@ _HELD_IN_REQUESTS: Final = frozenset(
 _AUTHORITY: Final = re.compile(rb"(\[[0-9A-Fa-f:.]+\]|[0-9A-Za-z._~%-]*)(?::[0-9]*)?")
 _ABSOLUTE_TARGET: Final = re.compile(rb"https?://([^/?]+)/?(.*)", re.IGNORECASE)
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: ([\t\x20-\x7e\x80-\xff]*))?")
+_LIVE: Final = re.compile(rb"content-type: *text/event-stream|x-accel-buffering: *no\s", re.IGNORECASE)
 _CONTENT_LENGTH: Final = b"Content-Length: %d\r\n"
 _FORWARDING: Final = b"X-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b\r\n"
 _REQUEST: Final = b"%b %b HTTP/1.1\r\nHost: %b\r\n%bVia: %b loggos\r\n%b\r\n"
@@ -271,6 +272,11 @@ class Response:
         else:
             self.is_sized = False
             self.body = ChunkedBody() if fields.is_chunked else Body()
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the replica wants to send no faster than the client reads: an event stream, or as nginx's field asks."""
+        return any(map(_LIVE.match, self.fields.lines))
 
     def rebuilt(self, more_lines: bytes = b"") -> bytes:
         """Return the head to send to the client, with the fields `more_lines` added."""

@@ -2,6 +2,9 @@
 
 The head is rebuilt, and the body is decoded, perhaps compressed, and framed for the client. If no replica has a requested asset,
 the client may get a copy from asset_copies.py.
+
+Whatever the client can take is written at once. Once it takes no more, the rest goes to a backlog, so that the attempt ends when
+the replica has sent everything. The exchange ends when the backlog is empty. Without a backlog, the replica waits for the client.
 """
 
 from __future__ import annotations
@@ -13,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from httptools import HttpResponseParser
 
-from loggos.balance.proxy.bodies import BadMessageError, as_chunks
+from loggos.balance.proxy.backlog import PIECE_BYTES, Backlog
+from loggos.balance.proxy.bodies import LAST_CHUNK, BadMessageError, as_chunks
 from loggos.balance.proxy.compression import INLINE_BYTES_MAX
 from loggos.balance.proxy.heads import CHUNKED, CLOSE, KEEP_ALIVE, UPGRADE, Response, check_start, find_head_end
 from loggos.balance.proxy.memory import BUFFER_FACTOR
@@ -39,8 +43,8 @@ class Responder:
     """The response of one exchange. `answered_s` is when it began, unless it arrived in one piece."""
 
     __slots__ = (
-        "_encoder", "_encoding", "_encoding_bytes", "_exchange", "_head_start", "_is_chunking", "_pieces", "answered_s",
-        "sent_bytes",
+        "_backlog", "_encoder", "_encoding", "_encoding_bytes", "_exchange", "_head_start", "_is_chunking", "_pieces",
+        "answered_s", "sent_bytes",
     )  # fmt: skip
 
     def __init__(self, exchange: Exchange) -> None:
@@ -52,12 +56,19 @@ class Responder:
         self._encoder: Encoder | None = None
         self._encoding: asyncio.Task[None] | None = None
         self._encoding_bytes = 0  # of a piece that the thread has. The replica is not read meanwhile.
+        self._backlog: Backlog | None = None
         self._pieces: Iterator[tuple[bytes, bytes]] | None = None  # of an asset's copy
 
     def held_bytes(self) -> int:
         """Return about how much memory the response's bytes take."""
         encoder_bytes = self._encoder.held_bytes() if self._encoder else 0
-        return encoder_bytes + BUFFER_FACTOR * (len(self._head_start) + self._encoding_bytes)
+        backlog_bytes = self._backlog.memory_bytes if self._backlog is not None else 0
+        return encoder_bytes + backlog_bytes + BUFFER_FACTOR * (len(self._head_start) + self._encoding_bytes)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether bytes wait in the backlog."""
+        return self._backlog is not None and self._backlog.size_bytes > 0
 
     @property
     def is_encoding(self) -> bool:
@@ -79,6 +90,9 @@ class Responder:
         self._encoder = None
         if self._encoding is not None:
             self._encoding.cancel()
+        if self._backlog is not None:
+            self.sent_bytes = max(self.sent_bytes - self._backlog.size_bytes, 0)
+            self._backlog.close()
 
     # --- from the replica -------------------------------------------------------------------------------------------------------
 
@@ -176,8 +190,7 @@ class Responder:
         content = await client.proxy.compression.encode(self._encoder, content, is_done)
         self._encoding = None
         self._encoding_bytes = 0
-        if not client.is_blocked:
-            self.client_drained()
+        self._pace_replica()
         self._deliver(b"", content, is_done, is_reusable)
 
     # --- to the client ----------------------------------------------------------------------------------------------------------
@@ -185,11 +198,14 @@ class Responder:
     def _deliver(self, head: bytes, content: bytes, is_done: bool, is_reusable: bool) -> None:
         exchange = self._exchange
         client, response = exchange.client, exchange.response
+        if self._backlog is not None and (client.is_blocked or self._backlog.size_bytes):
+            self._hold(content, is_done, is_reusable)
+            return
         client.write(head, as_chunks(content, is_done) if self._is_chunking else content)
         if is_done:
             assert response is not None
             now_s = monotonic()
-            exchange.sender.response_ended(now_s, is_reusable=is_reusable)
+            exchange.response_read(now_s, response.status, is_reusable)
             exchange.finish(now_s, response.status)
         elif exchange.tunnel_s and head:
             client.advance()  # the client may have sent its first frames already
@@ -197,6 +213,43 @@ class Responder:
             if response is not None and not self.answered_s:
                 self.answered_s = monotonic()
             client.extend_deadline()
+
+    def _hold(self, content: bytes, is_done: bool, is_reusable: bool) -> None:
+        """Add to the backlog. That does not extend the deadline, which a client that has stopped reading must reach."""
+        exchange = self._exchange
+        assert self._backlog is not None and exchange.response is not None and exchange.upstream is not None
+        self._backlog.add(content)
+        if is_done:
+            self._encoder = None
+            exchange.upstream.transport.resume_reading()  # for its next request
+            exchange.response_read(monotonic(), exchange.response.status, is_reusable)
+        self._send_backlog()
+
+    def _send_backlog(self) -> None:
+        """Give the client as much of the backlog as it takes, and then finish or read on."""
+        exchange, backlog = self._exchange, self._backlog
+        client = exchange.client
+        assert backlog is not None and exchange.response is not None
+        while not (client.is_blocked or client.transport.is_closing()):
+            try:
+                piece = backlog.take()
+            except OSError as error:
+                exchange.fail(502, f"the buffered response cannot be read: {error}")
+                return
+            if not piece:
+                break
+            client.write(b"", as_chunks(piece, False) if self._is_chunking else piece)
+            client.extend_deadline()
+        if backlog.size_bytes or exchange.sender.answered_by is None:
+            self._pace_replica()
+            return
+        if self._is_chunking:
+            client.write(b"", LAST_CHUNK)
+        exchange.finish(monotonic(), exchange.response.status)
+
+    def _continue_backlog(self) -> None:
+        self._send_backlog()
+        self._exchange.client.proxy.budget.spend(PIECE_BYTES)  # it may have come from the disk
 
     def _send_copy(self, copy: Copy) -> None:
         """Send a copy in place of a response that lacks the asset. The attempt does not count for its replica."""
@@ -210,17 +263,39 @@ class Responder:
         self._pieces = client.proxy.router.assets.pieces(copy, b"" if request.keeps_alive else CLOSE, has_body=has_body)
         self.client_drained()
 
+    def _pace_replica(self) -> None:
+        """Read from the replica if, and only if, there is a place for its bytes."""
+        exchange, backlog = self._exchange, self._backlog
+        if exchange.upstream is None:
+            return
+        is_direct = not (exchange.client.is_blocked or self.has_backlog)
+        has_place = is_direct or (backlog is not None and backlog.ask_for_space())
+        if has_place and not self._encoding_bytes:
+            exchange.upstream.transport.resume_reading()
+        else:
+            exchange.upstream.transport.pause_reading()
+
+    def _may_buffer(self) -> bool:
+        """Return whether more of a response is to come that may be read ahead of the client. A tunnel has a `body`."""
+        exchange, response = self._exchange, self._exchange.response
+        if response is None or response.body.is_done or exchange.upstream is None or exchange.body is not None:
+            return False
+        return exchange.service.buffers_responses and not response.is_live
+
     def client_blocked(self) -> None:
-        """Stop reading from the replica, because the client does not take the response."""
-        if self._exchange.upstream is not None:
-            self._exchange.upstream.transport.pause_reading()
+        """Begin a backlog, or else stop reading from the replica, because the client does not take the response."""
+        if self._backlog is None and self._may_buffer():
+            self._backlog = Backlog(self._exchange.client.proxy.backlogs, self._continue_backlog)
+        self._pace_replica()
 
     def client_drained(self) -> None:
-        """Continue to read from the replica, or send as much of a copy as the client takes."""
+        """Continue with the backlog, the replica or an asset's copy, because the client takes data again."""
+        if self._backlog is not None:
+            self._continue_backlog()
+            return
         exchange = self._exchange
         client = exchange.client
-        if exchange.upstream is not None and not self._encoding_bytes:
-            exchange.upstream.transport.resume_reading()
+        self._pace_replica()
         if self._pieces is None:
             return
         try:

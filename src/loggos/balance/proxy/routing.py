@@ -86,6 +86,7 @@ class Service:
         self._tls = node_tls if listing.bucket else None
         self.silence_s = listing.silence_ms / 1000 or self._settings.silence_s
         self.buffers_uploads = self._settings.buffers_uploads and not listing.streams_uploads
+        self.buffers_responses = self._settings.buffers_responses and not listing.streams_responses and not listing.bucket
         self._body_bytes_max = listing.body_bytes_max or self._settings.body_bytes_max
         self.compresses = self._settings.compresses and not listing.is_uncompressed and not listing.bucket
         self.sticky = (self.sticky or Sticky(self)) if listing.is_sticky else None

@@ -14,6 +14,7 @@ from time import monotonic
 from typing import Final
 
 from loggos.balance.proxy.access_log import AccessLog
+from loggos.balance.proxy.backlog import Backlogs
 from loggos.balance.proxy.client import Client
 from loggos.balance.proxy.compression import Compression
 from loggos.balance.proxy.downstream import ClientConnection
@@ -48,6 +49,7 @@ class Proxy:
         self.tls_buffers = (ssl.MemoryBIO(), ssl.MemoryBIO())
         self.compression = Compression(settings.memory_bytes_max)
         self.spool = Spool(settings.spool_bytes_max, settings.spool_directory)
+        self.backlogs = Backlogs(settings, lambda: self.spool.used_bytes, lambda: not self._lacks_descriptors())
         self.access_log = None if settings.access_log is None else AccessLog(settings.access_log)
         self.tcp = TcpListeners(self, spawn)
         self.loop = asyncio.get_running_loop()
@@ -98,6 +100,7 @@ class Proxy:
         """Return whether too many files are open, after closing the idle connections to replicas if that helps."""
         upstreams = list(self.router.upstreams())
         free = self.settings.descriptors_max - len(self.connections) - sum(len(each.exchanges) for each in upstreams)
+        free -= self.backlogs.files
         if free < sum(len(each.idle) for each in upstreams):
             for upstream in upstreams:
                 upstream.close_idle(inf)
@@ -132,6 +135,7 @@ class Proxy:
             client.expire()
         for stream in [stream for stream, until_s in self.busy_streams.items() if until_s <= now_s]:
             stream.check_busy()
+        self.backlogs.tick()
         for upstream in self.router.upstreams():
             upstream.close_idle(now_s)
 
@@ -155,6 +159,7 @@ class Proxy:
                 connection.reset()
         self.router.update(())
         self.compression.close()
+        self.backlogs.close()
         if self.access_log is not None:
             self.access_log.close()
         if self._timer is not None:

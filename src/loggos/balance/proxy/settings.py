@@ -53,6 +53,7 @@ class Settings:
     buffers_responses: bool = True
     compresses: bool = True
     spool_bytes_max: int = 1 << 30  # of disk for all buffered uploads
+    response_disk_bytes_max: int = 8 << 30  # for all buffered responses, as far as the disk has free space
     asset_bytes_max: int = 512 << 20  # of disk for the copies of all services' assets
     spool_directory: str | None = None  # None is $TMPDIR
     access_log: int | None = None  # a file descriptor

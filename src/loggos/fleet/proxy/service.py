@@ -32,5 +32,11 @@ def proxy_options(spec: WorkloadSpec) -> dict[str, str]:
 
 
 def node_defaults(spec: WorkloadSpec, all_interfaces: bool) -> dict[str, str]:
-    """Return the variable that passes a node's `proxy_all_interfaces` to the proxy. Other workloads get none."""
-    return {PROXY_VARIABLES["all_interfaces"]: "true"} if all_interfaces and spec.name == PROXY else {}
+    """Return the variables that the proxy gets from its node's `proxy_all_interfaces` and its `disk`. Others get none."""
+    if spec.name != PROXY:
+        return {}
+    variables = {PROXY_VARIABLES["all_interfaces"]: "true"} if all_interfaces else {}
+    if disk_mib := spec.resources.disk_mib:  # at which it is killed. Half of what uploads leave is for the copies of assets.
+        upload_mib = int(proxy_options(spec).get("upload_disk", disk_mib // 2))
+        variables["LOGGOS_PROXY_RESPONSE_DISK"] = str(max((disk_mib - upload_mib) // 2, 1))
+    return variables
