@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import inspect
+import re
 import socket
 from contextlib import ExitStack, suppress
 
@@ -16,6 +17,11 @@ DEADLINE_S = 30
 GET = b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 4\r\n\r\nbody"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+def without_marks(head):
+    """Return the head that a replica got without its id and its start, which differ for each request."""
+    return re.sub(rb"X-Request-Id: [0-9a-f-]{36}\r\nX-Request-Start: t=[0-9.]+\r\n", b"", head)
 
 
 class Peer:

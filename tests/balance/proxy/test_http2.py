@@ -21,7 +21,7 @@ from loggos.balance.proxy.client import Client
 from loggos.balance.proxy.http2.frames import ErrorCode
 from loggos.protocols.service_watch import Replica
 from tests.balance.proxy.http2_client import connect, fields_of
-from tests.balance.proxy.rig import GET, OK, with_proxy
+from tests.balance.proxy.rig import GET, OK, with_proxy, without_marks
 from tests.waiting import async_wait_for
 
 EVENTS = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n8\r\ndata:1\n\n\r\n"
@@ -50,7 +50,7 @@ async def test_a_replica_gets_http_1_1_and_the_request_is_counted(rig, tmp_path)
     client = await served(rig, tmp_path)
     stream = client.request(fields_of("QUERY2", "/a?b", ("cookie", "a=1"), ("x-forwarded-for", "1.1.1.1"), ("cookie", "b=2")))
     replica = await rig.accept()
-    assert replica.received == (
+    assert without_marks(replica.received) == (
         b"QUERY2 /a?b HTTP/1.1\r\nHost: shop\r\ncookie: a=1; b=2\r\nVia: 2.0 loggos\r\n"
         b"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: shop\r\nX-Forwarded-Proto: https\r\n\r\n"
     )

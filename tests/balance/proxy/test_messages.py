@@ -6,7 +6,7 @@ import pytest
 
 from loggos.balance.proxy.bodies import BadMessageError, ChunkedBody
 from loggos.balance.proxy.heads import Request
-from tests.balance.proxy.rig import GET, OK, POST, with_proxy
+from tests.balance.proxy.rig import GET, OK, POST, with_proxy, without_marks
 from tests.waiting import async_wait_for
 
 CHUNKED_POST = b"POST / HTTP/1.1\r\nHost: shop\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -60,7 +60,7 @@ async def test_heads_are_rebuilt_without_hop_by_hop_and_forged_fields(rig):
         b"Cookie: a\r\nCookie: b\r\ncontent-length: 004\r\n\r\nbody",
         until=b"body",
     )
-    assert replica.received == (
+    assert without_marks(replica.received) == (
         b"POST /a?b HTTP/1.1\r\nHost: SHOP:80\r\nEmpty: \r\nCookie: a\r\nCookie: b\r\nContent-Length: 4\r\nVia: 1.1 loggos\r\n"
         b"X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: SHOP:80\r\nX-Forwarded-Proto: http\r\n\r\nbody"
     )

@@ -110,7 +110,7 @@ async def test_the_access_log_escapes_paths_and_omits_queries(rig, tmp_path):
         await async_wait_for(lambda: path.read_text().count("\n") == 2)
     served, refused = lines = path.read_text().splitlines()
     assert rf'] "GET /a\x22\x5cb HTTP/1.1" 200 2 host=shop service=api replica={replica.address} rt=' in served
-    assert refused.endswith('] "-" 400 0 host=- service=- replica=- rt=0.000')
+    assert refused.endswith('] "-" 400 0 host=- service=- replica=- rt=0.000 id=-')
     assert is_access_log(lines)
 
 
@@ -119,7 +119,7 @@ async def test_a_stuck_output_drops_lines_and_says_how_many(rig):
     reading, writing = os.pipe()
     log = AccessLog(writing)
     for _ in range(10_000):
-        log.add(b"::1", (b"GET", b"a" * 500, b""), b"", 200, 0, b"-", "-", 0)
+        log.add(b"::1", (b"GET", b"a" * 500, b""), b"", 200, 0, b"-", "-", 0, b"")
     with os.fdopen(reading, "rb") as pipe:
         output = asyncio.ensure_future(asyncio.to_thread(pipe.readlines))
         await async_wait_for(lambda: log._written_bytes == log._queued_bytes)

@@ -8,7 +8,7 @@ from loggos.balance.proxy.bodies import ChunkedBody, as_chunks
 from loggos.balance.proxy.spool import BLOCK_BYTES
 from loggos.balance.proxy.uploads import CONTINUE
 from loggos.protocols.service_watch import Replica, ServiceListing
-from tests.balance.proxy.rig import GET, OK, POST, with_proxy
+from tests.balance.proxy.rig import GET, OK, POST, with_proxy, without_marks
 from tests.balance.proxy.test_failures import status_of
 from tests.balance.proxy.test_messages import CHUNKED_POST, START
 from tests.waiting import async_wait_for
@@ -38,7 +38,7 @@ async def test_a_replica_gets_an_upload_once_it_is_complete_and_with_its_length(
     assert rig.proxy.router.traffic()["api"].busy_us == 0
     client.send(request[-1:] + GET)
     replica = await rig.accept()
-    assert replica.received.startswith(START + b"Content-Length: %d\r\nVia" % size)
+    assert without_marks(replica.received).startswith(START + b"Content-Length: %d\r\nVia" % size)
     assert next(iter(rig.proxy.connections)).held_bytes() < 1 << 20
     await replica.expect(body)
     rig.route(replica.address)

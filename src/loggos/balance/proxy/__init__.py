@@ -28,6 +28,7 @@
     meter.py        counts a service's requests, and those that miss its objective
     paths.py        matches a path with the routes of its host, without I/O
     forwarding.py   reads the fields of trusted balancers, without I/O
+    request_marks.py  a request's id and time of arrival, as fields for its replica
     access_log.py   one line for each request
     heads.py        parses and rebuilds the heads of requests and responses, without I/O
     bodies.py       finds the end of a body, without I/O

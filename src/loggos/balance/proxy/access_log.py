@@ -1,7 +1,7 @@
 """The access log: the Common Log Format, followed by named fields.
 
 The event loop formats lines in batches, which costs less CPU than one by one, and a thread writes them. While the output does
-not keep up, lines are dropped and counted. Query strings and header fields are left out, since they may hold secrets.
+not keep up, lines are dropped and counted. Query strings and fields other than the id are left out: they may hold secrets.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ WAITING_BYTES_MAX: Final = 2 << 20
 PATH_BYTES_MAX: Final = 512
 HOST_BYTES_MAX: Final = 253
 _UNSAFE: Final = re.compile(rb"[^!#-\[\]-~]")  # all but printable ASCII without space, quote and backslash
-_LINE: Final = b'%b - - [%b] "%b%b%b%b" %d %d host=%b service=%b replica=%b rt=%d.%03d\n'
+_LINE: Final = b'%b - - [%b] "%b%b%b%b" %d %d host=%b service=%b replica=%b rt=%d.%03d id=%b\n'
 
 # The method, which the parser has checked, the target, and " HTTP/x.y". Only the first is always there.
 RequestLine = tuple[bytes, bytes, bytes]
 NO_REQUEST_LINE: Final[RequestLine] = (b"-", b"", b"")
-_Entry = tuple[bytes, RequestLine, bytes, int, int, bytes, str, float]
+_Entry = tuple[bytes, RequestLine, bytes, int, int, bytes, str, float, bytes]
 
 
 def _formatted(entries: list[_Entry], when: bytes) -> Iterator[bytes]:
-    for peer, (method, target, version), host, status, sent_bytes, service, replica, took_s in entries:
+    for peer, (method, target, version), host, status, sent_bytes, service, replica, took_s, request_id in entries:
         path = target.partition(b"?")[0]
         if _UNSAFE.search(path):
             path = _UNSAFE.sub(lambda found: b"\\x%02x" % found[0][0], path)
         ms = int(took_s * 1000)
         yield _LINE % (
             peer, when, method, path and b" ", path, version, status, sent_bytes,
-            host or b"-", service, replica.encode(), ms // 1000, ms % 1000,
+            host or b"-", service, replica.encode(), ms // 1000, ms % 1000, request_id or b"-",
         )  # fmt: skip
 
 
@@ -70,14 +70,15 @@ class AccessLog:
         self._thread.start()
 
     def add(
-        self, peer: bytes, line: RequestLine, host: bytes, status: int, sent: int, service: bytes, replica: str, took_s: float
-    ) -> None:
+        self, peer: bytes, line: RequestLine, host: bytes, status: int, sent: int, service: bytes, replica: str, took_s: float,
+        request_id: bytes,
+    ) -> None:  # fmt: skip
         """Log a request that has ended, after `sent` bytes of its response's body."""
         entries = self._entries
         if not entries:
             self._time = time.strftime("%d/%b/%Y:%H:%M:%S +0000", time.gmtime()).encode()
             asyncio.get_running_loop().call_later(FLUSH_S, self._flush)
-        entries.append((peer, line, host[:HOST_BYTES_MAX], status, sent, service, replica, took_s))
+        entries.append((peer, line, host[:HOST_BYTES_MAX], status, sent, service, replica, took_s, request_id))
         if len(entries) >= BATCH_LINES_MAX:
             self._flush()
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from loggos.balance.proxy.access_log import NO_REQUEST_LINE, request_line
 from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.heads import Request, error_response
+from loggos.balance.proxy.request_marks import ID_LINE, mark_lines
 
 if TYPE_CHECKING:
     from loggos.balance.proxy.exchange import Exchange
@@ -97,18 +98,28 @@ class Client(ABC):
 
     def head_for(self, request: Request) -> bytes:
         """Return the head that a replica gets for the current request."""
-        return request.rebuilt(self.peer, self.scheme, self.forwarding)
+        marks = mark_lines(request.id, request.fields.held, request.waited_s, self.is_trusted)
+        return request.rebuilt(self.peer, self.scheme, self.forwarding, marks)
 
     def log(self, status: int, request: Request | None = None) -> None:
         """Log a request that no service got."""
-        if (access_log := self.proxy.access_log) is not None:
-            named = (self.origin, request_line(request), request.host) if request else (self.peer, NO_REQUEST_LINE, b"")
-            access_log.add(*named, status, 0, b"-", "-", 0.0)
+        access_log = self.proxy.access_log
+        if access_log is None:
+            return
+        if request is None:
+            access_log.add(self.peer, NO_REQUEST_LINE, b"", status, 0, b"-", "-", 0.0, b"")
+        else:
+            access_log.add(self.origin, request_line(request), request.host, status, 0, b"-", "-", request.waited_s, request.id)
 
     def reject(self, status: int, reason: str, request: Request | None = None, more_lines: bytes = b"") -> None:
         """Send an error of the proxy's own with the fields `more_lines`, as the application's page if that has one, and close."""
-        page = self.proxy.router.pages.error(request, status, more_lines) if request is not None else None
-        self.respond(page or error_response(status, reason, more_lines, has_body=request is None or request.method != b"HEAD"))
+        if request is None:
+            self.respond(error_response(status, reason, more_lines))
+            return
+        more_lines += ID_LINE % request.id
+        text = f"{reason}\nrequest id: {request.id.decode()}"
+        page = self.proxy.router.pages.error(request, status, more_lines)
+        self.respond(page or error_response(status, text, more_lines, has_body=request.method != b"HEAD"))
 
     def _reject_input(self, error: BadMessageError) -> None:
         if self.exchange is not None:

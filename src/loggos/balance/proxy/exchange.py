@@ -50,9 +50,9 @@ class Exchange:
         self.kept: bytes | None = head  # all of the request so far, or None once it has been too large to keep
         self.silence_s = service.silence_s
         self.started_s = 0.0  # when it began to count for its service
-        self.asked_s = now_s  # when the request was complete
+        self.asked_s = now_s - request.waited_s  # when the request was complete
         self.tunnel_s = 0.0  # when it became a tunnel
-        self._began_s = now_s
+        self._began_s = self.asked_s
         self._uploaded_bytes = 0
         self.sender = Sender(self, now_s)
         self.responder = Responder(self)
@@ -113,7 +113,7 @@ class Exchange:
             self.service.check_size(self._uploaded_bytes)
         if self.body.is_done:
             self.body = None
-            self.asked_s = monotonic()
+            self.asked_s = monotonic() - self.request.waited_s
         return content, rest
 
     @property
@@ -232,8 +232,9 @@ class Exchange:
         if (access_log := client.proxy.access_log) is not None:
             replica = sender.replica or sender.answered_by
             address = "-" if replica is None else replica.address
-            line, took_s = self._logged_line(), now_s - self._began_s
-            access_log.add(client.origin, line, self.request.host, status, responder.sent_bytes, service.label, address, took_s)
+            line, took_s, request = self._logged_line(), now_s - self._began_s, self.request
+            sent_bytes = responder.sent_bytes
+            access_log.add(client.origin, line, request.host, status, sent_bytes, service.label, address, took_s, request.id)
         if sender.answered_by is None:
             sender.end_attempt(now_s, ok=False if has_failed else None)
             self._count(now_s, status, has_failed)
@@ -243,7 +244,7 @@ class Exchange:
     def _count(self, now_s: float, status: int, has_failed: bool) -> None:
         """Count the request as finished for its service."""
         if self.started_s:
-            meter, latency_s = self.service.meter, (self.tunnel_s or now_s) - self.started_s
+            meter, latency_s = self.service.meter, (self.tunnel_s or now_s) - self.started_s + self.request.waited_s
             meter.ended(now_s, latency_s)
             if has_failed:
                 meter.failed(status)

@@ -18,6 +18,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, Htt
 from loggos.balance.middleware.header import HEADER
 from loggos.balance.proxy.bodies import BadMessageError, Body, ChunkedBody, SizedBody
 from loggos.balance.proxy.entity_tags import MARK, restore_tags
+from loggos.balance.proxy.request_marks import ID, START, choose_id
 from loggos.balance.proxy.settings import FIELDS_MAX, HEAD_BYTES_MAX
 from loggos.protocols.service_watch import PROBE_FIELD
 
@@ -42,7 +43,7 @@ _HELD_IN_RESPONSES: Final = frozenset((*_HOP_BY_HOP, b"content-length", LOAD_FIE
 _HELD_IN_REQUESTS: Final = frozenset(
     # WSGI servers may read "_" as "-", and CGI turns the field Proxy into the variable HTTP_PROXY.
     name.replace(b"-", b"%c") % separators
-    for name in (*_HOP_BY_HOP, *_FORWARDED, *_WSGI_VARIABLES, b"content-length", b"host", b"proxy", PROBE)
+    for name in (*_HOP_BY_HOP, *_FORWARDED, *_WSGI_VARIABLES, b"content-length", b"host", b"proxy", PROBE, ID, START)
     for separators in product(b"-_", repeat=name.count(b"-"))
 )
 _AUTHORITY: Final = re.compile(rb"(\[[0-9A-Fa-f:.]+\]|[0-9A-Za-z._~%-]*)(?::[0-9]*)?")
@@ -51,7 +52,7 @@ _STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: ([\t\x20
 _LIVE: Final = re.compile(rb"content-type: *text/event-stream|x-accel-buffering: *no\s", re.IGNORECASE)
 _CONTENT_LENGTH: Final = b"Content-Length: %d\r\n"
 _FORWARDING: Final = b"X-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b\r\n"
-_REQUEST: Final = b"%b %b HTTP/1.1\r\nHost: %b\r\n%bVia: %b loggos\r\n%b\r\n"
+_REQUEST: Final = b"%b %b HTTP/1.1\r\nHost: %b\r\n%b%bVia: %b loggos\r\n%b\r\n"
 _SLASH: Final = ord("/")
 SIZE_DIGITS_MAX: Final = 18  # so that a size fits into the 64 bits of any replica
 _CHECKED_EARLY_BYTES: Final = 1 << 10  # of an incomplete head, which is checked again whenever it grows
@@ -166,11 +167,12 @@ class Request:
     """A request's head. `host` is its host name in lower case, and `body` is None if it has none. Raises BadMessageError.
 
     `version` is the client's, such as b"1.1". `is_http11` also holds for HTTP/2. `tag_codings` is the result of `restore_tags`.
+    `waited_s` is the time from its arrival until it was routed.
     """
 
     __slots__ = (
-        "authority", "body", "fields", "host", "is_http11", "keeps_alive", "method", "tag_codings", "target", "version",
-        "wants_tunnel",
+        "authority", "body", "fields", "host", "id", "is_http11", "keeps_alive", "method", "tag_codings", "target", "version",
+        "waited_s", "wants_tunnel",
     )  # fmt: skip
 
     def __init__(self, head: bytes) -> None:
@@ -185,6 +187,8 @@ class Request:
         self.fields = fields = Fields(head, HttpRequestParser, _HELD_IN_REQUESTS, self.is_http11)
         self.tag_codings = restore_tags(fields.lines) if head.find(MARK) > 0 else None
         self.keeps_alive = fields.keeps_alive
+        self.id = choose_id(fields.held)
+        self.waited_s = 0.0
         if self.is_http11 and b"host" not in fields.held:
             raise BadMessageError("the request has no Host field")
         self.authority = fields.held.get(b"host", b"")
@@ -235,10 +239,11 @@ class Request:
             fields.is_chunked = False
             fields.lines[fields.lines.index(CHUNKED)] = _CONTENT_LENGTH % size_bytes
 
-    def rebuilt(self, peer: bytes, scheme: bytes, forwarding: bytes = b"") -> bytes:
+    def rebuilt(self, peer: bytes, scheme: bytes, forwarding: bytes = b"", more_lines: bytes = b"") -> bytes:
         """Return the head for a replica. Without the `forwarding` fields of a balancer, the client is at the address `peer`."""
         forwarding = forwarding or _FORWARDING % (peer, self.authority, scheme)
-        return _REQUEST % (self.method, self.target, self.authority, b"".join(self.fields.lines), self.version, forwarding)
+        lines = b"".join(self.fields.lines)
+        return _REQUEST % (self.method, self.target, self.authority, lines, more_lines, self.version, forwarding)
 
 
 class Response:

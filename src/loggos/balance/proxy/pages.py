@@ -15,6 +15,7 @@ from loggos.protocols.routes import ANY_HOST, split_route
 from loggos.protocols.service_watch import MAINTENANCE_FIELD, ServiceListing, SitePages
 
 RETRY_AFTER_S: Final = 60
+ID_PLACEHOLDER: Final = b"{{request_id}}"  # in an application's error page
 _PAGE_STATUSES: Final = (502, 503, 504)
 _MAINTENANCE_FIELDS: Final = b"Retry-After: %d\r\n%b\r\n" % (RETRY_AFTER_S, MAINTENANCE_FIELD)
 _HTML: Final = b"text/html; charset=utf-8"
@@ -52,7 +53,7 @@ class OwnPages:
         pages = self._find(request) if status in _PAGE_STATUSES else None
         if pages is None or not pages.error or _wants_json(request):
             return None
-        return _response(request, status, _HTML, pages.error.encode(), more_lines)
+        return _response(request, status, _HTML, pages.error.encode().replace(ID_PLACEHOLDER, request.id), more_lines)
 
     def _find(self, request: Request) -> SitePages | None:
         host = request.host.rstrip(b".")

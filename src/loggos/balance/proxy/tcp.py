@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("loggos.proxy")
 
 _NO_REQUEST: Final = Request(b"POST / HTTP/1.0\r\n\r\n")  # like a relay, it is never repeated, and ends its connection
+_NO_REQUEST.id = b""
 
 
 class Relay(Exchange):

@@ -6,6 +6,7 @@ One connection must not cost much more than the six of HTTP/1.1 that it replaces
 - Frames that cause work but serve no request, such as resets and pings, have a limited rate.
 - Only some of its streams are busy at a time. One counts for `busy_s`, and also while its response waits for the connection. So
   pages of large images do not fill the proxy's memory, and event streams and long polls hold nothing up for long.
+  A trusted balancer is exempt, because its streams belong to many visitors.
 
 Closed streams are not remembered, and frames for them are discarded (RFC 9113, section 5.1). Priorities are ignored: the streams
 that have output take turns.
@@ -329,6 +330,8 @@ class Http2Connection(ClientConnection):
             stream.begin()
 
     def _has_space(self) -> bool:
+        if self.is_trusted:
+            return True
         is_crowded = len(self.proxy.busy_streams) >= self.proxy.busy_streams_max
         return len(self._busy | self._sending) < (CROWDED_BUSY_MAX if is_crowded else BUSY_MAX)
 

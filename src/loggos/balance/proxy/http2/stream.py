@@ -5,11 +5,13 @@ Output is only queued here. The connection takes it in a later callback, so a st
 
 from __future__ import annotations
 
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from hyperframe.frame import RstStreamFrame, WindowUpdateFrame
 
+from loggos.balance.proxy.access_log import CLIENT_LEFT
 from loggos.balance.proxy.bodies import BadMessageError, as_chunks
 from loggos.balance.proxy.client import Client
 from loggos.balance.proxy.heads import Request, find_head_end
@@ -30,13 +32,14 @@ class Stream(Client):
     """A stream from its HEADERS frame until its response has been sent, or either side has reset it."""
 
     __slots__ = (
-        "_connection", "_has_input_ended", "_head", "_heads", "_is_complete", "_left_bytes", "_output", "_receive_window",
-        "_send_window", "id",
+        "_arrived_s", "_connection", "_has_input_ended", "_head", "_heads", "_is_complete", "_left_bytes", "_output",
+        "_receive_window", "_send_window", "id",
     )  # fmt: skip
     USES_CHUNKS = False
 
     def __init__(self, connection: Http2Connection, stream_id: int, head: bytes, size_bytes: int | None) -> None:
-        super().__init__(connection.proxy, b"https", monotonic() + connection.settings.silence_s)
+        self._arrived_s = monotonic()
+        super().__init__(connection.proxy, b"https", self._arrived_s + connection.settings.silence_s)
         self.id = stream_id
         self.transport = connection.transport
         self.peer = self.origin = connection.peer
@@ -59,15 +62,21 @@ class Stream(Client):
 
     def begin(self) -> None:
         """Route the request."""
-        head, self._head = self._head, b""
+        now_s = monotonic()
         try:
-            request = Request(head[: find_head_end(head)])
-            request.version = b"2.0"
-            serve(self, request, monotonic())
+            serve(self, self._take_request(now_s), now_s)
         except BadMessageError as error:
             self._reject_input(error)
         if not self._has_input_ended:
             self.advance()
+
+    def _take_request(self, now_s: float) -> Request:
+        """Parse the head. Raises BadMessageError."""
+        head, self._head = self._head, b""
+        request = Request(head[: find_head_end(head)])
+        request.version = b"2.0"
+        request.waited_s = now_s - self._arrived_s
+        return request
 
     def content_received(self, content: bytes, window_bytes: int, *, is_last: bool) -> None:
         """Take a part of the body, which has used `window_bytes` with its padding. Raises StreamError."""
@@ -192,4 +201,7 @@ class Stream(Client):
             self._connection.send(RstStreamFrame(self.id, code))
         if self.exchange is not None:
             self.exchange.abandon()
+        elif self._head:  # it has waited for its turn in vain
+            with suppress(BadMessageError):
+                self.log(CLIENT_LEFT, self._take_request(monotonic()))
         self._connection.remove(self)

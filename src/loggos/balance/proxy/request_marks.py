@@ -1,0 +1,48 @@
+"""X-Request-Id and X-Request-Start, by which a replica's logs and monitors can follow a request through the proxy.
+
+A request keeps its own id, because callers correlate by it and some sign it. The id goes into the access log and into pages, so
+one that would need escaping is replaced. Only a trusted balancer may name the start, since a monitor may scale a service by it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from time import time
+from typing import Final
+
+ID: Final = b"x-request-id"
+START: Final = b"x-request-start"
+ID_LINE: Final = b"X-Request-Id: %b\r\n"
+_OWN_LINES: Final = ID_LINE + b"X-Request-Start: t=%.3f\r\n"  # seconds since 1970, as is usual with nginx
+_PASSED_LINES: Final = ID_LINE + b"X-Request-Start: %b\r\n"
+_SAFE_ID: Final = re.compile(rb"[0-9A-Za-z._:@+/=|-]{1,200}")
+_TIME: Final = re.compile(rb"(?:t=)?[0-9]{1,20}(?:\.[0-9]{1,9})?")
+_BATCH_IDS: Final = 256
+_UUID: Final = b"xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx "  # of version 4 (RFC 9562, section 5.4), and a separator
+
+
+def _random_ids() -> Iterator[bytes]:
+    """Yield random UUIDs. They are made in batches, since `uuid.uuid4` would add several percent to a request's CPU time."""
+    while True:
+        text = bytearray(os.urandom(len(_UUID) * _BATCH_IDS // 2).hex(), "ascii")
+        for at, character in enumerate(_UUID):
+            if character != ord("x"):
+                text[at :: len(_UUID)] = bytes([character]) * _BATCH_IDS
+        yield from bytes(text).split()
+
+
+_IDS: Final = _random_ids()
+
+
+def choose_id(held: dict[bytes, bytes]) -> bytes:
+    """Return the id of a request with the fields `held`."""
+    return held[ID] if ID in held and _SAFE_ID.fullmatch(held[ID]) else next(_IDS)
+
+
+def mark_lines(request_id: bytes, held: dict[bytes, bytes], waited_s: float, is_trusted: bool) -> bytes:
+    """Return both fields for a request that arrived `waited_s` ago."""
+    if is_trusted and START in held and _TIME.fullmatch(held[START]):
+        return _PASSED_LINES % (request_id, held[START])
+    return _OWN_LINES % (request_id, time() - waited_s)
