@@ -130,6 +130,7 @@ class Outcomes(msgspec.Struct, frozen=True, omit_defaults=True):
 
     A request that ends after it was counted as `unanswered` is counted again. `waiting_ms` is the longest present wait.
     Neither includes time in the proxy's queue. `is_full` says that requests are waiting there, and the replica can take none.
+    Only agents set `has_queue`, to say among each other that excess requests wait in the proxy, and not in the replica.
     """
 
     succeeded: Count = 0
@@ -137,6 +138,7 @@ class Outcomes(msgspec.Struct, frozen=True, omit_defaults=True):
     unanswered: Count = 0
     waiting_ms: Count = 0
     is_full: bool = False
+    has_queue: bool = False
 
 
 class Traffic(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -6,9 +6,9 @@ import random
 import pytest
 
 from loggos.fleet.agent.probes import Check, NetworkProbe, checks_of
-from loggos.fleet.agent.trial import Tally
+from loggos.fleet.agent.tally import Tally
 from loggos.fleet.managed.names import PROXY
-from loggos.fleet.rules.trials import Sample, is_doubtful, traffic_failure
+from loggos.fleet.rules.trials import Sample, is_doubtful, lone_failure, pace_failure, traffic_failure
 from loggos.fleet.specs.workloads import ProxyTls
 from loggos.protocols.service_watch import Outcomes
 from tests.fleet.machine.world import World, service
@@ -120,7 +120,9 @@ def test_the_queue_of_a_single_stall_prolongs_the_trial_and_only_a_second_stall_
         pytest.param(Outcomes(99, 0, 102, 7_000), Outcomes(105, 0, 1, 0), True, id="the old replicas are not overloaded"),
     ],
 )
-def test_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(new, each_old, reverts):
+def test_without_a_queue_in_the_proxy_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(
+    new, each_old, reverts
+):
     tally = Tally("new", ["old1", "old2"])
     tally.add({"proxy": {}})
     tally.add({"proxy": {"new": new, "old1": each_old, "old2": each_old}})
@@ -128,17 +130,50 @@ def test_overload_does_not_revert_a_replica_that_serves_as_much_as_the_old_ones(
     assert bool(traffic_failure(tally.new, tally.old, is_final=True)) == reverts
 
 
-@pytest.mark.parametrize(("new_recovers_s", "reverts"), [(16, False), (30, True)])
-def test_an_overload_excuses_late_requests_only_until_shortly_after_the_old_replicas_recover(new_recovers_s, reverts):
-    old_recovers_s = 10
+def test_with_a_queue_in_the_proxy_late_requests_count_although_the_old_replicas_have_some():
     tally = Tally("new", ["old"])
-    verdicts = []
-    for now_s in range(30):
-        new = Outcomes(10 * now_s, 0, 8 * min(now_s, new_recovers_s))
-        old = Outcomes(10 * now_s, 0, 3 * min(now_s, old_recovers_s))
-        tally.add({"proxy": {"new": new, "old": old}}, now_s)
-        verdicts.append(traffic_failure(tally.new, tally.old))
-    assert any(verdicts) == reverts
+    tally.add({"proxy": {}})
+    for now_s in (1, 12):
+        new = Outcomes(10 * now_s, 0, 9 * now_s, 7_000, has_queue=True)
+        tally.add({"proxy": {"new": new, "old": Outcomes(10 * now_s, 0, now_s, 6_000, has_queue=True)}, "idle": {}}, now_s)
+    assert "did not answer 108 of 228" in traffic_failure(tally.new, tally.old)
+
+
+def paced(new_per_s, old_per_s=lambda now_s: 30, is_full=True, growth=1):
+    """Return the pace after 30 s beside two old replicas."""
+    tally = Tally("new", ["old1", "old2"], growth)
+    new = old = 0
+    for now_s in range(31):
+        new += new_per_s(now_s)
+        old += old_per_s(now_s)
+        tally.add({"proxy": {"new": Outcomes(new, is_full=is_full), "old1": Outcomes(old), "old2": Outcomes(old)}}, now_s)
+    return tally.pace
+
+
+def test_a_full_replica_that_serves_far_fewer_requests_fails():
+    cause = "served only 180 requests in 30 s while more were waiting, against 900 on an average old replica"
+    assert pace_failure(paced(lambda now_s: 6)) == cause
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({"new_per_s": lambda now_s: 15}, id="half as fast"),
+        pytest.param({"new_per_s": lambda now_s: 1, "is_full": False}, id="it gets few requests"),
+        pytest.param({"new_per_s": lambda now_s: 30 * (now_s > 15)}, id="cold caches"),
+        pytest.param({"new_per_s": lambda now_s: 6, "growth": 4}, id="more and smaller replicas"),
+        pytest.param({"new_per_s": lambda now_s: 1, "old_per_s": lambda now_s: 500 * (now_s % 5 == 0)}, id="slow pages on both"),
+        pytest.param({"new_per_s": lambda now_s: 0, "old_per_s": lambda now_s: 0}, id="shared outage"),
+    ],
+)
+def test_another_pace_neither_prolongs_a_trial_nor_fails_it(options):
+    pace = paced(**options)
+    assert not pace.lags and not pace_failure(pace)
+
+
+@pytest.mark.parametrize("lacks_queue", [False, True])
+def test_a_lone_replica_is_not_blamed_for_its_full_listen_queue(lacks_queue):
+    assert bool(lone_failure(Sample(20, 900, 100, lacks_queue=lacks_queue))) != lacks_queue
 
 
 def test_a_starved_sample_prolongs_the_trial_and_then_fails_it():
@@ -170,4 +205,4 @@ def test_a_tally_sums_all_proxies_from_the_start_of_the_trial():
     tally.add({"a": {"old": Outcomes(1_000)}, "b": {"old": Outcomes(0, 70)}})
     tally.add({"a": {"old": Outcomes(1_005), "new": Outcomes(0, 2)}})
     tally.add({"a": {}, "b": {"old": Outcomes(1, 70), "new": Outcomes(0, 3, 1, 6_000), "other": Outcomes(9)}})
-    assert (tally.new, tally.old) == (Sample(0, 5, 1, 6_000, is_one_stall=True), Sample(6))
+    assert (tally.new, tally.old) == (Sample(0, 5, 1, 6_000, is_one_stall=True, lacks_queue=True), Sample(6, lacks_queue=True))

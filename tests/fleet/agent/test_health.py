@@ -1,19 +1,43 @@
-"""When failed checks make a ready replica unready."""
+"""When failed checks make a ready replica unready, or count it as hung. All of it runs in virtual time."""
 
 import asyncio
+from math import inf
 from types import SimpleNamespace
 
 import pytest
 
 from loggos.fleet.agent.health import FAILURES_MAX, HealthCheck
+from loggos.fleet.agent.patience import LATE_CHECKS_MAX, PATIENCE_S_MAX, PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Checks
-from loggos.fleet.agent.trial import ServedRequests
+from loggos.fleet.agent.tally import load_of
 from loggos.protocols.service_watch import Outcomes
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.fleet.machine.world import World, service
 
 TIMEOUT = "it did not answer within 2 s"
 PROBES = 20
+READY = Check("/")
+LIVE = Check("/", timeout_s=5)
+CHECK_S = 7  # from one liveness check that times out to the next
+
+
+def load_with(counts, **fields):
+    """Return the load of a replica for which one proxy reports `counts()`."""
+    world = World(1)
+    world.apply(service(routes=("a.org",), ready="/", **fields), ticks=1)
+    task = world.open()[0]
+    address = f"{world.machine.nodes[task.node].offer.host}:80"
+
+    async def ask(*request):
+        return {"proxy": {address: counts(), "other:80": Outcomes(100 * round(now_s()), waiting_ms=9_000)}}
+
+    spawner = SimpleNamespace(spawn=lambda coroutine, name: asyncio.ensure_future(coroutine))
+    env = SimpleNamespace(clock=SimpleNamespace(monotonic=now_s), spawner=spawner)
+    return load_of(SimpleNamespace(machine=world.machine, ask=ask, env=env), task, 80)
+
+
+def now_s():
+    return asyncio.get_running_loop().time()
 
 
 @pytest.mark.parametrize(
@@ -23,30 +47,132 @@ PROBES = 20
         pytest.param(TIMEOUT, lambda probes: Outcomes(1_000), FAILURES_MAX, id="hung"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(min(probes, 5)), 5 + FAILURES_MAX, id="busy, and then hung"),
         pytest.param(TIMEOUT, lambda probes: Outcomes(probes, 2 * probes), FAILURES_MAX, id="failing"),
+        pytest.param(TIMEOUT, lambda probes: Outcomes(0, probes, waiting_ms=5), FAILURES_MAX, id="failing under traffic"),
         pytest.param("GET / returned 503", lambda probes: Outcomes(10 * probes), FAILURES_MAX, id="refusing"),
     ],
 )
 def test_only_a_timeout_is_excused_and_only_while_requests_succeed(problem, counts, failed_probes):
-    world = World(1)
-    world.apply(service(routes=("a.org",), ready="/"), ticks=1)
-    task = world.open()[0]
-    address = f"{world.machine.nodes[task.node].offer.host}:80"
     probes = []
     changes = []
 
     async def probe(port, check):
-        probes.append(port)
+        if check == READY:
+            probes.append(port)
         return problem
-
-    async def ask(*request):
-        return {"proxy": {address: counts(len(probes)), "other:80": Outcomes(100 * len(probes))}}
 
     async def follow():
         health = HealthCheck(SimpleNamespace(problem=probe), {"": 80}, lambda: changes.append(len(probes)), True, "")
-        served = ServedRequests(SimpleNamespace(machine=world.machine, ask=ask), task, 80)
-        await asyncio.wait_for(health.follow_readiness(Checks(ready=Check("/")), served.is_serving), 2 * PROBES)
+        load = load_with(lambda: counts(len(probes)))
+        await asyncio.wait_for(health.follow_readiness(Checks(ready=READY), load), 2 * PROBES)
 
     with SimEnvironment(1) as env, pytest.raises(TimeoutError):
         env.run(follow())
     assert len(probes) >= PROBES
     assert changes == ([] if failed_probes is None else [failed_probes])
+
+
+class Replica:
+    """One synchronous worker with a listen queue, behind a proxy that sends it every request at once.
+
+    `arrivals` has the time and the work of each request. The worker also does the work of visitors who have left.
+    """
+
+    def __init__(self, arrivals, leaves_s=5.0, hangs_s=inf):
+        self._leaves_s = leaves_s
+        self._hangs_s = hangs_s
+        self._requests = []  # when each arrives, and when it is answered
+        self.open_checks = self.open_checks_max = 0
+        done_s = 0.0
+        for at_s, work_s in arrivals:
+            done_s = max(done_s, at_s) + work_s
+            self._requests.append((at_s, done_s if done_s < hangs_s else inf))
+
+    def counts(self, at_s):
+        arrived = [(began_s, done_s - began_s) for began_s, done_s in self._requests if began_s <= at_s]
+        waits_s = [(at_s - began_s, min(needed_s, self._leaves_s), needed_s) for began_s, needed_s in arrived]
+        return Outcomes(
+            succeeded=sum(needed_s <= min(age_s, wait_s) for age_s, wait_s, needed_s in waits_s),
+            unanswered=sum(
+                1 <= min(wait_s, 5) <= age_s and needed_s > min(self._leaves_s, 5) for age_s, wait_s, needed_s in waits_s
+            ),
+            waiting_ms=round(1000 * max((age_s for age_s, wait_s, _ in waits_s if age_s < wait_s), default=0)),
+        )
+
+    async def problem(self, port, check):
+        at_s = now_s() - self.began_s
+        done_s = max((done_s for began_s, done_s in self._requests if began_s <= at_s), default=0)
+        wait_s = max(done_s - at_s, 0) if at_s < self._hangs_s else inf
+        self.open_checks += 1
+        self.open_checks_max = max(self.open_checks, self.open_checks_max)
+        try:
+            await asyncio.sleep(min(wait_s, check.timeout_s))
+        finally:
+            self.open_checks -= 1
+        return TIMEOUT if wait_s > check.timeout_s else ""
+
+    def verdicts(self, for_s, **fields):
+        """Return when it first counts as unready and as hung, or `inf` for never."""
+        times_s = [inf, inf]
+
+        def note():
+            for index, is_bad in enumerate((not self.health.is_ready, self.health.hang)):
+                if is_bad:
+                    times_s[index] = min(times_s[index], now_s() - self.began_s)
+
+        def load():
+            return load_with(lambda: self.counts(now_s() - self.began_s), **fields)
+
+        async def follow():
+            self.began_s = now_s()
+            health = self.health = HealthCheck(self, {"": 80}, note, True, "")
+            loops = asyncio.gather(health.follow_readiness(Checks(ready=READY), load()), health.follow_liveness(LIVE, 60, load()))
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(loops, for_s)
+            await asyncio.sleep(1)
+            assert self.open_checks == 0
+
+        with SimEnvironment(1) as env:
+            env.run(follow())
+        return tuple(times_s)
+
+
+def steady(per_s, work_s, for_s):
+    """Return arrivals that begin after the first checks have passed."""
+    return [(3 + number / per_s, work_s) for number in range(round(per_s * for_s))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arrivals", "leaves_s"),
+    [
+        pytest.param(steady(1.5, 1, 100), 5, id="1.5 times its capacity"),
+        pytest.param(steady(2, 5, 40), 5, id="10 times its capacity"),
+        pytest.param(steady(100, 1, 0.5), 1, id="a burst whose visitors leave before a check times out"),
+        pytest.param(steady(1 / 50, 50, 150), inf, id="slow pages"),
+    ],
+)
+def test_a_replica_that_works_stays_ready_and_live(arrivals, leaves_s):
+    assert Replica(arrivals, leaves_s).verdicts(200) == (inf, inf)
+
+
+def test_a_replica_without_requests_gets_no_patience():
+    unready_s, hung_s = Replica([], hangs_s=10).verdicts(60)
+    assert unready_s <= 10 + 2 + 3 * FAILURES_MAX and hung_s <= 10 + CHECK_S * FAILURES_MAX
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("timeout_ms", "patience_s"), [(0, PATIENCE_S_MIN), (1_000, PATIENCE_S_MIN), (90_000, 90), (3_600_000, PATIENCE_S_MAX)]
+)
+def test_a_replica_that_hangs_with_requests_fails_both_checks_after_its_patience(timeout_ms, patience_s):
+    replica = Replica(steady(0.2, 0.1, 100), hangs_s=10)
+    for verdict_s in replica.verdicts(patience_s + 30, silence_ms=timeout_ms):
+        assert patience_s <= verdict_s - 10 <= patience_s + 2 + CHECK_S
+    assert f"has passed no check for {patience_s:g} s" in replica.health.hang
+    assert replica.open_checks_max <= 2 * (LATE_CHECKS_MAX + 1)
+
+
+@pytest.mark.slow
+def test_a_replica_that_hangs_during_an_overload_fails_both_checks():
+    for verdict_s in Replica(steady(1, 3, 100), hangs_s=90).verdicts(200):
+        assert 80 + PATIENCE_S_MIN <= verdict_s <= 90 + PATIENCE_S_MIN + CHECK_S

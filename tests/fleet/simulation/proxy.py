@@ -95,12 +95,16 @@ class Proxy:
             if self._reaches(site) and (process := site.runner.serving(port)):
                 lasts_s = self._draws.uniform(*(LONG_S if self._draws.chance(LONG_SHARE) else SHORT_S))
                 self._requests.append(Request(address, process, self._env.loop.time() + lasts_s))
-                self._count(process.launch.name, address, process.program == RETURN_500)
+                self._count(address, process)
 
-    def _count(self, service: str, address: str, has_failed: bool) -> None:
+    def _count(self, address: str, process: Process) -> None:
+        service = process.launch.name
+        has_failed = process.program == RETURN_500
         counts = self._traffic.get(service, Traffic()).replicas
         before = counts.get(address, Outcomes())
         after = Outcomes(before.succeeded + (not has_failed), before.failed + has_failed)
+        if process.is_hung:
+            after = Outcomes(before.succeeded, before.failed, before.unanswered + 1)
         self._traffic = {**self._traffic, service: Traffic(replicas={**counts, address: after})}
 
     async def _watch(self) -> None:

@@ -46,6 +46,7 @@ class Process:
     listens_s: float = inf
     ending: Ending | None = None  # set by SIGTERM
     is_unready: bool = False  # it fails its checks, but serves its pages
+    is_hung: bool = False  # it accepts connections, and answers nothing
 
     @property
     def is_alive(self) -> bool:
@@ -140,6 +141,9 @@ class FakeRunner:
     async def problem(self, port: int, check: Check) -> str:
         if (process := self.serving(port)) is None:
             return "nothing listens"
+        if process.is_hung:
+            await asyncio.sleep(check.timeout_s)
+            return f"it did not answer within {check.timeout_s:g} s"
         if process.is_unready and check.expects == "success":
             return f"GET {check.target} returned 503"
         return "GET / returned 500" if process.program == RETURN_500 and check.expects == "page" else ""

@@ -78,6 +78,28 @@ def test_only_a_liveness_check_replaces_a_hung_replica(keys, is_replaced):
     Service(0).play(script)
 
 
+@pytest.mark.parametrize(("hangs_s", "remains"), [(40, "v2"), (inf, "v1")])
+def test_a_trial_waits_to_see_whether_a_silent_replica_with_visitors_is_busy_or_hung(hangs_s, remains):
+    async def script(web):
+        await web.first("singleton = true")
+        for proxy in web.proxies.values():
+            proxy.start()
+        new = await web.deploy("v2", 'singleton = true, healthy_after = "10s", live = "/health"')
+        await asyncio.sleep(2)
+        new.is_hung = True
+        await asyncio.sleep(10)
+        web._stop_proxies()
+        await asyncio.sleep(30)
+        task = web.ledger.machine.tasks[new.launch.task]
+        assert task.is_ready and task.is_on_trial
+        await asyncio.sleep(min(hangs_s - 40, 30))
+        new.is_hung = False
+        version, cause = await web.outcome()
+        assert version == remains and ("has passed no check for 60 s" in cause) == (remains == "v1")
+
+    Service(0).play(script)
+
+
 @pytest.mark.parametrize(
     ("lapses", "expected"), [(1, ("v2", "")), (3, ("v1", "task 2 did not stay ready for 10 s: GET /health returned 503"))]
 )

@@ -146,7 +146,10 @@ class Endpoints:
         """Return the current counts of a service's replicas, by proxy and address."""
         await self.collect_traffic()
         calls = (watcher.call for watcher in self._watchers.values())
-        return {call.watcher: call.traffic[service].replicas for call in calls if service in call.traffic}
+        workload = self._context.machine.workloads.get(service)
+        is_set_by_hand = workload is not None and self._context.machine.spec_of(workload).concurrency != 0
+        reports = {call.watcher: call.traffic[service] for call in calls if service in call.traffic}
+        return {proxy: _outcomes_of(traffic, is_set_by_hand) for proxy, traffic in reports.items()}
 
     async def _closed_ports(self, ports: list[int]) -> dict[int, str]:
         """Return why this agent's proxies cannot listen on some of these ports."""
@@ -352,6 +355,12 @@ class Endpoints:
             await self._context.propose(command)
         finally:
             del self._releasing[command.task]
+
+
+def _outcomes_of(traffic: Traffic, is_set_by_hand: bool) -> dict[str, Outcomes]:
+    """Return one proxy's counts by address. A limit that is set by hand may be too high to keep the queue in the proxy."""
+    has_queue = traffic.has_queue and not is_set_by_hand
+    return {address: replace(each, has_queue=has_queue) for address, each in traffic.replicas.items()}
 
 
 def _with_trusted_traffic(call: Watch, caller: Principal) -> Watch:

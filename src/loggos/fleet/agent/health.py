@@ -1,13 +1,14 @@
-"""Decides whether a running task is ready, and whether it hangs. probes.py sends the requests."""
+"""Decides whether a running task is ready, and whether it hangs. probes.py sends the requests; patience.py allows for load."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Final
 
-from loggos.fleet.agent.probes import Check, Checks, Probe
+from loggos.fleet.agent.patience import Load, PatientCheck
+from loggos.fleet.agent.probes import Check, Checks, Probe, is_timeout
 
 STAYED_UP_S: Final = 1.0  # a service without a check is ready after this time, so that one that fails at once never is
 FIRST_PAUSE_S: Final = 0.05  # between the first probes of a start; it grows to UNREADY_PAUSE_S
@@ -16,10 +17,6 @@ UNREADY_PAUSE_S: Final = 1.0
 READY_PAUSE_S: Final = 2.0
 PRIMARY_PAUSE_S: Final = 1.0
 FAILURES_MAX: Final = 3  # probes in a row that a task must fail to be unpublished, or to count as hung
-
-# Returns whether the proxies' requests to a task have mostly succeeded since the previous call. The argument asks to forget
-# that call, and the result is then False.
-IsServing = Callable[[bool], Awaitable[bool]]
 
 
 class HealthCheck:
@@ -41,12 +38,17 @@ class HealthCheck:
         self.is_primary = False
         self.lapses = 0  # how often it has stopped being ready
         self.hang = ""  # how it has failed its liveness check
+        self._patient_checks: list[PatientCheck] = []
 
-    async def follow_readiness(self, checks: Checks, is_serving: IsServing) -> None:
+    def is_silent_since(self, time_s: float) -> bool:
+        """Return whether the task is excused as busy, but has given no sign of life since this time."""
+        return any(each.silent_since_s is not None and each.silent_since_s < time_s for each in self._patient_checks)
+
+    async def follow_readiness(self, checks: Checks, load: Load) -> None:
         """Check the task until cancelled. Without a check, return once it has stayed up for a moment.
 
-        A probe waits in the same queue as requests. So a timeout does not count against a ready task that still serves them.
-        Otherwise an overload would unpublish one replica after the other, and a slow service would become an absent one.
+        A timeout does not count against a ready task that is busy. Otherwise an overload would unpublish one replica after the
+        other, and a slow service would become an absent one.
         """
         if checks.ready is None:
             await asyncio.sleep(STAYED_UP_S)
@@ -54,37 +56,37 @@ class HealthCheck:
             return
         pause_s = FIRST_PAUSE_S
         failures = 0
-        timeouts = 0  # in a row
-        while True:
-            problem = await self._run(checks.ready if self.is_ready else checks.startup or checks.ready)
-            timeouts = timeouts + 1 if "did not answer" in problem else 0
-            if self.is_ready and timeouts and await is_serving(timeouts == 1):
-                problem = ""
-            self.is_failing = bool(problem)
-            failures = failures + 1 if problem else 0
-            # Refused connections at the start are not worth an entry on the log. Timeouts are, and take long to add up.
-            is_silent = not self.is_ready and timeouts > 0
-            is_starting = pause_s < UNREADY_PAUSE_S / 4 and not self.is_ready
-            if not problem or is_silent or (failures >= FAILURES_MAX and not is_starting):
-                self._set(problem)
-            pause_s = UNREADY_PAUSE_S if self.is_ready else min(pause_s * PAUSE_GROWTH, UNREADY_PAUSE_S)
-            await asyncio.sleep(pause_s if problem else READY_PAUSE_S)
+        with self._patiently(checks.ready, load) as patient:
+            while True:
+                problem = await (patient.problem() if self.is_ready else self._run(checks.startup or checks.ready))
+                self.is_failing = bool(problem)
+                failures = failures + 1 if problem else 0
+                # Refused connections at the start are not worth an entry on the log. Timeouts are, and take long to add up.
+                is_silent = patient.has_run_out or (not self.is_ready and is_timeout(problem))
+                is_starting = pause_s < UNREADY_PAUSE_S / 4 and not self.is_ready
+                if not problem or is_silent or (failures >= FAILURES_MAX and not is_starting):
+                    self._set(problem)
+                if not self.is_ready:
+                    patient.stop()
+                pause_s = UNREADY_PAUSE_S if self.is_ready else min(pause_s * PAUSE_GROWTH, UNREADY_PAUSE_S)
+                await asyncio.sleep(pause_s if problem else READY_PAUSE_S)
 
-    async def follow_liveness(self, check: Check, start_s: float) -> None:
+    async def follow_liveness(self, check: Check, start_s: float, load: Load) -> None:
         """Check the task until cancelled. Failures count once it has been both ready and live, or after `start_s`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(start_s):
                 while not self.is_ready or await self._run(check):  # noqa: ASYNC110 (it polls)
                     await asyncio.sleep(UNREADY_PAUSE_S)
         failures = 0
-        while True:
-            await asyncio.sleep(READY_PAUSE_S)
-            problem = await self._run(check)
-            failures = failures + 1 if problem else 0
-            hang = problem if failures >= FAILURES_MAX else ""
-            if hang != self.hang:
-                self.hang = hang
-                self._on_change()
+        with self._patiently(check, load) as patient:
+            while True:
+                await asyncio.sleep(READY_PAUSE_S)
+                problem = await patient.problem()
+                failures = failures + 1 if problem else 0
+                hang = problem if failures >= FAILURES_MAX or patient.has_run_out else ""
+                if hang != self.hang:
+                    self.hang = hang
+                    self._on_change()
 
     async def follow_primary(self, check: Check) -> None:
         """Check until cancelled whether the task is its service's primary."""
@@ -94,6 +96,15 @@ class HealthCheck:
                 self.is_primary = is_primary
                 self._on_change()
             await asyncio.sleep(PRIMARY_PAUSE_S)
+
+    @contextmanager
+    def _patiently(self, check: Check, load: Load) -> Iterator[PatientCheck]:
+        patient = PatientCheck(check, self._run, load)
+        self._patient_checks.append(patient)
+        try:
+            yield patient
+        finally:
+            patient.stop()
 
     async def _run(self, check: Check) -> str:
         return await self._probe.problem(self._ports[check.port], check)

@@ -126,7 +126,7 @@ class NetworkProbe:
         problem = await self._attempt(port, replace(check, is_tls=is_tls), "GET")
         if not _MISUNDERSTOOD.search(problem):
             return problem
-        if "did not answer" in problem:  # the next check tries the other way, so that this one keeps its time limit
+        if is_timeout(problem):  # the next check tries the other way, so that this one keeps its time limit
             self._tls_ports ^= {port}
             return problem
         other = await self._attempt(port, replace(check, is_tls=not is_tls), "GET")
@@ -185,6 +185,11 @@ class NetworkProbe:
         finally:
             writer.transport.abort()
         return response
+
+
+def is_timeout(problem: str) -> bool:
+    """Return whether a check has failed only because its time was up."""
+    return " did not answer " in problem
 
 
 def is_refusal(problem: str) -> bool:

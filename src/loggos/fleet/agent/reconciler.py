@@ -27,7 +27,8 @@ from loggos.fleet.agent.leases import TaskLeases
 from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
 from loggos.fleet.agent.probes import Probe, checks_of
 from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
-from loggos.fleet.agent.trial import FRONT_PAGE, ServedRequests, front_page_problem, keep_trying
+from loggos.fleet.agent.tally import load_of
+from loggos.fleet.agent.trial import FRONT_PAGE, front_page_problem, keep_trying
 from loggos.fleet.rules.dependencies import is_coming_up, why_unavailable
 from loggos.fleet.rules.releases import commit_of_task
 from loggos.fleet.rules.start_failures import is_node_failure
@@ -242,9 +243,11 @@ class Reconciler:
             known = (task.is_ready, task.health) if is_known else (False, "")
             health = tracked.health = HealthCheck(self._probe, {"": status.port, **dict(status.ports)}, self._wake.set, *known)
             checks = checks_of(self.agent.machine, task)
-            loops = [health.follow_readiness(checks, ServedRequests(self.agent, task, status.port).is_serving)]
+            loops = [health.follow_readiness(checks, load_of(self.agent, task, status.port))]
             if checks.live is not None and not task.run:
-                loops.append(health.follow_liveness(checks.live, spec.timing.start_ms / 1000))
+                loops.append(
+                    health.follow_liveness(checks.live, spec.timing.start_ms / 1000, load_of(self.agent, task, status.port))
+                )
             if checks.primary is not None:
                 health.is_primary = is_known and task.is_primary
                 loops.append(health.follow_primary(checks.primary))

@@ -7,30 +7,27 @@ by its front page, which needs no users. Nothing is stored, so an agent that res
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.agent import Agent
-from loggos.fleet.agent.endpoints import OUTCOMES
 from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.agent.probes import Check, Probe, checks_of
+from loggos.fleet.agent.probes import Check, Probe, checks_of, is_timeout
+from loggos.fleet.agent.tally import Tally, reports_of
 from loggos.fleet.rules.trials import (
-    STALL_MS,
-    Sample,
     can_fail_release,
     healthy_ms,
     is_doubtful,
     is_strict,
     lone_failure,
+    pace_failure,
     traffic_failure,
 )
 from loggos.fleet.specs.workloads import READY_TCP
 from loggos.fleet.state.commands import EndTrial
 from loggos.fleet.state.table_rows import RolloutState, Task
-from loggos.protocols.service_watch import Outcomes
 
 FRONT_PAGE: Final = "front_page"  # the request between agents for `front_page_problem`
 ROUND_S: Final = 1.0
@@ -66,71 +63,6 @@ async def keep_trying(context: Agent, probe: Probe, task_id: int, health: Health
             await asyncio.sleep(ROUND_S)
 
 
-class Tally:
-    """Adds up the proxies' cumulative counts from their first reports on, so that both samples cover the same time."""
-
-    def __init__(self, new_address: str, old_addresses: Collection[str]) -> None:
-        self.new = Sample()
-        self.old = Sample(replicas=len(old_addresses))
-        self._samples = {**dict.fromkeys(old_addresses, self.old), new_address: self.new}
-        self._last: dict[str, dict[str, Outcomes]] = {}
-        self._first_unanswered_s = 0.0
-
-    def add(self, reports: dict[str, dict[str, Outcomes]], now_s: float = 0.0) -> None:
-        """Take up the current counts, by proxy and address."""
-        unanswered = self.new.unanswered
-        self.new.waiting_ms = self.old.waiting_ms = 0
-        for proxy, counts in reports.items():
-            for address, sample in self._samples.items():
-                now = counts.get(address, Outcomes())
-                before = self._last.get(proxy, counts).get(address, Outcomes())
-                sample.succeeded += max(now.succeeded - before.succeeded, 0)
-                sample.failed += max(now.failed - before.failed, 0)
-                if now.unanswered > before.unanswered:
-                    sample.unanswered += now.unanswered - before.unanswered
-                    sample.last_unanswered_s = now_s
-                sample.waiting_ms = max(sample.waiting_ms, now.waiting_ms)
-        self._last.update(reports)
-        if self.new.unanswered > unanswered:
-            self._first_unanswered_s = self._first_unanswered_s if unanswered else now_s
-            self.new.is_one_stall = now_s - self._first_unanswered_s < STALL_MS / 1000
-
-
-async def _reports(context: Agent, service: str) -> dict[str, dict[str, Outcomes]]:
-    """Return the counts of a service's replicas from all live nodes, by proxy and address."""
-
-    async def ask(node: int) -> dict[str, dict[str, Outcomes]]:
-        try:
-            return await context.ask(node, OUTCOMES, service, dict[str, dict[str, Outcomes]], ROUND_S)
-        except AgentUnreachableError:
-            return {}  # the counts are cumulative, so the next reply makes up for this one
-
-    replies = await asyncio.gather(*(ask(node.node) for node in context.machine.nodes if node.is_live))
-    return {proxy: counts for reply in replies for proxy, counts in reply.items()}
-
-
-class ServedRequests:
-    """Distinguishes a busy replica from a hung one, by the requests that the proxies send to its `port`."""
-
-    def __init__(self, context: Agent, task: Task, port: int) -> None:
-        self._context = context
-        self._task = task
-        self._port = port
-        self._tally: Tally | None = None
-
-    async def is_serving(self, starts_again: bool) -> bool:
-        """Return whether most requests have succeeded since the previous call. With `starts_again`, only begin to count."""
-        node = self._context.machine.nodes.get(self._task.node)
-        if node is None:
-            return False
-        if starts_again or self._tally is None:
-            self._tally = Tally(join_address(node.offer.host, self._port), ())
-        sample = self._tally.new
-        sample.succeeded = sample.failed = 0
-        self._tally.add(await _reports(self._context, self._task.workload))
-        return sample.succeeded > sample.failed
-
-
 class Trial:
     """One trial of a replica that has become ready."""
 
@@ -144,7 +76,9 @@ class Trial:
         self._spec = machine.spec_of(task)
         others = (each for each in machine.open_tasks_of(task.workload) if each.revision != task.revision)
         self._old = [each for each in others if each.is_active and each.port and not each.is_on_trial and not each.is_orphaned]
-        self._tally = Tally(self._address(task), [self._address(each) for each in self._old])
+        old_count = max((machine.spec_of(each).count for each in self._old), default=0)
+        growth = max(self._spec.count / old_count, 1.0) if old_count else 1.0  # more replicas may each be smaller
+        self._tally = Tally(self._address(task), [self._address(each) for each in self._old], growth)
         may_revert = workload.rollout is RolloutState.ROLLING and workload.stable not in (0, task.revision)
         may_revert |= can_fail_release(machine, task)  # which may have added or renamed the service
         self._is_compared = may_revert and (bool(self._old) or is_strict(self._spec))
@@ -155,6 +89,7 @@ class Trial:
     async def run(self) -> str:
         """Return how the replica has failed, as the end of a sentence about it, or "" once it has passed."""
         needed_s = healthy_ms(self._spec) / 1000
+        tally = self._tally
         steady_since_s = self._now_s()
         deadline_s = steady_since_s + needed_s + self._spec.timing.start_ms / 1000
         lapses = self._health.lapses
@@ -168,8 +103,10 @@ class Trial:
             is_final = left_s <= -EXTENSION_S
             if failure := self._memory_failure() or await self._traffic_failure(is_final) or await self._page_failure():
                 return failure
-            has_doubts = self._health.is_failing or self._page_failures_s or is_doubtful(self._tally.new, self._tally.old)
-            if is_final or (left_s <= 0 and not has_doubts):
+            has_doubts = self._health.is_failing or self._page_failures_s or tally.pace.lags or is_doubtful(tally.new, tally.old)
+            is_over = is_final or (left_s <= 0 and not has_doubts)
+            may_hang = not self._health.is_ready or self._health.is_silent_since(steady_since_s + needed_s)
+            if is_over and not may_hang:
                 return ""
             await asyncio.sleep(left_s if 0 < left_s < ROUND_S else ROUND_S)
 
@@ -184,13 +121,18 @@ class Trial:
         if not self._is_compared or not self._spec.routes:
             return ""
         tally = self._tally
-        tally.add(await _reports(self._context, self._task.workload), self._now_s())
-        return traffic_failure(tally.new, tally.old, is_final=is_final) if self._old else lone_failure(tally.new)
+        tally.add(await reports_of(self._context, self._task.workload), self._now_s())
+        if not self._old:
+            return lone_failure(tally.new)
+        return traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_final else "")
 
     async def _page_failure(self) -> str:
         if self._page is None:
             return ""
         problem = await self._probe.problem(self._task.port, self._page)
+        visitors_wait = not self._tally.new.is_prompt and not self._tally.old.is_prompt
+        if is_timeout(problem) and visitors_wait:
+            problem = ""  # on both revisions, so it depends on chance which of them has a free worker
         if problem and await self._is_shared(problem, self._page.timeout_s + 2 * ROUND_S):
             self._page = None  # it says nothing about the revision, and further requests could occupy all workers
             problem = ""

@@ -24,12 +24,14 @@ FAILED_MIN: Final = 10  # requests; fewer may be a cold start
 UNANSWERED_MIN: Final = 5
 FINAL_MIN: Final = 3  # of either, if they are still most of the requests when time is up
 MARGIN: Final = 0.05  # by which a share of bad requests must exceed twice the old one
-OVERLOAD_SHARE: Final = 0.05  # of unanswered requests, from which the old replicas count as overloaded
 CHANCE_MAX: Final = 0.001  # small, because the comparison is repeated every second
 STARVED_CHANCE_MAX: Final = 0.05  # for a sample that cannot grow
 SLOW_MS: Final = 1_000  # a request that has waited this long may turn out to hang
 HUNG_MS: Final = 15_000
 STALL_MS: Final = 10_000  # over which a pause of less than HUNG_MS makes its queue count as unanswered
+PACE_FACTOR: Final = 3  # by which an old replica must serve more; nodes differ, and a new replica's caches are cold
+FULL_S_MIN: Final = 10.0  # for which a replica must have been full, before it is blamed for serving few requests
+LAGGING_SHARE: Final = 0.75  # of that time, in which it must have lagged; a few slow pages stall any replica for a while
 _TERMS_MAX: Final = 1_000  # of a tail probability, whose terms fall geometrically
 
 
@@ -77,6 +79,8 @@ class Sample:
     """The requests of some replicas during a trial, over all proxies. `waiting_ms` is the longest present wait.
 
     `is_one_stall` says that all unanswered requests fell within STALL_MS. They are then one event, however many they are.
+    `is_full` says that they can take no request at present, while some wait in a proxy. `lacks_queue` says that a proxy has
+    sent them requests without limiting their number.
     """
 
     succeeded: int = 0
@@ -84,8 +88,9 @@ class Sample:
     unanswered: int = 0
     waiting_ms: int = 0
     is_one_stall: bool = False
-    replicas: int = 1
-    last_unanswered_s: float = 0.0  # when `unanswered` last grew
+    replicas: float = 1
+    is_full: bool = False
+    lacks_queue: bool = False
 
     @property
     def total(self) -> int:
@@ -102,11 +107,39 @@ class Sample:
         """Whether no request has had to wait long."""
         return not self.unanswered and self.waiting_ms < SLOW_MS
 
+    @property
+    def has_work(self) -> bool:
+        """Whether requests are in progress, or may be although their clients have left."""
+        return self.waiting_ms > 0 or self.unanswered > 0 or self.is_full
+
+
+@dataclass(slots=True)
+class Pace:
+    """The requests that a replica has served while it was full, which shows its capacity, and those of an average old one."""
+
+    full_s: float = 0.0
+    lagging_s: float = 0.0
+    served: int = 0
+    old_served: float = 0.0
+
+    def add(self, full_s: float, served: int, old_served: float) -> None:
+        """Count the time between two reports."""
+        self.full_s += full_s
+        self.served += served
+        self.old_served += old_served
+        if PACE_FACTOR * served < old_served:
+            self.lagging_s += full_s
+
+    @property
+    def lags(self) -> bool:
+        """Whether the replica has served far fewer requests, both in total and most of the time."""
+        return PACE_FACTOR * self.served < self.old_served and self.lagging_s >= LAGGING_SHARE * self.full_s
+
 
 def traffic_failure(new: Sample, old: Sample, *, is_final: bool = False) -> str:
     """Return how a replica's requests fare clearly worse than those of the old ones, or ""."""
     is_starved = is_final and new.mostly_fails
-    is_excused = (new.is_one_stall and not new.mostly_fails) or _shares_overload(new, old)
+    is_excused = (new.is_one_stall and not new.mostly_fails) or _is_behind_own_queue(new, old)
     unanswered = 0 if is_excused else new.unanswered
     for what, bad, old_bad, bad_min in (
         ("returned 5xx or a broken response for", new.failed, old.failed, FAILED_MIN),
@@ -124,9 +157,18 @@ def traffic_failure(new: Sample, old: Sample, *, is_final: bool = False) -> str:
     return ""
 
 
+def pace_failure(pace: Pace) -> str:
+    """Return how a replica is many times slower than the old ones under overload, or ""."""
+    if pace.full_s < FULL_S_MIN or not pace.lags:
+        return ""
+    served = f"served only {pace.served:,} requests in {pace.full_s:.0f} s while more were waiting"
+    return f"{served}, against {pace.old_served:,.0f} on an average old replica"
+
+
 def lone_failure(new: Sample) -> str:
     """Return how a replica fails that has no old one to be compared with, or ""."""
-    is_broken = new.failed >= FAILED_MIN and 2 * new.failed > new.total
+    is_swamped = new.lacks_queue and new.unanswered >= UNANSWERED_MIN  # a full listen queue makes connections fail
+    is_broken = new.failed >= FAILED_MIN and 2 * new.failed > new.total and not is_swamped
     return f"returned 5xx or a broken response for {new.failed:,} of {new.total:,} requests" if is_broken else ""
 
 
@@ -137,15 +179,13 @@ def is_doubtful(new: Sample, old: Sample) -> bool:
     return (new.mostly_fails and not old.mostly_fails) or (new.waiting_ms >= SLOW_MS and old.is_prompt)
 
 
-def _shares_overload(new: Sample, old: Sample) -> bool:
-    """Return whether requests queue at the old replicas too, while the new one serves its part of them.
+def _is_behind_own_queue(new: Sample, old: Sample) -> bool:
+    """Return whether a replica that serves its part is late only as the old ones are, because a proxy has no queue for them.
 
-    A slightly longer queue then makes far more requests late, so their number says little about the revision.
+    Each replica then has a queue of its own, and a slightly longer one makes far more requests late.
     """
-    is_overloaded = old.unanswered >= max(UNANSWERED_MIN, OVERLOAD_SHARE * old.total)
-    outlasts_overload = new.last_unanswered_s - old.last_unanswered_s >= STALL_MS / 1000
     serves_its_part = 2 * new.succeeded * old.replicas >= old.succeeded
-    return is_overloaded and not outlasts_overload and serves_its_part and new.waiting_ms < HUNG_MS
+    return old.lacks_queue and old.unanswered >= UNANSWERED_MIN and serves_its_part and new.waiting_ms < HUNG_MS
 
 
 def _is_clearly_more(bad: int, total: int, old_bad: int, old_total: int, chance_max: float) -> bool:
