@@ -1,0 +1,99 @@
+"""The waiting requests of one service, in which clients take turns.
+
+As in FQ-CoDel (RFC 8290), a client that has had no turn since it began to wait goes before those that have, and those go round
+robin. So a client with few requests passes any number of another's. The queue is first in, first out otherwise, or last in, first
+out when the caller asks for it (Maurer, "Fail at Scale", 2015).
+
+A request waits in a *lane*, with those that need the same things, so that it does not hold up requests that need others.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Collection, Hashable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Generic, TypeVar
+
+Request = TypeVar("Request", bound=Hashable)
+Lane = TypeVar("Lane", bound=Hashable)
+
+
+@dataclass(eq=False, slots=True)
+class Entry(Generic[Request, Lane]):
+    """A waiting request."""
+
+    request: Request
+    client: Hashable
+    lane: Lane
+    since_s: float
+
+
+class FairQueue(Generic[Request, Lane]):
+    """`entries` has the longest waiting request first, and `lanes` the number of requests in each lane that has any."""
+
+    def __init__(self) -> None:
+        self.entries: OrderedDict[Request, Entry[Request, Lane]] = OrderedDict()
+        self.lanes: dict[Lane, int] = {}
+        self._by_client: dict[Hashable, dict[Lane, OrderedDict[Entry[Request, Lane], None]]] = {}
+        self._unserved: OrderedDict[Hashable, None] = OrderedDict()
+        self._served: OrderedDict[Hashable, None] = OrderedDict()
+
+    def add(self, entry: Entry[Request, Lane], *, newest_first: bool) -> None:
+        """Add a request that has just arrived."""
+        self.entries[entry.request] = entry
+        self.lanes[entry.lane] = self.lanes.get(entry.lane, 0) + 1
+        if entry.client not in self._by_client:
+            self._by_client[entry.client] = {}
+            self._unserved[entry.client] = None
+        elif newest_first and entry.client in self._unserved:
+            self._unserved.move_to_end(entry.client)
+        self._by_client[entry.client].setdefault(entry.lane, OrderedDict())[entry] = None
+
+    def remove(self, entry: Entry[Request, Lane]) -> None:
+        """Remove a waiting request."""
+        del self.entries[entry.request]
+        self.lanes[entry.lane] -= 1
+        if not self.lanes[entry.lane]:
+            del self.lanes[entry.lane]
+        lanes = self._by_client[entry.client]
+        del lanes[entry.lane][entry]
+        if not lanes[entry.lane]:
+            del lanes[entry.lane]
+        if not lanes:
+            del self._by_client[entry.client]
+            self._unserved.pop(entry.client, None)
+            self._served.pop(entry.client, None)
+
+    def take(self, lanes: Collection[Lane], *, newest_first: bool) -> Entry[Request, Lane]:
+        """Remove and return the request whose turn it is in `lanes`, which must all have requests."""
+        clients = chain(reversed(self._unserved) if newest_first else self._unserved, self._served)
+        client = next(each for each in clients if any(lane in lanes for lane in self._by_client[each]))
+        waiting = [entries for lane, entries in self._by_client[client].items() if lane in lanes]
+        if newest_first:
+            entry = max((next(reversed(entries)) for entries in waiting), key=_since_s)
+        else:
+            entry = min((next(iter(entries)) for entries in waiting), key=_since_s)
+        self._unserved.pop(client, None)
+        self._served[client] = None
+        self._served.move_to_end(client)
+        self.remove(entry)
+        return entry
+
+    def oldest_of(self, client: Hashable) -> Entry[Request, Lane]:
+        """Return the longest waiting request of a client or, if it has none, of all."""
+        lanes = self._by_client.get(client)
+        if lanes is None:
+            return next(iter(self.entries.values()))
+        return min((next(iter(entries)) for entries in lanes.values()), key=_since_s)
+
+    def since(self, until_s: float) -> Iterator[Entry[Request, Lane]]:
+        """Yield the requests that arrived before `until_s`."""
+        for entry in self.entries.values():
+            if entry.since_s >= until_s:
+                return
+            yield entry
+
+
+def _since_s(entry: Entry[Request, Lane]) -> float:
+    return entry.since_s

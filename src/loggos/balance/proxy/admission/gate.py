@@ -1,0 +1,156 @@
+"""`Gate` decides for one service whether a request is sent, waits or is refused.
+
+A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
+segment of its path. The caller's duties:
+
+1. It sends a request at once if `is_open` and its replica is not full, and otherwise calls `hold`.
+2. It calls `sent`, and later `answered` or `dropped`, for each request. `leave` removes one that is waiting.
+3. Whenever a place may have become free, it sends what `take` returns, until that is None. So no waiting request could be sent,
+   and one that finds a place on arrival passes nobody who could have had it.
+4. It calls `tick` many times a second while `needs_ticks`, and refuses the requests that this returns.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable
+from math import inf
+from typing import Final, Generic, NamedTuple
+
+from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue, Request
+from loggos.balance.proxy.admission.latency_limit import LatencyLimit
+from loggos.balance.proxy.admission.overload import Overload
+
+REFUSED_AFTER_S: Final = 1.5  # in an overload
+PAGES_MAX: Final = 64  # further ones count as one page
+PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
+_PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
+
+
+class Page(LatencyLimit):
+    """The requests whose paths begin alike."""
+
+    def __init__(self, now_s: float) -> None:
+        super().__init__(now_s)
+        self.used_s = now_s
+
+
+class Lane(NamedTuple):
+    """What a waiting request needs: a place in `page`, and one at any of `replicas`, or at any replica if that is empty."""
+
+    page: Page
+    replicas: tuple[str, ...]
+
+
+class Gate(Generic[Request]):
+    """The queue of one service, which holds at most `length_max` requests, and its latency limits."""
+
+    def __init__(self, length_max: int, now_s: float) -> None:
+        self.queue: FairQueue[Request, Lane] = FairQueue()
+        self.overload = Overload()
+        self.finds_limits = True
+        self._length_max = length_max
+        self._whole = LatencyLimit(now_s)
+        self._pages: dict[bytes, Page] = {}
+        self._other_pages = Page(now_s)
+        self._swept_s = now_s
+        self._latest_passed_s = -inf  # the latest arrival among the requests that have been sent
+
+    def page(self, target: bytes, now_s: float) -> Page:
+        """Return the page of a request's target. "/api" and a version do not count as its first segment."""
+        found = _PAGE.match(target)
+        assert found is not None
+        page = self._pages.get(found[0]) or self._add_page(found[0], now_s)
+        page.used_s = now_s
+        return page
+
+    def _add_page(self, name: bytes, now_s: float) -> Page:
+        if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > PAGE_MEMORY_S / 4:
+            self._swept_s = now_s
+            recent_s = now_s - PAGE_MEMORY_S
+            self._pages = {key: page for key, page in self._pages.items() if page.used_s > recent_s or page.is_limited}
+        return self._pages.setdefault(name, Page(now_s)) if len(self._pages) < PAGES_MAX else self._other_pages
+
+    def _limits(self) -> list[LatencyLimit]:
+        return [each for each in (self._whole, self._other_pages, *self._pages.values()) if each.is_limited]
+
+    def scale(self, factor: float) -> None:
+        """Multiply the latency limits, because replicas were added."""
+        for limit in self._limits():
+            limit.scale(factor)
+
+    # --- requests at replicas ---------------------------------------------------------------------------------------------------
+
+    def is_open(self, page: Page) -> bool:
+        """Return whether the latency limits have a place for a request."""
+        return not self.finds_limits or not (page.is_full or self._whole.is_full)
+
+    def sent(self, request: Request, page: Page, now_s: float) -> None:
+        """Count a request whose response depends only on the service."""
+        page.sent(request, now_s)
+        self._whole.sent(request, now_s)
+
+    def answered(self, request: Request, page: Page, latency_s: float, now_s: float) -> None:
+        """Note that a request's response has begun."""
+        is_limited = page.is_limited or self._whole.is_limited
+        self.overload.answered(0.0 if is_limited else latency_s, now_s)
+        page.answered(request, now_s)
+        self._whole.answered(request, now_s)
+
+    def dropped(self, request: Request, page: Page, now_s: float) -> None:
+        """Note that a request has ended without a response."""
+        page.dropped(request, now_s)
+        self._whole.dropped(request, now_s)
+
+    # --- the queue --------------------------------------------------------------------------------------------------------------
+
+    def hold(self, request: Request, client: Hashable, lane: Lane, now_s: float) -> Request | None:
+        """Add a request to the queue. If that is full, return the request that must be refused for it."""
+        displaced = None
+        if len(self.queue.entries) >= self._length_max:
+            displaced = self.queue.oldest_of(client)
+            self.queue.remove(displaced)
+        self.queue.add(Entry(request, client, lane, now_s), newest_first=self.overload.serves_newest)
+        self.overload.arrived += 1
+        return None if displaced is None else displaced.request
+
+    def leave(self, request: Request, now_s: float) -> None:
+        """Remove a request that has ended while it was waiting."""
+        entry = self.queue.entries[request]
+        self.queue.remove(entry)
+        self.overload.left(now_s - entry.since_s, now_s)
+
+    def take(self, has_place: Callable[[tuple[str, ...]], bool]) -> Entry[Request, Lane] | None:
+        """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.
+
+        The slowest page goes last while it has most of the requests at the replicas, so that it leaves places for the others.
+        """
+        lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
+        if not lanes:
+            return None
+        slowest = max((lane.page for lane in lanes), key=lambda page: page.latency_s)
+        if 2 * len(slowest.requests) > len(self._whole.requests):
+            lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes
+        entry = self.queue.take(lanes, newest_first=self.overload.serves_newest)
+        self.overload.passed += 1
+        self._latest_passed_s = max(self._latest_passed_s, entry.since_s)
+        return entry
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether a request waits, or a state must end."""
+        return bool(self.queue.entries) or self.overload.serves_newest or bool(self._limits())
+
+    def tick(self, now_s: float, wall_s: float) -> list[Request]:
+        """Let time pass, and remove and return the requests to refuse. A request that is still next in line is not refused."""
+        for limit in self._limits():
+            limit.tick(now_s, wall_s)
+        oldest = next(iter(self.queue.entries.values()), None)
+        self.overload.tick(now_s, now_s - oldest.since_s if oldest else 0.0)
+        if not self.overload.refuses:
+            return []
+        refused = list(self.queue.since(min(now_s - REFUSED_AFTER_S, self._latest_passed_s)))
+        for entry in refused:
+            self.queue.remove(entry)
+            self.overload.refused(now_s)
+        return [entry.request for entry in refused]

@@ -1,0 +1,108 @@
+"""Tells an overload from a burst. A burst, however large, ends by itself, and none of its requests is refused.
+
+| the queue                                             | the order    | requests that were passed over |
+|-------------------------------------------------------|--------------|--------------------------------|
+| is being worked off, or the replicas have paused      | oldest first | wait                           |
+| has grown for two intervals, or its visitors give up  | newest first | wait                           |
+| has grown for four intervals                          | newest first | are refused                    |
+
+A queue counts as growing only while the replicas answer, and only if it grows by more than chance explains.
+Either state lasts until no request has been lost for CALM_S.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import pairwise
+from math import inf, sqrt
+from typing import Final, NamedTuple
+
+SAMPLE_S: Final = 0.25
+INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, and for slight overloads
+INTERVALS_TO_REORDER: Final = 2
+INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
+DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
+WAIT_S_MIN: Final = 1.0  # of the oldest request
+GAVE_UP_S: Final = 1.0  # a visitor who leaves earlier has changed their mind
+LEAVERS_MIN: Final = 3
+CALM_S: Final = 3.0
+FADING_S: Final = 15.0  # after which earlier latencies count half
+
+
+class _Counts(NamedTuple):
+    arrived: int
+    passed: int
+    answered: int
+
+
+class Overload:
+    """The state of one queue. The caller counts the requests that have `arrived` in it, and those that it has `passed` on."""
+
+    def __init__(self) -> None:
+        self.arrived = 0
+        self.passed = 0
+        self.serves_newest = False
+        self.refuses = False
+        self._samples: deque[_Counts] = deque(maxlen=int(INTERVALS_TO_REFUSE * max(INTERVALS_S) / SAMPLE_S) + 1)
+        self._sampled_s = -inf
+        self._leavers = 0
+        self._lost_s = -inf
+        self._answered = 0
+        self._latencies_s = 0.0  # their sum
+        self._squares = 0.0
+        self._fades_s = -inf
+
+    def answered(self, latency_s: float, now_s: float) -> None:
+        """Count an answer of a replica. A latency of 0 stands for one that says nothing about the request's own work."""
+        self._answered += 1
+        if now_s >= self._fades_s:
+            self._fades_s = now_s + FADING_S
+            self._latencies_s /= 2
+            self._squares /= 2
+        self._latencies_s += latency_s
+        self._squares += latency_s * latency_s
+
+    def _pause_s(self) -> float:
+        """Return the latency of the request that a busy worker is likely to have. So long may a healthy service fall behind."""
+        return self._squares / self._latencies_s if self._latencies_s else 0.0
+
+    def left(self, waited_s: float, now_s: float) -> None:
+        """Count a request whose visitor has left."""
+        if waited_s >= GAVE_UP_S:
+            self._leavers += 1
+            self._lost_s = now_s
+            self.serves_newest |= self._leavers >= LEAVERS_MIN
+
+    def refused(self, now_s: float) -> None:
+        """Note that requests were refused."""
+        self._lost_s = now_s
+
+    def tick(self, now_s: float, oldest_wait_s: float) -> None:
+        """Update the state."""
+        if now_s - self._lost_s > CALM_S:
+            self.serves_newest = self.refuses = False
+            self._leavers = 0
+        if now_s - self._sampled_s > CALM_S:  # the queue has been empty
+            self._samples.clear()
+            self._sampled_s = now_s - SAMPLE_S
+        while now_s >= self._sampled_s + SAMPLE_S:
+            self._sampled_s += SAMPLE_S
+            self._samples.append(_Counts(self.arrived, self.passed, self._answered))
+        if self.refuses or oldest_wait_s < WAIT_S_MIN:
+            return
+        intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
+        self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
+        if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
+            self.serves_newest = True
+            self._lost_s = now_s
+
+    def _has_grown(self, interval_s: float, intervals: int) -> bool:
+        """Return whether the queue has got more requests than it has passed on in each of the last intervals."""
+        ends = list(self._samples)[:: -int(interval_s / SAMPLE_S)][: intervals + 1]
+        if len(ends) <= intervals:
+            return False
+        for end, start in pairwise(ends):
+            if end.answered == start.answered or end.arrived - start.arrived <= end.passed - start.passed:
+                return False
+        passed = ends[0].passed - ends[-1].passed
+        return ends[0].arrived - ends[-1].arrived - passed >= DEVIATIONS * sqrt(passed + 1)

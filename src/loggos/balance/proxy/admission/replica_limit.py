@@ -1,0 +1,145 @@
+"""Finds how many requests one replica can work on, by measuring how long a connection waits for a worker.
+
+A *ping* is a connection on which the proxy sends nothing but its FIN. It passes through the server's own queues as a request
+does, and the worker that gets it closes it without running the application. So its delay is the wait for a worker, whatever the
+requests cost and whoever sent them, and all requests that were sent before it have begun once it returns.
+
+The limit is the requests that have begun, plus as many as the replica begins within TARGET_S. It falls only after a late ping. A
+request that the proxy holds then would have waited in the replica anyway, so the limit costs a healthy service next to nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+TARGET_S: Final = 0.05  # of waiting in the replica, which keeps its workers busy while the next request is on its way
+LATE_S: Final = 2 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
+INITIAL: Final = 8
+GROWTH_MAX: Final = 4.0  # with each ping
+PAUSE_S: Final = 0.2  # between pings while the limit is not reached
+PINGS_MAX: Final = 4  # at a time. A further ping may find a free process of a server that has a queue in each.
+IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after a ping may never close the ping
+
+
+@dataclass(eq=False, slots=True)
+class Ping:
+    """One ping, which had to wait behind at most `ahead` of this proxy's requests."""
+
+    sent_s: float
+    ahead: int
+    is_late: bool = False
+
+
+class ReplicaLimit:
+    """The requests of one proxy at one replica. With `fixed`, that is the limit, and there are no pings.
+
+    No limit is found for a server that does not close pings. Unless it is known that the server `closes_pings`, the first one
+    goes before the first request, and has only LATE_S to return.
+    """
+
+    __slots__ = ("_begun_s", "_fixed", "_found", "_ping_due_s", "_pings", "_spare", "closes_pings", "limit", "requests")
+
+    def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
+        self.closes_pings = closes_pings
+        self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
+        self._found = INITIAL
+        self._spare = INITIAL  # the places that the last ping has added to the requests that had begun
+        self._pings: list[Ping] = []
+        self._ping_due_s = -inf
+        self._begun_s = -inf  # the requests that were sent until then have reached a worker
+        self.configure(fixed)
+
+    def configure(self, fixed: float) -> None:
+        """Set the limit by hand, which may be infinite, or have it found with 0."""
+        self._fixed = fixed
+        self._set(self._found)
+
+    def _set(self, found: int) -> None:
+        self._found = found
+        self.limit = self._fixed or (inf if self.closes_pings is False else found)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a further request must wait."""
+        return len(self.requests) >= self.limit
+
+    # --- requests ---------------------------------------------------------------------------------------------------------------
+
+    def sent(self, request: Hashable, now_s: float) -> None:
+        """Count a request."""
+        self.requests[request] = now_s
+
+    def ended(self, request: Hashable, *, is_answered: bool) -> None:
+        """Stop counting a request, if it is counted. Without an answer its place stays taken, as the replica may still run it."""
+        sent_s = self.requests.pop(request, None)
+        if sent_s is None:
+            return
+        if is_answered:
+            if sent_s > self._begun_s:
+                self._begun_s = sent_s
+            if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) == PINGS_MAX:
+                self.closes_pings = False
+                self._set(self._found)
+        elif self._pings and self._pings[0].is_late:
+            self._set(max(self._found - 1, 1))
+
+    def _unconfirmed(self) -> int:
+        """Return the number of requests that may still be waiting for a worker."""
+        count = 0
+        for sent_s in reversed(self.requests.values()):
+            if sent_s <= self._begun_s:
+                break
+            count += 1
+        return count
+
+    # --- pings ------------------------------------------------------------------------------------------------------------------
+
+    def next_ping(self, now_s: float) -> Ping | None:
+        """Return a ping that the caller must send, if one is due. Call it before and after `sent`, and while requests wait."""
+        if self._fixed:
+            return None
+        if self._pings:
+            if not self._check_late(now_s):
+                return None
+        elif not (self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s))):
+            return None
+        ping = Ping(now_s, self._unconfirmed())
+        self._pings.append(ping)
+        return ping
+
+    def _is_in_doubt(self, now_s: float) -> bool:
+        if self.closes_pings is None:
+            return True
+        return len(self.requests) > 1 and now_s - self._begun_s > TARGET_S and self._unconfirmed() > 1
+
+    def _check_late(self, now_s: float) -> bool:
+        """Stop the growth if the first ping is late, and return whether a further ping is due."""
+        first = self._pings[0]
+        if not first.is_late and now_s - first.sent_s > LATE_S:
+            first.is_late = True
+            self.closes_pings = bool(self.closes_pings)
+            self._set(max(min(self._found, len(self.requests)), 1))
+        return len(self._pings) < PINGS_MAX and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
+
+    def ping_returned(self, ping: Ping, now_s: float, delay_s: float) -> None:
+        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
+        if ping not in self._pings:  # a later one has returned
+            return
+        del self._pings[: self._pings.index(ping) + 1]
+        self.closes_pings = True
+        self._ping_due_s = now_s + PAUSE_S
+        self._begun_s = max(self._begun_s, ping.sent_s)
+        working = len(self.requests) - self._unconfirmed()
+        growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
+        self._spare = 1 + int(min(ping.ahead, self._spare) * growth)  # the ping's own worker is free
+        found = working + self._spare
+        self._set(found if delay_s > TARGET_S else max(found, self._found))
+
+    def ping_failed(self, ping: Ping, now_s: float) -> None:
+        """Forget a ping that got no connection, or no answer for a long time."""
+        if ping in self._pings:
+            self._pings.remove(ping)
+        self._ping_due_s = now_s + PAUSE_S
