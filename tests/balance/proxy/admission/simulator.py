@@ -157,13 +157,13 @@ class Proxy:
         if visit.outcome:
             return
         self.end(visit, "left")
+        if visit.sent_s > visit.at_s:
+            self.gate.leave(visit, visit.patience_s, self.clock.now_s)
         if visit in self.in_flight:
             page, limit = self.in_flight.pop(visit)
             self.gate.dropped(visit, page, self.clock.now_s)
             limit.ended(visit, is_answered=False)
             self.dispatch()
-        else:
-            self.gate.leave(visit, self.clock.now_s)
 
     def end(self, visit, outcome):
         visit.outcome, visit.ended_s = outcome, self.clock.now_s

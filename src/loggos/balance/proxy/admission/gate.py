@@ -114,11 +114,11 @@ class Gate(Generic[Request]):
         self.overload.arrived += 1
         return None if displaced is None else displaced.request
 
-    def leave(self, request: Request, now_s: float) -> None:
-        """Remove a request that has ended while it was waiting."""
-        entry = self.queue.entries[request]
-        self.queue.remove(entry)
-        self.overload.left(now_s - entry.since_s, now_s)
+    def leave(self, request: Request, waited_s: float, now_s: float) -> None:
+        """Note that a request which has been held has ended without a response, and remove it if it is still waiting."""
+        if request in self.queue.entries:
+            self.queue.remove(self.queue.entries[request])
+        self.overload.left(waited_s, now_s)
 
     def take(self, has_place: Callable[[tuple[str, ...]], bool]) -> Entry[Request, Lane] | None:
         """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass
 from math import ceil, inf, sqrt
-from typing import Final
+from typing import Final, NamedTuple
 
 LIMIT_MIN: Final = 2
 
@@ -28,9 +28,10 @@ FALL: Final = 0.75  # of the last step's latency, below which a rise has ended
 BACKLOG_MIN: Final = 8
 ANSWERS_MIN: Final = 4
 ANSWERED_SHARE_MIN: Final = 0.6  # of the requests that the front has passed during the rise
-SURGE: Final = 1.2  # of the usual rate of requests
-SURGE_WAIT_S: Final = 0.5  # the expected wait from which a limit begins during a surge
-WAIT_S: Final = 2.5  # the rise from which it begins at the usual rate, when a dependency that is slowing down is the likelier cause
+SURGE: Final = 1.25  # of the usual rate of requests
+SURGE_DEVIATIONS: Final = 3.5  # beyond that, since the rate is compared at every answer
+STALL_S: Final = 0.5  # beyond two latencies without a step, after which a rise has ended
+WAIT_S: Final = 3.5  # a rise that sets a limit however slowly it came, since visitors will soon give up
 LEAVERS_MIN: Final = 5
 MEMORY: Final = 0.9  # of the usual rates, after a second
 
@@ -45,6 +46,18 @@ CHANGE_MAX: Final = 3.0
 PARKED_LATENCIES: Final = 4.0  # a request that has taken this many times as long as others waits for something else
 PARKED_S_MIN: Final = 1.0
 UNNEEDED_PHASES: Final = 4
+
+
+class _Evidence(NamedTuple):
+    """What sets a limit: the latency's rise so far, the rise that the backlog promises, and the requests for each answer."""
+
+    rise_s: float
+    expected_rise_s: float
+    excess: float
+
+
+IN_A_SURGE: Final = _Evidence(0.06, 0.5, 1.25)
+AT_THE_USUAL_RATE: Final = _Evidence(0.5, 3.0, 2.0)  # a dependency that is slowing down is then the likelier cause
 
 
 @dataclass(slots=True)
@@ -159,7 +172,7 @@ class LatencyLimit:
 
     def _follow_rise(self, latency_s: float, now_s: float) -> None:
         rise = self._rise
-        has_stalled = now_s - rise.stepped_s > 2 * rise.step_s + SURGE_WAIT_S
+        has_stalled = now_s - rise.stepped_s > 2 * rise.step_s + STALL_S
         if latency_s < FALL * rise.step_s or has_stalled:
             rise.from_s = rise.step_s = latency_s
             rise.stepped_s = now_s
@@ -186,10 +199,11 @@ class LatencyLimit:
             return
         served_per_s = advance / elapsed_s
         usual = rise.usual_per_s * elapsed_s
-        is_surge = self._sent - rise.sent > SURGE * usual + 2 * sqrt(usual)
+        is_surge = self._sent - rise.sent > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
         expected_s = backlog / served_per_s
-        is_growing_fast = is_surge and expected_s >= max(SURGE * latency_s, rise.from_s + SURGE_WAIT_S)
-        if is_growing_fast or latency_s >= rise.from_s + WAIT_S:
+        found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s)
+        needed = IN_A_SURGE if is_surge else AT_THE_USUAL_RATE
+        if found.rise_s >= WAIT_S or all(have >= need for have, need in zip(found, needed, strict=True)):
             self._begin(served_per_s * latency_s, now_s)
 
     def _begin(self, limit: float, now_s: float) -> None:

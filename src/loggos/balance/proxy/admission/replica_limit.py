@@ -40,13 +40,16 @@ class ReplicaLimit:
     goes before the first request, and has only LATE_S to return.
     """
 
-    __slots__ = ("_begun_s", "_fixed", "_found", "_ping_due_s", "_pings", "_spare", "closes_pings", "limit", "requests")
+    __slots__ = (
+        "_begun_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare", "closes_pings", "limit", "requests",
+    )  # fmt: skip
 
     def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
         self.closes_pings = closes_pings
         self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
         self._found = INITIAL
         self._spare = INITIAL  # the places that the last ping has added to the requests that had begun
+        self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
         self._pings: list[Ping] = []
         self._ping_due_s = -inf
         self._begun_s = -inf  # the requests that were sent until then have reached a worker
@@ -59,7 +62,8 @@ class ReplicaLimit:
 
     def _set(self, found: int) -> None:
         self._found = found
-        self.limit = self._fixed or (inf if self.closes_pings is False else found)
+        self._lost_s = [sent_s for sent_s in self._lost_s if sent_s > self._begun_s]
+        self.limit = self._fixed or (inf if self.closes_pings is False else found - len(self._lost_s))
 
     @property
     def is_full(self) -> bool:
@@ -73,7 +77,7 @@ class ReplicaLimit:
         self.requests[request] = now_s
 
     def ended(self, request: Hashable, *, is_answered: bool) -> None:
-        """Stop counting a request, if it is counted. Without an answer its place stays taken, as the replica may still run it."""
+        """Stop counting a request, if it is counted. If it may still wait in the replica, its place stays taken."""
         sent_s = self.requests.pop(request, None)
         if sent_s is None:
             return
@@ -83,8 +87,9 @@ class ReplicaLimit:
             if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) == PINGS_MAX:
                 self.closes_pings = False
                 self._set(self._found)
-        elif self._pings and self._pings[0].is_late:
-            self._set(max(self._found - 1, 1))
+        elif not self._fixed and self.limit < inf:
+            self._lost_s.append(sent_s)
+            self._set(self._found)
 
     def _unconfirmed(self) -> int:
         """Return the number of requests that may still be waiting for a worker."""
@@ -121,7 +126,7 @@ class ReplicaLimit:
         if not first.is_late and now_s - first.sent_s > LATE_S:
             first.is_late = True
             self.closes_pings = bool(self.closes_pings)
-            self._set(max(min(self._found, len(self.requests)), 1))
+            self._set(max(min(self._found, len(self.requests) + len(self._lost_s)), 1))
         return len(self._pings) < PINGS_MAX and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
 
     def ping_returned(self, ping: Ping, now_s: float, delay_s: float) -> None:
@@ -142,4 +147,6 @@ class ReplicaLimit:
         """Forget a ping that got no connection, or no answer for a long time."""
         if ping in self._pings:
             self._pings.remove(ping)
+            self._lost_s.clear()
+            self._set(self._found)
         self._ping_due_s = now_s + PAUSE_S
