@@ -107,6 +107,9 @@ async def test_the_refusal_of_an_upload_reaches_the_client_although_the_replica_
         rig.route(f"127.0.0.1:{listener.getsockname()[1]}")
         client = await rig.client(b"POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 1000000\r\n\r\n")
         await async_wait_for(lambda: any(each.exchange and each.exchange.upstream for each in rig.proxy.connections))
+        with listener.accept()[0] as ping:
+            await async_wait_for(lambda: select.select([ping], [], [], 0)[0])
+            assert ping.recv(1) == b""
         with listener.accept()[0] as replica:
             await async_wait_for(lambda: select.select([replica], [], [], 0)[0])
             replica.sendall(b"HTTP/1.1 413 Large\r\nContent-Length: 0\r\n\r\n")

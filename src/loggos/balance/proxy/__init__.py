@@ -6,7 +6,9 @@
     tls.py          a client's TLS, and the choice between the two versions
     client.py       what both versions have in common
     reception.py    the stage *route*: answers a request, or gives it a service and an exchange
-    exchange.py     one request through the stages, with its body and its accounts; the stage *admit*
+    exchange.py     one request through the stages, with its body and its accounts
+    admit.py        the stage *admit*: holds a request until a replica can work on it
+    admission/      the limits and the queue behind that, without I/O; pings.py measures a replica for them
     sending.py      the stage *send*: the choice of a replica, attempts and retries
     responding.py   the stage *respond*: a response's way to the client
     backlog.py      what a slow client has yet to take of a response, in memory and on disk

@@ -129,7 +129,9 @@ class Client(ABC):
             self.reject(error.status, str(error))
 
     def _time_out(self, exchange: Exchange) -> None:
-        if exchange.awaits_client:
+        if exchange.sender.is_queued:
+            exchange.service.admission.refuse(exchange)
+        elif exchange.awaits_client:
             exchange.fail(408, f"the request's body stalled for {exchange.silence_s:g} s")
         else:
             exchange.fail(504, f"the replica did not respond for {exchange.silence_s:g} s")

@@ -6,7 +6,8 @@ starts no request while the client does not read. It stops reading from the repl
 Every state has a deadline, which the server's one timer checks.
 
 A client that has left looks like one that has only finished sending, which may still want its response (RFC 9112, section 9.6).
-So after a FIN, a request is cancelled as soon as its replica is silent for a moment.
+So after a FIN, a request is cancelled as soon as its replica is silent for a moment. One that is still in the queue is
+cancelled at once, unless the FIN came right after it.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from loggos.balance.proxy.forwarding import is_trusted
 from loggos.balance.proxy.heads import Request, check_request_start, find_head_end
 from loggos.balance.proxy.memory import BUFFER_FACTOR, CONNECTION_BYTES, EXCHANGE_BYTES
 from loggos.balance.proxy.reception import serve
-from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, FIRST_REQUEST_S
+from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, FIRST_REQUEST_S, HALF_CLOSE_S
 
 if TYPE_CHECKING:
     from loggos.balance.proxy.exchange import Exchange
@@ -143,6 +144,8 @@ class ClientConnection(Client, asyncio.Protocol):
         if exchange is None:
             if not (self.input and self.is_blocked):
                 self._close(lingers=False)
+        elif exchange.body is None and exchange.sender.is_queued and monotonic() > exchange.asked_s + HALF_CLOSE_S:
+            self.reset()
         elif exchange.body is None:
             self.extend_deadline()
         elif not self.input:

@@ -1,7 +1,7 @@
 """One request from its route to the last byte of its response. It passes four stages:
 
 1. route: reception.py finds its service and creates the exchange;
-2. admit: `begin` counts it for that service, and `admit` lets it go on;
+2. admit: `begin` counts it for that service, and admit.py holds it until a replica can work on it;
 3. send: a `Sender` chooses a replica, and makes attempts until one gets a response;
 4. respond: a `Responder` takes that response to the client.
 
@@ -39,6 +39,7 @@ class Exchange:
         "service", "silence_s", "started_s", "tunnel_s", "upstream",
     )  # fmt: skip
     REUSES_CONNECTIONS = True
+    IS_LIMITED = True  # it waits for a place at a replica
 
     def __init__(self, client: Client, request: Request, head: bytes, service: Service, now_s: float) -> None:
         self.client = client
@@ -68,13 +69,9 @@ class Exchange:
     # --- admit ------------------------------------------------------------------------------------------------------------------
 
     def begin(self, now_s: float) -> None:
-        """Count the request for its service, and admit it."""
+        """Count the request for its service, and let it go on to a replica."""
         self.started_s = now_s
         self.service.meter.began(now_s)
-        self.admit(now_s)
-
-    def admit(self, now_s: float) -> None:
-        """Let the request go on to a replica."""
         self.sender.send(now_s)
 
     # --- the request's bytes ----------------------------------------------------------------------------------------------------
@@ -236,6 +233,8 @@ class Exchange:
             sent_bytes = responder.sent_bytes
             access_log.add(client.origin, line, request.host, status, sent_bytes, service.label, address, took_s, request.id)
         if sender.answered_by is None:
+            if sender.queued_s and self.response is None:
+                service.admission.gave_up(self, now_s)
             sender.end_attempt(now_s, ok=False if has_failed else None)
             self._count(now_s, status, has_failed)
         client.exchange = None

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from math import ceil, inf, log2
 from typing import Final
 
-from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, HANGING_S, NAMED_STATUSES, Traffic
+from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, DELAYED_S, HANGING_S, NAMED_STATUSES, Traffic
 
 PATIENCE_S: Final = 0.5  # without a latency, a client that leaves later has given up
 CANCEL_S: Final = 0.1  # a client that leaves earlier has changed its mind, and has not waited for a response
@@ -18,7 +18,7 @@ class Meter:
 
     __slots__ = (
         "_abandoned", "_bound_s", "_busy_s", "_counted_s", "_errors", "_hanging", "_latency", "_requests", "_slow", "_statuses",
-        "good_s", "in_flight", "left",
+        "good_s", "in_flight", "left", "has_queue", "refused", "_delayed", "_queued", "_queued_s",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -33,6 +33,11 @@ class Meter:
         self._counted_s = 0.0  # when the hanging requests were last counted
         self._latency: defaultdict[int, int] = defaultdict(int)
         self._statuses: defaultdict[int, int] = defaultdict(int)
+        self.has_queue = False
+        self.refused = 0
+        self._delayed = 0
+        self._queued = 0
+        self._queued_s = 0.0  # as `_busy_s`, for the queue
         self.set_bound(0)
 
     def set_bound(self, latency_ms: int) -> None:
@@ -51,6 +56,17 @@ class Meter:
         self._busy_s += now_s
         self._requests += 1
         self._latency[ceil(BUCKETS_PER_DOUBLING * log2(latency_s * 1e6 + 1))] += 1
+
+    def queued(self, now_s: float) -> None:
+        """Count a request as waiting in the queue."""
+        self._queued += 1
+        self._queued_s -= now_s
+
+    def dequeued(self, now_s: float, wait_s: float) -> None:
+        """Count a request that has left the queue, in whatever way."""
+        self._queued -= 1
+        self._queued_s += now_s
+        self._delayed += wait_s >= DELAYED_S
 
     def failed(self, status: int) -> None:
         """Count a finished request as an error."""
@@ -86,4 +102,9 @@ class Meter:
             left=self.left,
             hanging=self._hanging,
             is_timed=self._bound_s != inf,
+            has_queue=self.has_queue,
+            arrived=self._requests + self.in_flight,
+            refused=self.refused,
+            delayed=self._delayed,
+            queued_us=max(round((self._queued_s + self._queued * now_s) * 1e6), 0),
         )

@@ -19,6 +19,7 @@ class ProbeExchange(Exchange):
     """The probe of an objective. It is served like any request, but is no load and no evidence for a rollout."""
 
     __slots__ = ()
+    IS_LIMITED = False
 
     def begin(self, now_s: float) -> None:
         self.sender.send(now_s)

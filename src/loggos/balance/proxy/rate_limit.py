@@ -29,7 +29,7 @@ class RateLimit:
         """Count a request from the address `origin` and return 0, or return how long its client must wait."""
         now_ns = round(now_s * _NS_PER_S)
         buckets = self._full_at_ns
-        client = _client_of(origin)
+        client = client_of(origin)
         full_at_ns = max(buckets.pop(client, now_ns), now_ns)
         while buckets and (len(buckets) >= CLIENTS_MAX or next(iter(buckets.values())) <= now_ns):
             buckets.popitem(last=False)
@@ -38,7 +38,7 @@ class RateLimit:
         return wait_ns / _NS_PER_S
 
 
-def _client_of(origin: bytes) -> bytes | int:
+def client_of(origin: bytes) -> bytes | int:
     """Return an IPv4 address, or the /64 of an IPv6 address, within which a host may pick any (RFC 8981)."""
     if b":" not in origin:
         return origin

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from loggos.balance.balancer import Balancer
 from loggos.balance.policies import POLICIES, make
+from loggos.balance.proxy.admit import Admission
 from loggos.balance.proxy.asset_copies import AssetCopies
 from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.buckets import first_segment
@@ -26,10 +27,10 @@ from loggos.balance.proxy.rollout import Rollout
 from loggos.balance.proxy.settings import DEFAULT_POLICY, Settings
 from loggos.balance.proxy.shift import Shifter
 from loggos.balance.proxy.sticky import Sticky
-from loggos.balance.proxy.upstream import NodeTls, Spawn, Upstream
+from loggos.balance.proxy.upstream import Carried, NodeTls, Spawn, Upstream
 from loggos.balance.types import Endpoint
 from loggos.protocols.routes import ANY_HOST, STICKY_POLICIES, split_route
-from loggos.protocols.service_watch import Replica, ServiceListing, Traffic, usable_addresses
+from loggos.protocols.service_watch import NO_CONCURRENCY_LIMIT, Replica, ServiceListing, Traffic, usable_addresses
 
 log = logging.getLogger("loggos.proxy")
 
@@ -68,6 +69,7 @@ class Service:
         self._balancer = Balancer(chooser, dice, panic_below=_PANIC_BELOW, keeps_latencies=False)
         self.balancer: Balancer | Shifter = self._balancer
         self.rollout = Rollout(self, settings.asset_hold_s)
+        self.admission = Admission(self, settings)
         self.sticky: Sticky | None = None
         self.rate_limit: RateLimit | None = None
         self._settings = settings
@@ -81,6 +83,8 @@ class Service:
         self.application = listing.application
         self.bucket = listing.bucket.encode()
         self.meter.set_bound(listing.latency_ms)
+        self.admission.concurrency = NO_CONCURRENCY_LIMIT if listing.bucket else listing.concurrency or self._settings.concurrency
+        self.meter.has_queue = self.admission.is_on and any(not split_route(route).port for route in listing.routes)
         self.rollout.revisions = listing.revisions
         self.keeps_assets = bool(listing.asset_keys)
         self._tls = node_tls if listing.bucket else None
@@ -99,6 +103,12 @@ class Service:
             self.balancer = Shifter(self._balancer, self.replicas, random.Random(), listing.shift.measurement)
         self.balancer.renew(listing.shift, listing.replicas, monotonic())
 
+    def requests(self) -> Iterator[Carried]:
+        """Yield the requests that wait in the queue or are at a replica."""
+        yield from self.admission.gate.queue.entries
+        for replica in self.replicas.values():
+            yield from replica.exchanges
+
     def check_size(self, size_bytes: int) -> None:
         """Raise BadMessageError if a request's body may not be this large."""
         if 0 < self._body_bytes_max < size_bytes:
@@ -110,11 +120,12 @@ class Service:
             self._quiet_until_s = monotonic() + FAILURE_LOG_S
             log.warning("a request to %r%s failed: %s", self.name, f" at {replica.address}" if replica else "", reason)
 
-    def hand_over_uploads(self, replicas: Sequence[Replica]) -> None:
-        """Forward the unfinished uploads if `replicas` drains the last one that could take them. A drain then waits for them."""
+    def hand_over(self, replicas: Sequence[Replica]) -> None:
+        """Forward uploads and the queue if `replicas` drains the last one that could take them. A drain then waits for them."""
         if not usable_addresses(replicas) and any(each.is_draining and each.address in self.usable for each in replicas):
             for upload in list(self.uploads):
                 upload.continue_unbuffered()
+            self.admission.hand_over()
 
     def update(self, replicas: Sequence[Replica]) -> None:
         """Take up the service's replicas, and rescue the requests on those that have gone silent or have ended."""
@@ -149,6 +160,7 @@ class Service:
                     exchange.replica_silent()
             if not upstream.is_published and not upstream.exchanges and upstream not in held:
                 del self.replicas[address]
+        self.admission.update()
 
 
 Site = dict[bytes, Service | None]  # the routes of one host by path, where b"" is any path and None a reserved route
@@ -198,7 +210,7 @@ class Router:
         """Replace all services. No request that starts after this call goes to a replica that is unpublished in it."""
         replicas = _without_displaced(listings)
         for service in self._services.values():
-            service.hand_over_uploads(replicas.get(service.name, ()))
+            service.hand_over(replicas.get(service.name, ()))
         routed = [listing for listing in listings if listing.routes or listing.bucket]
         routed.sort(key=lambda listing: (not usable_addresses(replicas[listing.name]), listing.name))
         for listing in routed:
@@ -218,7 +230,7 @@ class Router:
         current = {(listing.name, listing.policy) for listing in routed}
         for key, service in list(self._services.items()):
             service.update(replicas.get(service.name, ()))
-            if key not in current and not any(upstream.exchanges for upstream in service.replicas.values()):
+            if key not in current and not any(service.requests()):
                 service.update(())
                 del self._services[key]
         self._meters = {service.name: service.meter for service in self._services.values()}
@@ -258,11 +270,11 @@ class Router:
         """Return each routed service's counts."""
         now_s = monotonic()
         for service in self._services.values():
-            waiting = (exchange for each in service.replicas.values() for exchange in each.exchanges)
-            service.meter.count_hanging(now_s, (exchange.client_waited_s(now_s) for exchange in waiting))
+            service.meter.count_hanging(now_s, (exchange.client_waited_s(now_s) for exchange in service.requests()))
         traffic = {name: meter.traffic(now_s) for name, meter in self._meters.items()}
         for service in self._services.values():
-            traffic[service.name].replicas.update({address: each.outcomes(now_s) for address, each in service.replicas.items()})
+            for address, replica in service.replicas.items():
+                traffic[service.name].replicas[address] = replica.outcomes(now_s, is_full=service.admission.is_full(replica))
             if isinstance(service.balancer, Shifter):
                 traffic[service.name] = replace(traffic[service.name], shifted=service.balancer.take_ended(now_s))
         for port in self.closed_ports.keys() & self.by_port.keys():

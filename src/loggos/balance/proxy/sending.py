@@ -22,9 +22,11 @@ from loggos.balance.proxy.heads import LOAD_FIELD, Response
 from loggos.balance.proxy.repeats import LastReplicaError, Suspect
 from loggos.balance.proxy.rollout import Visit
 from loggos.balance.proxy.settings import ATTEMPTS_MAX, DELIVERIES_MAX
+from loggos.protocols.routes import STICKY_POLICIES
 from loggos.protocols.service_watch import ABANDONED_S, UNANSWERED_S
 
 if TYPE_CHECKING:
+    from loggos.balance.proxy.admission.gate import Page
     from loggos.balance.proxy.exchange import Exchange
     from loggos.balance.proxy.upstream import Upstream, UpstreamConnection
 
@@ -32,12 +34,13 @@ if TYPE_CHECKING:
 class Sender:
     """The attempts of one exchange. `replica` is that of the present attempt, which began at `attempt_s`.
 
-    `answered_by` is set once a replica's response has been read to its end. No attempt follows then.
+    `answered_by` is set once a replica's response has been read to its end. No attempt follows then. admit.py sets `page` for a
+    request that it counts, and `queued_s` for one that it holds.
     """
 
     __slots__ = (
-        "_deliveries", "_exchange", "_hurried", "_suspect", "_task", "_tried", "_visit", "answered_by", "attempt_s",
-        "is_server_error", "replica",
+        "_avoided", "_deliveries", "_exchange", "_hurried", "_suspect", "_task", "_tried", "_visit", "answered_by", "attempt_s",
+        "is_queued", "is_server_error", "page", "queued_s", "replica",
     )  # fmt: skip
 
     def __init__(self, exchange: Exchange, now_s: float) -> None:
@@ -45,7 +48,11 @@ class Sender:
         self.attempt_s = now_s
         self.answered_by: Upstream | None = None
         self.is_server_error = False  # that response counts as a failure
+        self.page: Page | None = None
+        self.is_queued = False
+        self.queued_s = 0.0
         self._exchange = exchange
+        self._avoided: tuple[str, ...] = ()  # the addresses that a rollout has excluded
         self._task: asyncio.Task[None] | None = None  # connects, or waits until the request may be sent
         self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
         self._hurried = ""  # the address of a replica that did not accept within the short timeout
@@ -56,7 +63,7 @@ class Sender:
     @property
     def is_waiting(self) -> bool:
         """Whether the request waits for a connection, or for the moment at which it may be sent."""
-        return self._task is not None
+        return self._task is not None or self.is_queued
 
     # --- the choice of a replica ------------------------------------------------------------------------------------------------
 
@@ -73,8 +80,28 @@ class Sender:
         replica = self.choose(now_s, self._tried + spared)
         if replica is None:
             exchange.fail(503, "the service has no ready replica")
+        elif self.page is None and exchange.IS_LIMITED and service.admission.is_on:
+            service.admission.admit(exchange, replica, now_s)
         else:
             self.send_to(replica, now_s)
+
+    def continue_after_queue(self, now_s: float, avoided: tuple[str, ...]) -> None:
+        """Send a request that has waited to a replica other than the `avoided` ones."""
+        self.is_queued = False
+        self._exchange.client.extend_deadline()
+        replica = self.choose(now_s, avoided)
+        if replica is None:
+            self._exchange.fail(503, "the service has no ready replica")
+        else:
+            self.send_to(replica, now_s)
+
+    def candidates(self, chosen: Upstream) -> tuple[str, ...]:
+        """Return the addresses at which the request may wait, given its first choice, or () if any will do."""
+        service = self._exchange.service
+        has_cookie = service.sticky is not None and service.sticky.replica_for(self._exchange.request, ()) is not None
+        if has_cookie or service.policy in STICKY_POLICIES:
+            return (chosen.address,)
+        return tuple(address for address in service.usable if address not in self._avoided) if self._avoided else ()
 
     def choose(self, now_s: float, avoided: tuple[str, ...]) -> Upstream | None:
         """Return the replica that the rollout, the visitor's cookie or else the balancer asks for, or None if there is none."""
@@ -83,7 +110,8 @@ class Sender:
         replica = None
         if self._visit is not None and service.rollout.revisions:
             replica = self._visit.held_replica(now_s, avoided)
-            avoided += self._visit.avoided(avoided)
+            self._avoided = self._visit.avoided(avoided)
+            avoided += self._avoided
         if replica is None and service.sticky is not None:
             replica = service.sticky.replica_for(exchange.request, avoided)
         if replica is not None:
@@ -114,6 +142,8 @@ class Sender:
         self.attempt_s = now_s
         self.replica = replica
         replica.exchanges[self._exchange] = None
+        if self.page is not None:
+            self._exchange.service.admission.attempt_began(self._exchange, replica, now_s)
 
     async def _connect(self, replica: Upstream) -> None:
         exchange = self._exchange
@@ -147,7 +177,11 @@ class Sender:
 
     def head_received(self, response: Response) -> None:
         """Take the head of the attempt's final response, before the client gets it. Raises AssetMissingError."""
-        if self._visit is not None and self.replica is not None:
+        assert self.replica is not None
+        if self.page is not None:
+            is_stream = response.status == 101 or (not response.is_sized and response.is_live)
+            self._exchange.service.admission.response_began(self._exchange, self.replica, is_stream=is_stream)
+        if self._visit is not None:
             self._visit.take_response(response, self.replica.revision, monotonic(), self._tried)
 
     def count_tunnel(self, now_s: float) -> None:
@@ -187,6 +221,8 @@ class Sender:
         if replica is None:
             return
         del replica.exchanges[exchange]
+        if self.page is not None:
+            exchange.service.admission.attempt_ended(exchange, replica, now_s)
         if self._suspect is not None:
             replica.repeats.discard(exchange)
         if not exchange.started_s:

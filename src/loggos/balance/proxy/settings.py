@@ -20,6 +20,7 @@ TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # cond
 UPLOAD_BYTES_PER_S_MIN: Final = 1 << 10  # at the limit on connections, an upload that is slower on average makes space
 UPLOAD_GRACE_S: Final = 10.0  # before that rate is expected
 FIRST_REQUEST_S: Final = 1.0  # from a connect until a connection without a request counts as idle
+HALF_CLOSE_S: Final = 0.03  # a client that only closes its sending side does so within this time after its request
 DEFAULT_POLICY: Final = "least_request"
 
 

@@ -53,6 +53,10 @@ class Shifter:
         """Return whether the lease and the visitors' fate let it take requests from the policy."""
         return self.shift.share > 0 and now_s < self._until_s and self._misses <= self.shift.misses_share * self._requests
 
+    def steers_to(self, address: str, now_s: float) -> bool:
+        """Return whether it is loading the replica at `address`."""
+        return address == self._address and self.steers(now_s)
+
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
         """Return the endpoint for a request, like `Balancer.choose`."""
         shift = self.shift

@@ -38,6 +38,7 @@ class Relay(Exchange):
 
     __slots__ = ("_has_client_ended", "_has_replica_ended", "_port")
     REUSES_CONNECTIONS = False
+    IS_LIMITED = False
 
     def __init__(self, client: ClientConnection, service: Service, port: int, now_s: float) -> None:
         super().__init__(client, _NO_REQUEST, b"", service, now_s)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from loggos.balance.proxy.admission.replica_limit import ReplicaLimit
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, Settings
 from loggos.base.addresses import split_address
 from loggos.host.tls import TlsConnection
@@ -163,6 +164,8 @@ class Upstream:
         self.exchanges: dict[Carried, None] = {}
         self.repeats: set[Carried] = set()  # the exchanges that a replica has dropped before
         self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
+        self.limit = ReplicaLimit()
+        self.pings: set[asyncio.Task[None]] = set()
         self.revision = 0  # while several serve
         self.is_published = True
         self.is_silent = False
@@ -184,12 +187,12 @@ class Upstream:
         """Whether the last attempt to connect has failed."""
         return self._probe is not None
 
-    def outcomes(self, now_s: float) -> Outcomes:
+    def outcomes(self, now_s: float, *, is_full: bool = False) -> Outcomes:
         """Return the counts by which a rollout compares replicas. Waiting requests are counted here, so they need no timers."""
         waits_s = [exchange.waited_s(now_s) for exchange in self.exchanges]
         self.unanswered += sum(0 <= wait_s - UNANSWERED_S < now_s - self._counted_s for wait_s in waits_s)
         self._counted_s = now_s
-        return Outcomes(self.succeeded, self.failed, self.unanswered, round(max(waits_s, default=0) * 1000))
+        return Outcomes(self.succeeded, self.failed, self.unanswered, round(max(waits_s, default=0) * 1000), is_full)
 
     def take_idle(self, now_s: float) -> UpstreamConnection | None:
         """Return the connection that was used last, unless the replica may be about to close it."""
@@ -264,6 +267,8 @@ class Upstream:
         """Close the idle connections and stop probing. Requests in flight continue."""
         self.is_published = False
         self.close_idle(float("inf"))
+        for ping in self.pings:
+            ping.cancel()
         if self._check is not None:
             self._check.cancel()
             self._check = None

@@ -74,7 +74,7 @@ def overload(site, load, proxies, seed, flooder="flooder"):
     )
 
 
-# --- healthy services: each returns its visits, and its servers ---------------------------------------------------------------------
+# --- healthy services: each returns its visits, and its servers -----------------------------------------------------------------
 
 
 def mix(dice, workers, slow_path):

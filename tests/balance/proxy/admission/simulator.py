@@ -152,6 +152,8 @@ class Proxy:
             limit.ended(visit, is_answered=True)
             self.end(visit, "served")
             self.dispatch()
+            if self.gate.is_limited(page) and not self.is_ticking:
+                self.tick()
 
     def leave(self, visit):
         if visit.outcome:
@@ -169,7 +171,7 @@ class Proxy:
         visit.outcome, visit.ended_s = outcome, self.clock.now_s
 
     def dispatch(self):
-        while entry := self.gate.take(self.has_place):
+        while self.gate.queue.entries and (entry := self.gate.take(self.has_place)):
             self.send(entry.request, entry.lane.page)
 
     def tick(self):

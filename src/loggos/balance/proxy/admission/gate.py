@@ -81,6 +81,10 @@ class Gate(Generic[Request]):
 
     # --- requests at replicas ---------------------------------------------------------------------------------------------------
 
+    def is_limited(self, page: Page) -> bool:
+        """Return whether a latency limit applies to a page."""
+        return page.is_limited or self._whole.is_limited
+
     def is_open(self, page: Page) -> bool:
         """Return whether the latency limits have a place for a request."""
         return not self.finds_limits or not (page.is_full or self._whole.is_full)
@@ -92,8 +96,7 @@ class Gate(Generic[Request]):
 
     def answered(self, request: Request, page: Page, latency_s: float, now_s: float) -> None:
         """Note that a request's response has begun."""
-        is_limited = page.is_limited or self._whole.is_limited
-        self.overload.answered(0.0 if is_limited else latency_s, now_s)
+        self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
 

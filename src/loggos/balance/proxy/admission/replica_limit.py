@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-TARGET_S: Final = 0.05  # of waiting in the replica, which keeps its workers busy while the next request is on its way
-LATE_S: Final = 2 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
+TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy while the next request is on its way
+LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
 INITIAL: Final = 8
 GROWTH_MAX: Final = 4.0  # with each ping
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
@@ -48,7 +48,7 @@ class ReplicaLimit:
         self.closes_pings = closes_pings
         self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
         self._found = INITIAL
-        self._spare = INITIAL  # the places that the last ping has added to the requests that had begun
+        self._spare = float(INITIAL)  # the places that the last ping has added to the requests that had begun
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
         self._pings: list[Ping] = []
         self._ping_due_s = -inf
@@ -139,14 +139,13 @@ class ReplicaLimit:
         self._begun_s = max(self._begun_s, ping.sent_s)
         working = len(self.requests) - self._unconfirmed()
         growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
-        self._spare = 1 + int(min(ping.ahead, self._spare) * growth)  # the ping's own worker is free
-        found = working + self._spare
+        self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
+        found = working + int(self._spare)
         self._set(found if delay_s > TARGET_S else max(found, self._found))
 
-    def ping_failed(self, ping: Ping, now_s: float) -> None:
-        """Forget a ping that got no connection, or no answer for a long time."""
+    def forget(self, ping: Ping) -> None:
+        """Give a ping up, unless it has returned."""
         if ping in self._pings:
             self._pings.remove(ping)
             self._lost_s.clear()
             self._set(self._found)
-        self._ping_due_s = now_s + PAUSE_S
