@@ -19,6 +19,7 @@ PURE_FOLDERS = (
     "consensus/", "sim/checkers/", "lib/charts/", "fleet/scheduler/", "fleet/placement/", "fleet/impact/",
     "fleet/specs/", "fleet/state/", "fleet/rules/", "fleet/machine/", "files/namespace/", "files/blocks/",
     "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py",
+    "balance/proxy/admission/",
     "balance/supermarket.py", "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",
 )  # fmt: skip

@@ -129,7 +129,7 @@ HEALTHY = {
     "varying latencies": lambda dice: changing(dice, 20, lambda _: dice.lognormvariate(-1, 1)),
     "busy workers": lambda dice: changing(dice, 16, lambda _: dice.expovariate(10), workers=2),
     "one request a minute": lambda dice: ([Visit(60 * minute, dice.uniform(0, 5)) for minute in range(30)], {"workers": 2}),
-    "a server that ignores pings": lambda dice: (changing(dice, 100, lambda _: 1)[0], {"closes_pings": False}),
+    "a server that keeps pings for 5 s": lambda dice: (changing(dice, 100, lambda _: 1)[0], {"ping_timeout_s": 5}),
 }
 
 

@@ -72,11 +72,11 @@ class Places:
 class Server:
     """A replica. Like gunicorn and uvicorn, it runs a request even if its client has left."""
 
-    def __init__(self, clock, workers, pool, closes_pings):
+    def __init__(self, clock, workers, pool, ping_timeout_s):
         self.clock = clock
         self.workers = Places(workers)
         self.pool = Places(pool)
-        self.closes_pings = closes_pings
+        self.ping_timeout_s = ping_timeout_s
 
     def request(self, visit, answer):
         def work():
@@ -93,8 +93,7 @@ class Server:
     def ping(self, answer):
         def close():
             self.clock.after(0, self.workers.release)
-            if self.closes_pings:
-                self.clock.after(NETWORK_S, answer)
+            self.clock.after(self.ping_timeout_s + NETWORK_S, answer)
 
         self.workers.acquire(close)
 
@@ -173,24 +172,24 @@ class Proxy:
     def dispatch(self):
         while self.gate.queue.entries and (entry := self.gate.take(self.has_place)):
             self.send(entry.request, entry.lane.page)
+        if self.gate.queue.entries:
+            for server, limit in self.limits:
+                self.ping(server, limit)
 
     def tick(self):
         for visit in self.gate.tick(self.clock.now_s, self.clock.now_s + self.wall_offset_s):
             self.end(visit, "refused")
         self.dispatch()
-        if self.gate.queue.entries:
-            for server, limit in self.limits:
-                self.ping(server, limit)
         self.is_ticking = self.gate.needs_ticks
         if self.is_ticking:
             self.clock.after(TICK_S, self.tick)
 
 
-def simulate(visits, seed, *, workers=inf, pool=inf, replicas=1, proxies=1, concurrency=0, closes_pings=True):
+def simulate(visits, seed, *, workers=inf, pool=inf, replicas=1, proxies=1, concurrency=0, ping_timeout_s=0):
     """Give each visit its outcome, and return them. The proxies' wall clocks differ by up to 0.1 s."""
     dice = random.Random(seed)
     clock = Clock()
-    servers = [Server(clock, workers, pool, closes_pings) for _ in range(replicas)]
+    servers = [Server(clock, workers, pool, ping_timeout_s) for _ in range(replicas)]
     epoch_s = dice.uniform(0, 1_000)
     front = [Proxy(clock, servers, concurrency, epoch_s + dice.uniform(0, 0.1)) for _ in range(proxies)]
     for visit in visits:

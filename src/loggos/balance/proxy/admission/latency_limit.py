@@ -36,7 +36,7 @@ LEAVERS_MIN: Final = 5
 MEMORY: Final = 0.9  # of the usual rates, after a second
 
 # The test of a limit
-PHASE_S: Final = 2.0  # or a power of PHASE_FACTOR times that, so that it lasts for two latencies
+PHASE_S: Final = 2.0  # or a power of PHASE_FACTOR times that, so that it outlasts a request
 PHASE_FACTOR: Final = 4
 SAMPLES_MIN: Final = 4  # in each phase
 SAMPLES_FOR_HALF_A_STEP: Final = 4  # few samples are noisy, and change the limit less
@@ -49,15 +49,18 @@ UNNEEDED_PHASES: Final = 4
 
 
 class _Evidence(NamedTuple):
-    """What sets a limit: the latency's rise so far, the rise that the backlog promises, and the requests for each answer."""
+    """What sets a limit: the latency's rise so far, the rise that the backlog promises, the requests for each answer,
+    and by how many standard deviations the requests outnumber the answers.
+    """
 
     rise_s: float
     expected_rise_s: float
     excess: float
+    deviations: float
 
 
-IN_A_SURGE: Final = _Evidence(0.06, 0.5, 1.25)
-AT_THE_USUAL_RATE: Final = _Evidence(0.5, 3.0, 2.0)  # a dependency that is slowing down is then the likelier cause
+IN_A_SURGE: Final = _Evidence(0.06, 0.5, 1.25, 0)
+AT_THE_USUAL_RATE: Final = _Evidence(0.5, 3.0, 2.0, 4)  # a dependency that is slowing down is then the likelier cause
 
 
 @dataclass(slots=True)
@@ -199,9 +202,11 @@ class LatencyLimit:
             return
         served_per_s = advance / elapsed_s
         usual = rise.usual_per_s * elapsed_s
-        is_surge = self._sent - rise.sent > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
+        sent = self._sent - rise.sent
+        is_surge = sent > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
         expected_s = backlog / served_per_s
-        found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s)
+        deviations = (sent - advance) / sqrt(sent + advance)
+        found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s, deviations)
         needed = IN_A_SURGE if is_surge else AT_THE_USUAL_RATE
         if found.rise_s >= WAIT_S or all(have >= need for have, need in zip(found, needed, strict=True)):
             self._begin(served_per_s * latency_s, now_s)
@@ -232,7 +237,7 @@ class LatencyLimit:
     def tick(self, now_s: float, wall_s: float) -> None:
         """Change the phase, and adapt or end the limit. Call it many times a second while `is_limited`."""
         phase_s = PHASE_S
-        while phase_s < 2 * self.latency_s:
+        while phase_s < self.latency_s:
             phase_s *= PHASE_FACTOR
         self._forget_parked(now_s)
         if self.is_full and not self._is_low:

@@ -21,7 +21,8 @@ INITIAL: Final = 8
 GROWTH_MAX: Final = 4.0  # with each ping
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
 PINGS_MAX: Final = 4  # at a time. A further ping may find a free process of a server that has a queue in each.
-IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after a ping may never close the ping
+TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
+IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
 
 
 @dataclass(eq=False, slots=True)
@@ -36,8 +37,8 @@ class Ping:
 class ReplicaLimit:
     """The requests of one proxy at one replica. With `fixed`, that is the limit, and there are no pings.
 
-    No limit is found for a server that does not close pings. Unless it is known that the server `closes_pings`, the first one
-    goes before the first request, and has only LATE_S to return.
+    Some servers, such as Hypercorn, keep an empty connection until a timeout. So the limit applies only if the server is known
+    to be one that `closes_pings`. Otherwise the first ping goes before the first request, and the limit ends if that is late.
     """
 
     __slots__ = (
@@ -116,7 +117,7 @@ class ReplicaLimit:
         return ping
 
     def _is_in_doubt(self, now_s: float) -> bool:
-        if self.closes_pings is None:
+        if not self.closes_pings:
             return True
         return len(self.requests) > 1 and now_s - self._begun_s > TARGET_S and self._unconfirmed() > 1
 
@@ -127,14 +128,15 @@ class ReplicaLimit:
             first.is_late = True
             self.closes_pings = bool(self.closes_pings)
             self._set(max(min(self._found, len(self.requests) + len(self._lost_s)), 1))
-        return len(self._pings) < PINGS_MAX and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
+        has_space = bool(self.closes_pings) and len(self._pings) < PINGS_MAX
+        return has_space and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
 
     def ping_returned(self, ping: Ping, now_s: float, delay_s: float) -> None:
         """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
         if ping not in self._pings:  # a later one has returned
             return
         del self._pings[: self._pings.index(ping) + 1]
-        self.closes_pings = True
+        self.closes_pings = self.closes_pings or delay_s < TIMEOUT_S_MIN
         self._ping_due_s = now_s + PAUSE_S
         self._begun_s = max(self._begun_s, ping.sent_s)
         working = len(self.requests) - self._unconfirmed()

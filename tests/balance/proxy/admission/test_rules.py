@@ -1,0 +1,86 @@
+"""Single rules of the limits and the queue."""
+
+from math import inf
+
+import pytest
+
+from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue
+from loggos.balance.proxy.admission.gate import PAGES_MAX, Gate, Lane
+from loggos.balance.proxy.admission.replica_limit import INITIAL, ReplicaLimit
+
+
+def order(requests, newest_first):
+    queue = FairQueue()
+    for number, request in enumerate(requests):
+        queue.add(Entry(request, request[0], "lane", number), newest_first=newest_first)
+    return [queue.take({"lane"}, newest_first=newest_first).request for _ in requests]
+
+
+def test_clients_take_turns():
+    requests = ["a1", "a2", "a3", "b1", "b2", "c1"]
+    assert order(requests, newest_first=False) == ["a1", "b1", "c1", "a2", "b2", "a3"]
+    assert order(requests, newest_first=True) == ["c1", "b2", "a3", "b1", "a2", "a1"]
+
+
+def test_a_full_queue_takes_its_place_from_the_client_that_adds_to_it():
+    gate = Gate(3, 0)
+    lane = Lane(gate.page(b"/", 0), ())
+    displaced = [gate.hold(request, request[0], lane, now_s) for now_s, request in enumerate(["a1", "b1", "b2", "b3", "c1"])]
+    assert displaced == [None, None, None, "b1", "a1"]
+
+
+@pytest.mark.parametrize(
+    ("target", "alike", "other"),
+    [(b"/a/1", b"/a?b", b"/b/1"), (b"/api/v2/a/1", b"/api/v2/a", b"/api/v2/b"), (b"/?a", b"/", b"/api"), (b"*", b"*", b"/")],
+)
+def test_a_page_is_the_first_segment_of_a_path(target, alike, other):
+    gate = Gate(1, 0)
+    assert gate.page(alike, 0) is gate.page(target, 0) is not gate.page(other, 0)
+
+
+def test_pages_are_bounded_and_unused_ones_make_space():
+    gate = Gate(1, 0)
+    assert len({gate.page(b"/%d" % number, 0) for number in range(3 * PAGES_MAX)}) == PAGES_MAX + 1
+    assert gate.page(b"/a", 100) is not gate.page(b"/b", 100)
+
+
+def filled(**options):
+    limit = ReplicaLimit(**options)
+    for request in range(INITIAL):
+        limit.sent(request, 0)
+    return limit, limit.next_ping(0)
+
+
+def test_a_prompt_ping_raises_the_limit_and_a_late_one_lowers_it():
+    limit, ping = filled(closes_pings=True)
+    limit.ping_returned(ping, 0.001, 0.001)
+    assert limit.limit > 4 * INITIAL
+    limit, ping = filled(closes_pings=True)
+    for request in range(INITIAL - 1):
+        limit.ended(request, is_answered=True)
+    limit.ping_returned(ping, 2, 2)
+    assert limit.limit == 2
+
+
+def test_a_request_whose_visitor_has_left_keeps_its_place_until_a_worker_has_taken_it():
+    limit, ping = filled(closes_pings=True)
+    for request in range(INITIAL):
+        limit.ended(request, is_answered=False)
+    assert limit.is_full
+    limit.ping_returned(ping, 9, 9)
+    assert not limit.is_full
+
+
+def test_a_server_that_has_never_closed_a_ping_gets_no_limit_until_it_does():
+    limit, ping = filled()
+    limit.next_ping(1)
+    assert limit.limit == inf
+    limit.ping_returned(ping, 5, 5)  # by a timeout
+    assert limit.limit == inf
+    limit.ping_returned(limit.next_ping(6), 6.5, 0.5)
+    assert limit.limit < 2 * INITIAL
+
+
+def test_a_limit_by_hand_needs_no_pings():
+    limit, ping = filled(fixed=3)
+    assert (limit.limit, ping) == (3, None)

@@ -1,0 +1,61 @@
+"""The limits and the queue in simulated overloads, and in front of healthy services. A test's id names its seed."""
+
+import random
+
+import pytest
+
+from tests.balance.proxy.admission.scenarios import HEALTHY, SITES, healthy, overload
+from tests.balance.proxy.admission.simulator import Visit, arrivals, quantile, simulate
+from tests.scale import SCALE
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", range(SCALE))]
+
+
+@pytest.mark.parametrize(("load", "proxies"), [(1.5, 1), (3, 3), (10, 1)])
+@pytest.mark.parametrize("name", SITES)
+def test_an_overload_costs_only_the_requests_that_cannot_be_served(name, load, proxies, seed):
+    site = SITES[name]
+    figures = overload(site, load, proxies, seed)
+    assert figures.goodput >= 0.85
+    assert figures.p95_s <= max(2, 4 * site.mean_s)
+    assert figures.recovery_s <= 10
+    assert figures.calm_share >= 0.9
+
+
+@pytest.mark.parametrize("name", ["two workers", "pool"])
+def test_a_crowd_of_single_visitors_gets_fresh_responses(name, seed):
+    figures = overload(SITES[name], 3, 1, seed, flooder=None)
+    assert figures.goodput >= 0.95
+    assert figures.p95_s <= 1
+
+
+@pytest.mark.parametrize("proxies", [1, 3])
+@pytest.mark.parametrize("name", HEALTHY)
+def test_a_healthy_service_refuses_nothing_and_is_hardly_slower(name, proxies, seed):
+    refused, p99_factor = healthy(name, proxies, seed)
+    assert refused == 0
+    assert p99_factor <= 1.1
+
+
+def test_a_slow_page_that_many_visitors_ask_for_leaves_workers_for_the_others(seed):
+    dice = random.Random(seed)
+    slow = [Visit(at_s, dice.uniform(0.5, 1.5), b"/report", patience_s=5) for at_s in arrivals(dice, 20, 5, 60)]
+    fast = [Visit(at_s, 0.01, patience_s=5) for at_s in arrivals(dice, 10, 0, 60)]
+    simulate(slow + fast, seed, workers=4)
+    assert sum(each.outcome == "served" for each in fast) >= 0.9 * len(fast)
+
+
+@pytest.mark.parametrize("places", ["workers", "pool"])
+def test_service_returns_soon_after_a_stall_during_which_visitors_left(places, seed):
+    dice = random.Random(seed)
+    visits = [Visit(at_s, 0.1, patience_s=5, uses_pool=places == "pool") for at_s in arrivals(dice, 15, 0, 90)]
+    for visit in [each for each in visits if each.at_s > 20][:2]:
+        visit.work_s = 30
+    simulate(visits, seed, **{places: 2})
+    assert max(each.at_s for each in visits if each.outcome != "served") < 60
+
+
+def test_clients_that_each_keep_many_requests_waiting_get_equal_shares(seed):
+    visits = [Visit(0, 0.1, client=client) for client, count in (("large", 300), ("small", 100)) for _ in range(count)]
+    simulate(visits, seed, workers=2)
+    assert quantile((each.ended_s for each in visits if each.client == "small"), 1) == pytest.approx(10, abs=1)
