@@ -8,7 +8,7 @@ import pytest
 from loggos.files.metrics import METRICS as FILES_METRICS
 from loggos.fleet.history.recorder import read_host
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
-from loggos.fleet.history.series import TEMPORARY, Key
+from loggos.fleet.history.series import QUEUE_METRICS, TEMPORARY, Key
 from loggos.fleet.runner.interface import Usage
 from loggos.fleet.state.table_rows import Task, TaskState
 from loggos.node.metrics import Metric
@@ -51,6 +51,15 @@ def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
     sample = sampler.sample(Readings(10, None, [], [], {"api": Traffic(300, 10, 25_000_000, {80: 290, 90: 10})}))
     assert [sample.values[Key("service", "api", metric)] for metric in ("requests", "errors", "in_flight")] == [20, 1, 2.5]
     assert sample.latency == {"api": {80: 190, 90: 10}}
+
+
+def test_a_queue_that_is_empty_is_recorded_as_0_and_that_of_an_older_proxy_not_at_all():
+    busy = Traffic(100, 40, has_queue=True, arrived=120, refused=40, delayed=90, queued_us=80_000_000)
+    sampler = Sampler(1)
+    sampler.sample(Readings(0, None, [], [], {}))
+    values = sampler.sample(Readings(10, None, [], [], {"busy": busy, "idle": Traffic(has_queue=True), "old": Traffic(9)})).values
+    found = [[values.get(Key("service", name, metric)) for metric in QUEUE_METRICS] for name in ("busy", "idle", "old")]
+    assert found == [[12, 9, 4, 8], [0] * 4, [None] * 4]
 
 
 def test_a_restart_of_the_data_process_is_a_gap_and_a_repeated_report_keeps_its_rate():

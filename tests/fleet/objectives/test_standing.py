@@ -76,6 +76,24 @@ def test_a_problem_names_its_start_the_release_and_the_statuses(recorded):
         ". The objective is 99% of requests served (the default)"
     )
     assert (problem.key, problem.is_critical, found.last_hour.requests) == ("objective_missed:web", True, 858)
+    assert not found.has_queue and not found.is_overloaded
+
+
+def test_the_problem_of_an_overload_says_that_requests_waited_and_were_refused(recorded):
+    overloaded = Traffic(30, 21, statuses={503: 21}, has_queue=True, refused=20, delayed=25)
+    found = recorded(DEFAULT, [overloaded] * 6)
+    (problem,) = problems(found)
+    assert found.has_queue and "`loggos fleet scale web REPLICAS`" in problem.remedy
+    assert "(120 were refused by the proxy because the replicas were busy, 6 got status 503; 150 waited in" in problem.cause
+
+
+@pytest.mark.parametrize(
+    ("counts", "is_overloaded"),
+    [(Counts(10, slow=9, delayed=10), True), (Counts(10, slow=9, delayed=1), False), (Counts(10, errors=9, delayed=10), False)],
+)
+def test_the_queue_is_blamed_only_for_the_misses_that_it_can_explain(counts, is_overloaded):
+    found = standing((60, counts), goal=STRICT)
+    assert (found.state, found.is_overloaded, "waited" in found.summary) == ("missed", is_overloaded, is_overloaded)
 
 
 def test_an_application_is_not_judged_by_a_destroyed_one_of_its_name(recorded):

@@ -47,6 +47,7 @@ COLUMNS: Final[dict[Scope, dict[str, tuple[str, ...]]]] = {
         "req/s": ("requests",),
         "err/s": ("errors",),
         "in flight": ("in_flight",),
+        "waiting": ("waiting",),
         "p50": ("latency_p50",),
         "p99": ("latency_p99",),
     },

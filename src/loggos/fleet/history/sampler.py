@@ -169,9 +169,15 @@ class Sampler:
                 values.update({Key("service", name, metric): count / span_s for metric, count in misses.items() if count})
                 if added.is_timed:
                     values[Key("service", name, "slow")] = added.slow / span_s
+                if added.has_queue:
+                    values.update({Key("service", name, metric): total / span_s for metric, total in _of_queue(added).items()})
                 if added.latency:
                     latency[name] = added.latency
         return latency
+
+
+def _of_queue(added: Traffic) -> dict[str, float]:
+    return {"arrived": added.arrived, "delayed": added.delayed, "refused": added.refused, "waiting": added.queued_us / 1e6}
 
 
 def _measured(now: Readings) -> Iterator[tuple[Usage, Task, WorkloadSpec]]:

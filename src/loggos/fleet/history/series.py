@@ -22,6 +22,8 @@ QUANTILES: Final = {"latency_min": 0.0, "latency_p50": 0.5, "latency_p99": 0.99}
 SIZING_METRICS: Final = ("replica_cpu", "replica_memory", "replica_peak", "throttled", "oom_kills")
 STATUS_METRICS: Final = {f"status_{status}": status for status in NAMED_STATUSES}
 MISS_METRICS: Final = ("slow", "abandoned", "left", "hanging", *STATUS_METRICS)  # a step without any has no point
+# Of the proxies' queues. Unlike the misses they are recorded if they are 0, so a step without a point is unknown.
+QUEUE_METRICS: Final = {"arrived": "1/s", "delayed": "1/s", "refused": "1/s", "waiting": "requests"}
 # Of a database's primary, in the order of the fields of `Activity` in fleet/managed/views.py.
 DATABASE_METRICS: Final = {
     "data_size": "bytes",
@@ -30,7 +32,8 @@ DATABASE_METRICS: Final = {
     "commits": "1/s",
     "slowest_statement": "s",
 }
-NAMED_ONLY: Final = (*SIZING_METRICS, *MISS_METRICS, "latency_min", "queued", "partitions", "part")  # a query must name them
+# A query returns these only if it names them.
+NAMED_ONLY: Final = (*SIZING_METRICS, *MISS_METRICS, "arrived", "delayed", "latency_min", "queued", "partitions", "part")
 
 UNITS: Final[dict[Scope, dict[str, str]]] = {
     "node": {
@@ -58,6 +61,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "errors": "1/s",
         **dict.fromkeys(MISS_METRICS, "1/s"),  # as in `Traffic`; "slow" is 0, and not absent, if the proxy times the requests
         "in_flight": "requests",
+        **QUEUE_METRICS,  # as in `Traffic`; "waiting" is the queue's mean length, and a part of "in_flight"
         "queued": "requests",  # connections that the replicas have yet to accept; a step without any has no point
         **dict.fromkeys(QUANTILES, "s"),
         "replica_cpu": "cores",  # of the busiest replica, like the next three

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from loggos.fleet.machine.state_machine import FleetStateMachine
 
 FINE_STEP_S: Final = 10
-_METRICS: Final = ("requests", "errors", *MISS_METRICS)
+_METRICS: Final = ("requests", "errors", "refused", "delayed", *MISS_METRICS)
 _USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")
 
 
@@ -72,6 +72,7 @@ class RecordedRequests:
         self._sums: dict[str, dict[tuple[int, int], Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
         self._sampled_s = Counter[int]()
         self._is_timed: dict[str, dict[int, bool]] = defaultdict(dict)  # in each node's last step
+        self._with_queue: set[str] = set()
 
     def add(self, node: int, step_s: int, page: Page) -> None:
         """Add a page, which follows the node's earlier ones."""
@@ -82,6 +83,8 @@ class RecordedRequests:
                 _, name, metric = page.keys[row.series]
                 if step_s < HOUR_S:
                     self._is_timed[name][node] = name in timed
+                if metric == "refused":
+                    self._with_queue.add(name)
                 if count := round(row.total):
                     self._sums[name][step.time_s, step.time_s + step_s][metric] += count
 
@@ -96,10 +99,11 @@ class RecordedRequests:
                 continue
             statuses = {status: sums[metric] for metric, status in STATUS_METRICS.items() if metric in sums}
             requests, unanswered = sums["requests"] + sums["hanging"], sums["abandoned"] + sums["hanging"]
-            counts = Counts(requests, sums["errors"], sums["slow"], unanswered, statuses)
+            counts = Counts(requests, sums["errors"], sums["slow"], unanswered, statuses, sums["refused"], sums["delayed"])
             (steps if end_s - start_s < HOUR_S else earlier).append(Step(start_s, end_s, counts, sums["left"]))
         untimed = tuple(node for node, is_timed in self._is_timed[name].items() if not is_timed)
-        return Evidence(steps, max(self._sampled_s.values(), default=0), probes, untimed, release_times, earlier=earlier)
+        covered_s = max(self._sampled_s.values(), default=0)
+        return Evidence(steps, covered_s, probes, untimed, release_times, earlier=earlier, has_queue=name in self._with_queue)
 
 
 def _release_times(machine: FleetStateMachine, spec: WorkloadSpec) -> list[tuple[int, str]]:

@@ -76,7 +76,7 @@ def total(steps: Sequence[Step], after_s: float = 0) -> Counts:
     """Return the sum of the steps that end after a time."""
     counts = [step.counts for step in steps if step.end_s > after_s]
     statuses = Counter[int]()
-    requests = errors = slow = unanswered = 0
+    requests = errors = slow = unanswered = refused = delayed = 0
     for each in counts:
         if each.statuses:
             statuses.update(each.statuses)
@@ -84,7 +84,9 @@ def total(steps: Sequence[Step], after_s: float = 0) -> Counts:
         errors += each.errors
         slow += each.slow
         unanswered += each.unanswered
-    return Counts(requests, errors, slow, unanswered, dict(statuses.most_common()))
+        refused += each.refused
+        delayed += each.delayed
+    return Counts(requests, errors, slow, unanswered, dict(statuses.most_common()), refused, delayed)
 
 
 class _Episode(NamedTuple):

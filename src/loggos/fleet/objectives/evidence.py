@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import Final, NamedTuple
 
 import msgspec
@@ -36,6 +37,7 @@ class Evidence(NamedTuple):
     earlier: Sequence[Step] = ()  # the hours before `steps`
     lacks_probe: bool = False  # it could have one
     is_in_maintenance: bool = False
+    has_queue: bool = False
 
 
 def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Standing:
@@ -88,6 +90,8 @@ def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Sta
         is_recovering=is_recovering,
         is_clean=evidence.covered_s >= HISTORY_S - HOUR_S and has_no_miss and not is_in_doubt,
         needs_probe=evidence.lacks_probe and max(last_5m.requests / 300, last_hour.requests / HOUR_S) < PROMPT_PER_S,
+        has_queue=evidence.has_queue,
+        is_overloaded=visitors.state == "missed" and (last_5m if last_5m.missed else visitors.counts).is_due_to_queue,
         last_5m=last_5m,
         last_hour=last_hour,
     )
@@ -123,11 +127,17 @@ def _nodes(nodes: Sequence[int]) -> str:
 
 
 def _misses(counts: Counts, goal: Goal) -> str:
-    parts = {f"got status {status}": count for status, count in counts.statuses.items()}
-    parts["failed with another 5xx status" if parts else "got a 5xx status"] = counts.errors - sum(parts.values())
+    were = "was" if counts.refused == 1 else "were"
+    parts = {f"{were} refused by the proxy because the replicas were busy": counts.refused}
+    for status, count in counts.statuses.items():
+        parts[f"got status {status}"] = count - counts.refused if status == HTTPStatus.SERVICE_UNAVAILABLE else count
+    parts["failed with another 5xx status" if counts.statuses else "got a 5xx status"] = counts.errors - sum(parts.values())
     parts[f"took longer than {goal.latency_text}"] = counts.slow
     parts["got no response"] = counts.unanswered
-    return ", ".join(f"{count:,} {what}" for what, count in parts.items() if count > 0)
+    text = ", ".join(f"{count:,} {what}" for what, count in parts.items() if count > 0)
+    if counts.delayed and counts.is_due_to_queue:
+        text += f"; {counts.delayed:,} waited in the proxy's queue"
+    return text
 
 
 def _of_visitors(verdict: Verdict, last_minute: Counts, goal: Goal, now_s: int) -> str:

@@ -13,18 +13,29 @@ Burn = Literal["", "slow", "fast"]
 
 
 class Counts(msgspec.Struct, frozen=True):
-    """Requests, and those of them that missed the objective. `statuses` has the errors by status, as far as that is known."""
+    """Requests, and those of them that missed the objective. `statuses` has the errors by status, as far as that is known.
+
+    `refused` errors came from a proxy's queue, and `delayed` requests waited in one. A proxy without a queue counts neither.
+    """
 
     requests: int = 0
     errors: int = 0
     slow: int = 0
     unanswered: int = 0
     statuses: dict[int, int] = {}
+    refused: int = 0
+    delayed: int = 0
 
     @property
     def missed(self) -> int:
         """The requests that were not good."""
         return min(self.errors + self.slow + self.unanswered, self.requests)
+
+    @property
+    def is_due_to_queue(self) -> bool:
+        """Whether the proxies' queues explain most of the misses."""
+        too_late = min(self.slow + self.unanswered, max(self.delayed - self.refused, 0))
+        return 2 * (self.refused + too_late) > self.missed
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +57,8 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     is_recovering: bool = False  # it is missed, but the requests of the last minute or more have kept it
     is_clean: bool = False  # the history has six hours, and no request missed the objective in them
     needs_probe: bool = False  # it has none, and too few visitors for a prompt alert
+    has_queue: bool = False  # a proxy has counted its queue in the last six hours; otherwise `refused` and `delayed` are unknown
+    is_overloaded: bool = False  # it is missed mostly because requests waited for a replica, or were refused
     last_5m: Counts = Counts()  # of visitors
     last_hour: Counts = Counts()
 

@@ -59,6 +59,11 @@ def _problem(standing: Standing) -> Problem:
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
     if standing.failing_nodes and not standing.last_5m.missed:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
+    elif standing.is_overloaded:
+        remedy = (
+            f"add replicas with `loggos fleet scale {name} REPLICAS` or `autoscale`, or give each replica more workers. "
+            "If its traffic has not risen, its requests have become slower: check what it uses, and its last release"
+        )
     elif 2 * standing.last_5m.slow > standing.last_5m.missed:
         remedy = f"see with `loggos top` whether it needs more replicas or CPU. Otherwise {remedy}"
     release = standing.release and f" ({standing.release})"

@@ -34,6 +34,21 @@ class AgentReport(msgspec.Struct, frozen=True, array_like=True, tag="agent probl
     valid_s: float
 
 
+class QueueCounts(msgspec.Struct, frozen=True):
+    """The totals of one service's queues in a node's proxies, as in `Traffic` of protocols/service_watch.py."""
+
+    arrived: int
+    delayed: int
+    refused: int
+    queued_us: int
+
+
+class QueueReport(msgspec.Struct, frozen=True, array_like=True, tag="agent queues"):
+    """What an agent sends to its own node for the metrics: the counts of each service that has a queue."""
+
+    services: dict[str, QueueCounts]
+
+
 class NodeReport(msgspec.Struct, frozen=True, tag="problems"):
     """A node's own problems, its leader, the peers that it is connected to, and the newest slow checks that it knows of."""
 

@@ -1,4 +1,4 @@
-"""The metrics of problems, workloads and certificates. Every node exports those of the whole cluster, except for certificates."""
+"""The metrics of problems, workloads and certificates. They cover the whole cluster, except for certificates and queues."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from loggos.node.metrics import label_key
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem, ProblemList
+from loggos.protocols.service_watch import DELAYED_S
 
 if TYPE_CHECKING:
     from loggos.fleet.managed.views import DatabaseView
+    from loggos.operations.problems.messages import QueueCounts
 
 
 class WorkloadSample(NamedTuple):
@@ -27,6 +29,7 @@ class WorkloadSample(NamedTuple):
     has_failed: bool
     succeeded_s: float
     database: DatabaseView | None = None
+    queue: QueueCounts | None = None  # in this node's proxies
 
 
 class Survey(NamedTuple):
@@ -47,6 +50,13 @@ def _of_databases(name: str, meaning: str, read: Callable[[DatabaseView], float 
         return {each.name: value for each in survey.workloads if each.database and (value := read(each.database)) is not None}
 
     return MetricSpec("gauge", name, meaning, values, ("workload",))
+
+
+def _of_queues(name: str, meaning: str, read: Callable[[QueueCounts], float]) -> MetricSpec[Survey]:
+    def values(survey: Survey) -> dict[str, float]:
+        return {each.name: read(each.queue) for each in survey.workloads if each.queue is not None}
+
+    return MetricSpec("counter", name, meaning, values, ("workload",))
 
 
 PROBLEM_METRICS: Final[tuple[MetricSpec[Survey], ...]] = (
@@ -111,6 +121,26 @@ PROBLEM_METRICS: Final[tuple[MetricSpec[Survey], ...]] = (
         "When a run of a task or schedule last succeeded, or 0 if none of its recorded runs has.",
         lambda survey: {each.name: each.succeeded_s for each in survey.workloads if not each.is_service},
         ("workload",),
+    ),
+    _of_queues(
+        "loggos_fleet_requests_arrived_total",
+        "Requests for a service that have reached this node's proxy. Like the next three, it is absent without a queue.",
+        lambda queue: queue.arrived,
+    ),
+    _of_queues(
+        "loggos_fleet_requests_delayed_total",
+        f"Requests that have waited in this node's proxy for at least {DELAYED_S:g} s, because the replicas were busy.",
+        lambda queue: queue.delayed,
+    ),
+    _of_queues(
+        "loggos_fleet_requests_refused_total",
+        "Requests that got 503 from this node's proxy, because no replica became free in time.",
+        lambda queue: queue.refused,
+    ),
+    _of_queues(
+        "loggos_fleet_queue_wait_seconds_total",
+        "The time that requests have waited in this node's proxy. Its rate is the mean length of the queue.",
+        lambda queue: queue.queued_us / 1e6,
     ),
     _of_databases(
         "loggos_fleet_database_writable",

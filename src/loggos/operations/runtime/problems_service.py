@@ -19,7 +19,7 @@ from loggos.node.replica import Replica
 from loggos.operations.offsite.drill_health import DATABASE_BACKUP_METRICS, Protection
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import folded
-from loggos.operations.problems.messages import AgentReport, TimedReport
+from loggos.operations.problems.messages import AgentReport, QueueCounts, QueueReport, TimedReport
 from loggos.operations.problems.metrics import PROBLEM_METRICS, Survey
 from loggos.operations.problems.model import Problem, ProblemList
 from loggos.operations.problems.visibility import visible_to
@@ -34,20 +34,28 @@ if TYPE_CHECKING:
 
 AGE_S: Final = 0.5  # bounds the work that any number of readers cause
 LISTED_PER_KIND_MAX: Final = 50  # keeps the list within a response
+_FROM_AGENT: Final[msgspec.msgpack.Decoder[AgentReport | QueueReport]] = msgspec.msgpack.Decoder(AgentReport | QueueReport)
 
 
 class _AgentReports(BaseLogListener):
-    """Receives the problems of the node's agent, which can send messages only on the fleet's channel."""
+    """Receives the problems and the queues' counts from the node's agent, which can send messages only on the fleet's channel."""
 
-    def __init__(self, node: int, report: Callable[[str, Sequence[Problem], float], None]) -> None:
+    def __init__(
+        self, node: int, report: Callable[[str, Sequence[Problem], float], None], queues: dict[str, QueueCounts]
+    ) -> None:
         self._node = node
         self._report = report
+        self._queues = queues
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         if sender == self._node:
             with suppress(msgspec.MsgspecError):  # any other message is for the agent
-                decoded = msgspec.msgpack.decode(message, type=AgentReport)
-                self._report("agent", decoded.problems, decoded.valid_s)
+                decoded = _FROM_AGENT.decode(message)
+                if isinstance(decoded, AgentReport):
+                    self._report("agent", decoded.problems, decoded.valid_s)
+                else:
+                    self._queues.clear()
+                    self._queues.update(decoded.services)
 
 
 class ProblemsNodeService(NodeService):
@@ -56,6 +64,7 @@ class ProblemsNodeService(NodeService):
     def __init__(self, node: RunningNode) -> None:
         self._node = node
         self._reports = Reports(node.env.clock)
+        self._queues: dict[str, QueueCounts] = {}  # by service
         self._survey: asyncio.Task[None] | None = None
         self._expires_s = 0.0
         self._latest = self._exported = Survey(ProblemList(node=node.config.id, leader=0))
@@ -66,7 +75,7 @@ class ProblemsNodeService(NodeService):
         self._exchange = Exchange(send, lambda: self._checks.own_report(), self._reports)
         self._node.settings.on_message = self._exchange.receive  # a listener of its own would cost every batch time
         if "fleet" in self._node.config.services and FLEET in replica.registry.machines:
-            replica.subscribe(FLEET, _AgentReports(replica.node, self.report))
+            replica.subscribe(FLEET, _AgentReports(replica.node, self.report, self._queues))
         self._node.member.metrics.add(PROBLEM_METRICS, lambda: self._exported)
         self._node.member.metrics.add(DATABASE_BACKUP_METRICS, self._exported_protections)
 
@@ -117,6 +126,7 @@ class ProblemsNodeService(NodeService):
     def exported_to(self, user: Principal) -> Iterator[None]:
         """Make the node's metrics show the last `refresh`, with the workloads that the user may view. Do not await inside."""
         workloads = [each for each in self._latest.workloads if user.allows(Operation.DESCRIBE, ResourceType.FLEET, each.name)]
+        workloads = [each._replace(queue=self._queues.get(each.name)) for each in workloads]
         before = self._exported
         self._exported = self._latest._replace(workloads=tuple(workloads))
         try:

@@ -1,10 +1,12 @@
-"""Joins an agent's history to the metrics of the node's data process, and to Loggos files."""
+"""Joins an agent's history to the metrics of the node's other processes, and to Loggos files."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from loggos.base.ids import NodeId
 from loggos.base.limits import METRICS_AGE_MS_MAX
@@ -19,11 +21,13 @@ from loggos.fleet.history.sampler import Reading
 from loggos.fleet.history.series import ALL_FILES, Key, Scope
 from loggos.fleet.measure.estimate_api import HeadroomApi
 from loggos.fleet.objectives.api import ObjectivesApi
+from loggos.fleet.state.commands import FLEET
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import Metric
 from loggos.node.registrations.messages import MetricsReport, decode
 from loggos.node.registrations.state_machine import MEMBERS
 from loggos.operations.databases.activity import ActivityReader
+from loggos.operations.problems.messages import QueueCounts, QueueReport
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -53,7 +57,8 @@ def history_components(
     data = DataMetrics(agent)
     parts = Parts(agent, data.bucket_sizes)
     databases = ActivityReader(agent)
-    recorder = Recorder(agent, directory, traffic, data.latest, lambda sample: parts.of(sample) | databases.values)
+    exported = QueueMetrics(agent, traffic)
+    recorder = Recorder(agent, directory, exported.collect, data.latest, lambda sample: parts.of(sample) | databases.values)
 
     async def upload(path: str, content: bytes) -> None:
         await files.in_thread(lambda stored: stored.add_to_series(path, content, FILES_KEPT))
@@ -62,6 +67,28 @@ def history_components(
     history = HistoryApi(agent)
     apis = history, HeadroomApi(agent, history), ObjectivesApi(agent), PlanApi(agent, directory), FitApi(agent)
     return [recorder, *apis, Autoscaler(agent), *archivers]
+
+
+class QueueMetrics:
+    """Sends the counts of the proxies' queues to the control process, which exports them, whenever they are collected."""
+
+    def __init__(self, agent: Agent, traffic: Callable[[], Awaitable[Mapping[str, Traffic]]]) -> None:
+        self._agent = agent
+        self._traffic = traffic
+        self._has_sent_empty = False  # so that a node without queues sends one message, and not one for each sample
+
+    async def collect(self) -> Mapping[str, Traffic]:
+        """Return the proxies' counts."""
+        traffic = await self._traffic()
+        queues = {
+            name: QueueCounts(each.arrived, each.delayed, each.refused, each.queued_us)
+            for name, each in traffic.items()
+            if each.has_queue
+        }
+        if queues or not self._has_sent_empty:
+            self._agent.log.send_to_peer(self._agent.config.node, FLEET, msgspec.msgpack.encode(QueueReport(queues)))
+        self._has_sent_empty = not queues
+        return traffic
 
 
 class DataMetrics(BaseLogListener):

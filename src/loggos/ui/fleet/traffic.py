@@ -14,13 +14,13 @@ from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom import read_headroom
+from loggos.protocols.service_watch import DELAYED_S
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Limit, Mark, Plot, read_charts
 from loggos.ui.request import Request
 
 STANDINGS: Final = from_fleet("objectives.standing", Standings)
 HEADROOM_AGE_S: Final = 29.0  # an estimate reads a week of history
-LEADING_CHARTS: Final = 3  # traffic, errors and latency
 
 
 class Load(NamedTuple):
@@ -75,14 +75,17 @@ def read_load(request: Request, details: Details, marks: Sequence[Mark]) -> Load
         return Load(read_charts(request, "service", [spec.name], _use_plots(spec), marks))
     goal = goal_of(spec)
     request.prefetch(_read_headroom, spec.name, age_s=HEADROOM_AGE_S)
-    plots = [*_traffic_plots(goal, counts_misses=standings_of(request) is not None), *_use_plots(spec)]
+    standings = standings_of(request)
+    has_queue = standings is not None and spec.name in standings and standings[spec.name].has_queue
+    first = _traffic_plots(goal, counts_misses=standings is not None, has_queue=has_queue)
+    plots = [*first, *_use_plots(spec, has_queue=has_queue)]
     found = read_charts(request, "service", [spec.name], plots, marks, is_urgent=True)
     headroom = request.read_optional("Headroom", _read_headroom, spec.name, age_s=HEADROOM_AGE_S)
-    leading = found.charts[:LEADING_CHARTS]
+    leading = found.charts[: len(first)]
     if leading and headroom is not None:
         name = "capacity, at least" if headroom.is_lower_bound else f"{headroom.basis} capacity"
         leading[0] = dataclasses.replace(leading[0], limits=_limits((name, headroom.capacity_per_s)))
-    rest = found._replace(charts=found.charts[LEADING_CHARTS:], ranges=[], notes=[])
+    rest = found._replace(charts=found.charts[len(first) :], ranges=[], notes=[])
     return Load(rest, found._replace(charts=leading), goal, headroom)
 
 
@@ -95,12 +98,12 @@ def _limits(*limits: tuple[str, float | None]) -> tuple[Limit, ...]:
     return tuple(Limit(name, value) for name, value in limits if value)
 
 
-def _traffic_plots(goal: Goal, *, counts_misses: bool) -> list[Plot]:
-    """An agent of an earlier release rejects the metrics of misses. A request without a response may be a long poll."""
+def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[Plot]:
+    """An agent of an earlier release rejects the metrics of misses and queues. An unanswered request may be a long poll."""
     misses = ("errors", "slow", "abandoned", "hanging") if goal.latency_s else ("errors",)
     unanswered = ("left", "abandoned", "hanging") if counts_misses else ()
     others = {metric: "no response" for metric in unanswered if metric not in misses}
-    return [
+    plots = [
         Plot("Traffic", {"requests": "requests", "errors": "failed"}, failures=("errors",)),
         Plot(
             "Errors",
@@ -115,9 +118,14 @@ def _traffic_plots(goal: Goal, *, counts_misses: bool) -> list[Plot]:
             limits=_limits(("objective", goal.latency_s and 1000 * goal.latency_s)),
         ),
     ]
+    if has_queue:
+        labels = {"delayed": f"waited over {1000 * DELAYED_S:g} ms", "refused": "refused"}
+        plots.append(Plot("Queue in the proxy", labels, failures=("refused",), share_of=("requests",)))
+    return plots
 
 
-def _use_plots(spec: WorkloadSpec) -> list[Plot]:
+def _use_plots(spec: WorkloadSpec, *, has_queue: bool = False) -> list[Plot]:
+    in_flight = {"in_flight": "all", "waiting": "waiting in the proxy"} if has_queue else {"in_flight": "mean"}
     own = spec.resources
     cpu = _limits(("limit", own.cpu_limit_milli / 1000), ("reserved", own.cpu_milli / 1000))
     return [
@@ -126,5 +134,5 @@ def _use_plots(spec: WorkloadSpec) -> list[Plot]:
         Plot("Tasks", {"replicas": "up"}),
         Plot("CPU of all replicas", {"cpu": "used"}),
         Plot("Memory of all replicas", {"memory": "used"}),
-        Plot("Requests in flight", {"in_flight": "mean"}, is_optional=True),
+        Plot("Requests in flight", in_flight, is_optional=True),
     ]
