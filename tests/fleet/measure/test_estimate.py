@@ -59,6 +59,7 @@ SATURATED = {
     "a replica more": lambda s: changed(s(fixed(0.1)).run(20, 3).run(20, visitors=20), count=2).run(30, visitors=20),
     "a shared database": lambda s: s(fixed(0.005), workers=inf, count=4, shared_s=0.05).run(30, 5).run(30, visitors=12),
 }
+NEED_THE_QUEUE = ("too high a rate from the start", "a rising rate", "a replica more")
 UNSATURATED = {
     "slow, with many visitors": lambda s: s(fixed(0.8), workers=inf).run(20, visitors=1).run(60, visitors=8),
     "slow, from the start": lambda s: s(fixed(2), workers=inf).run(120, visitors=20),
@@ -90,6 +91,33 @@ def test_a_saturated_service_is_recognised(name):
         assert headroom(simulated(SATURATED[name], seed)).is_saturated, seed
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in SATURATED if name not in NEED_THE_QUEUE])
+def test_a_queue_inside_the_service_is_recognised_where_the_proxy_finds_no_limit(name):
+    for seed in range(4):
+        assert headroom(simulated(SATURATED[name], seed, has_queue=False)).is_saturated, seed
+
+
+@pytest.mark.parametrize("patience_s", [inf, 1])
+def test_a_service_whose_excess_is_shed_has_the_capacity_that_it_served(patience_s):
+    found = headroom(Service(fixed(0.1), patience_s=patience_s).run(30, 40))
+    assert found.is_saturated and 5 < found.replica_per_s < 10 and found.load_per_s > 35
+    assert "waiting in the proxy" in found.evidence and "answers none" not in found.evidence
+
+
+def test_the_assets_of_a_page_wait_in_the_queue_without_saturating_the_service():
+    service = Service(fixed(0.02))
+    for _ in range(3):
+        service.burst(140).run(10)
+    assert not headroom(service).is_saturated
+
+
+@pytest.mark.parametrize(("arrived_max", "is_saturated"), [(22, True), (100, False)])
+def test_a_long_step_shows_the_capacity_only_if_it_was_overloaded_throughout(arrived_max, is_saturated):
+    steps = [Step(0, 900, 20, 10, 23, 1.5, 1.6, 0.2, 1, 0, 0, 0, 20, 12, 10, 20, arrived_max)]
+    assert headroom_of(Revision("web", 1, SPEC), 1, steps, None, None).is_saturated == is_saturated
+
+
 @pytest.mark.parametrize("name", UNSATURATED)
 def test_a_service_with_room_is_not_called_saturated(name):
     for seed in range(2):
@@ -108,7 +136,7 @@ def test_the_listen_queue_shows_a_saturation_whose_start_is_not_known(duration, 
 
 
 def test_a_load_that_was_never_lighter_is_not_said_to_show_no_limit():
-    found = without_start(Service(fixed(0.1)).run(80, visitors=8))
+    found = without_start(Service(fixed(0.1), has_queue=False).run(80, visitors=8))
     assert found.is_lower_bound and "may be saturated" in found.evidence and "plan measure" in found.evidence
 
 
@@ -129,8 +157,8 @@ def test_the_rate_at_which_a_backlog_was_worked_off_has_not_held():
 
 @pytest.mark.parametrize(("workers", "seconds", "is_saturated"), [(1, 0.1, True), (inf, 0.1, False), (inf, 2, False)])
 def test_a_saturation_outlasts_a_release_that_changes_nothing_about_it(workers, seconds, is_saturated):
-    steps = Service(fixed(0.1)).run(60, visitors=8).steps()
-    later = Service(fixed(seconds), workers).run(140, visitors=8).steps()[7:]
+    steps = Service(fixed(0.1), has_queue=False).run(60, visitors=8).steps()
+    later = Service(fixed(seconds), workers, has_queue=False).run(140, visitors=8).steps()[7:]
     assert headroom_of(Revision("web", 2, SPEC, wall_ms=61_000), 1, steps + later, None, None).is_saturated == is_saturated
 
 

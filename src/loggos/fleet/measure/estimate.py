@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.plurals import counted
-from loggos.fleet.measure.estimate_saturation import FAILING, NEAR_TOP, cpu_bound, is_hanging, saturated_runs
-from loggos.fleet.measure.estimate_steps import WINDOW_REQUESTS, Step, joined, quantile, windows_of
+from loggos.fleet.measure.estimate_saturation import NEAR_TOP, cpu_bound, is_hanging, saturated_runs
+from loggos.fleet.measure.estimate_steps import FAILING, WINDOW_REQUESTS, Step, joined, quantile, windows_of
 from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom, figure, rate
@@ -139,7 +139,7 @@ def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], r
     if runs:
         peak = _saturation(spec, windows, runs)
         if calm.in_flight > min(one.in_flight for run in runs for one in run) / 2:  # a queue lengthened all known latencies
-            served_s = min(calm.fastest_s, (calm.in_flight - calm.queued) / (calm.requests or 1))
+            served_s = min(calm.fastest_s, (calm.in_flight - calm.queued - calm.waiting) / (calm.requests or 1))
             alone_s = min(max(served_s, 1 / peak.per_s), calm.p50_s) if peak.per_s else calm.p50_s
             calm = calm._replace(p50_s=alone_s, p99_s=alone_s * min(calm.p99_s / (calm.p50_s or 1), 2.5) ** 2)
     elif goal.latency_s and calm.p99_s > 1.1 * goal.latency_s:  # the histogram's buckets add up to 9 %
@@ -178,7 +178,8 @@ def _saturated_per_s(runs: Sequence[Sequence[Step]]) -> float:
     """Return what a replica served when the fewest were saturated, or 0."""
     fewest = min((run[0].replicas for run in runs), default=0)
     windows = [one for run in runs if run[0].replicas < fewest + 0.5 for one in run]
-    awaited = [one for one in windows if one.abandoned < FAILING * one.requests]  # others hide work for visitors who left
+    # Without the proxy's queue, replicas work for visitors who have left, and that work is not counted.
+    awaited = [one for one in windows if one.refused + one.abandoned - one.shed < FAILING * one.requests]
     return quantile((one.served / one.replicas for one in awaited), 0.5)
 
 
@@ -196,12 +197,19 @@ def _saturation(spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequ
     limit = cpu_bound(worst, spec.resources.cpu_limit_milli / 1000) or ("waiting" if 0 < worst.cpu < worst.replicas / 4 else "")
     served = f"{counted(round(worst.replicas), 'replica')} served only {rate(worst.served)}"
     latency = f"a median latency of {figure(1000 * worst.p50_s)} ms"
-    failed = f", and {worst.error_share:.0%} failed".replace("%", " %") if worst.error_share >= FAILING else ""
+    in_flight = f"{figure(worst.in_flight)} in flight"
+    if worst.waiting >= 1:
+        in_flight += f", {figure(worst.waiting)} of them waiting in the proxy"
+    failed = ""
+    if worst.refused >= FAILING * worst.requests > 0:
+        failed = f", and the proxy refused {100 * worst.refused / worst.requests:.0f} %"
+    elif worst.error_share >= FAILING:
+        failed = f", and {100 * worst.error_share:.0f} % failed"
     lone_workers = (1 / one.p50_s for one in windows if one.p50_s and one.error_share < FAILING)
     per_s = _saturated_per_s(runs) or max(*(one.served / one.replicas for one in windows), 0, *lone_workers)
     saturated = {one for run in runs for one in run}
     per_s = max(per_s, quantile((one.served / one.replicas for one in windows if one not in saturated), 0.99) * 0.95)
-    return _Peak(per_s, limit, f"With {figure(worst.in_flight)} in flight, {served}, at {latency}{failed}.")
+    return _Peak(per_s, limit, f"With {in_flight}, {served}, at {latency}{failed}.")
 
 
 def _extrapolated(spec: WorkloadSpec, clean: Sequence[Step], calm: Step) -> _Peak:

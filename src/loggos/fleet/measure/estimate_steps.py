@@ -9,18 +9,25 @@ from math import exp, log, sqrt
 from typing import Final, NamedTuple
 
 from loggos.fleet.history.merge import Point
+from loggos.fleet.history.series import QUEUE_METRICS
 
 METRICS: Final = (
     "requests", "errors", "in_flight", "latency_p50", "latency_p99", "latency_min", "replicas", "cpu", "abandoned", "queued",
+    "arrived", "delayed", "refused", "waiting",
 )  # fmt: skip
 WINDOW_S: Final = 5  # at least
 WINDOW_REQUESTS: Final = 20  # at least, unless it takes longer than QUIET_S to get them
 QUIET_S: Final = 60
+FAILING: Final = 0.05  # the share of failed or shed requests from which a window counts as failing
+WAITING_MIN: Final = 1.5  # requests in flight, with fewer of which hardly any can be waiting
 Z_P99: Final = 2.33  # standard deviations from the median to the 99th percentile
 
 
 class Step(NamedTuple):
-    """The means of METRICS over some time. Requests and errors are those that ended, per second. What is unknown is 0."""
+    """The means of METRICS over some time. Requests and errors are those that ended, per second. What is unknown is 0.
+
+    `queued` connections wait in the replicas' listen queues, and `waiting` requests in the proxies' queues.
+    """
 
     time_s: float
     seconds: float
@@ -34,11 +41,21 @@ class Step(NamedTuple):
     cpu: float
     abandoned: float
     queued: float = 0.0
+    arrived: float = 0.0
+    delayed: float = 0.0
+    refused: float = 0.0
+    waiting: float = 0.0
+    arrived_max: float = 0.0  # in one sample
 
     @property
     def served(self) -> float:
         """The requests a second that got a response without an error."""
         return max(self.requests - self.errors - self.abandoned, 0.0)
+
+    @property
+    def shed(self) -> float:
+        """The requests a second that waited in a proxy's queue, and were refused or given up."""
+        return min(self.delayed, self.refused + self.abandoned)
 
     @property
     def finished(self) -> float:
@@ -69,7 +86,8 @@ def steps_of(series: Mapping[str, Sequence[Point]], step_s: int) -> list[Step]:
     """Return the steps of a service's series, which are given by metric. Without latencies, Little's law gives their mean."""
     means = [{point.time_s: point.mean for point in series.get(metric, ())} for metric in METRICS]
     points = [point for point in series.get("requests", ()) if point.covered_s >= step_s / 2]
-    steps = [Step(point.time_s, step_s, *(one.get(point.time_s, 0.0) for one in means)) for point in points]
+    highest = {point.time_s: point.max for point in series.get("arrived", ())}
+    steps = [Step(point.time_s, step_s, *(one.get(point.time_s, 0.0) for one in (*means, highest))) for point in points]
     if series.get("latency_p50"):
         return steps
     return [one._replace(p50_s=(mean := one.in_flight / one.requests), p99_s=mean) if one.requests else one for one in steps]
@@ -79,13 +97,14 @@ def joined(steps: Sequence[Step]) -> Step:
     """Return one step for several. Its quantiles are approximated by quantiles of theirs."""
     seconds = sum(one.seconds for one in steps)
     tail = max(0.99 ** (sum(one.finished for one in steps) / len(steps)), 0.5)  # the p99 of few requests is their maximum
-    over_time = ("requests", "errors", "in_flight", "replicas", "cpu", "abandoned", "queued")
+    over_time = ("requests", "errors", "in_flight", "replicas", "cpu", "abandoned", "queued", *QUEUE_METRICS)
     return Step(
         steps[0].time_s,
         seconds,
         p50_s=_weighted([(one.p50_s, one.finished) for one in steps], 0.5),
         p99_s=_weighted([(one.p99_s, one.finished) for one in steps], tail),
         fastest_s=min((one.fastest_s for one in steps if one.fastest_s), default=0.0),
+        arrived_max=max(one.arrived_max for one in steps),
         **{name: sum(getattr(one, name) * one.seconds for one in steps) / seconds for name in over_time},
     )
 
@@ -113,6 +132,17 @@ def windows_of(steps: Iterable[Step]) -> list[Step]:
             windows.append(joined(group))
             group = []
     return windows
+
+
+def runs_of(windows: Iterable[Step]) -> list[list[Step]]:
+    """Return the runs of windows that follow each other, with as many replicas."""
+    runs: list[list[Step]] = []
+    for window in windows:
+        if runs and runs[-1][-1].is_followed_by(window):
+            runs[-1].append(window)
+        else:
+            runs.append([window])
+    return runs
 
 
 def quantile(values: Iterable[float], share: float) -> float:
