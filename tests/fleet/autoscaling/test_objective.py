@@ -8,6 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.autoscaling.autoscaler import Autoscaler
+from loggos.fleet.autoscaling.surge import READING_S
+from loggos.fleet.history.recorder import TRAFFIC
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
 from loggos.fleet.state.applications import Deploy
@@ -28,9 +30,9 @@ class World7(World):
 
 
 class Loop(Context):
-    """One node whose service is `queues`. A replica is ready one sample after it was asked for."""
+    """One node whose service is `queues`. A replica serves from `start_s` after it was asked for."""
 
-    def __init__(self, queues, rule=BY_OBJECTIVE, **fields):
+    def __init__(self, queues, rule=BY_OBJECTIVE, start_s=0, **fields):
         super().__init__()
         self.world = World7(1)
         self.machine = self.world.machine
@@ -40,9 +42,13 @@ class Loop(Context):
         self.section.sample_s = queues.sample_s
         self.more = {}
         self.counts = []
+        self._start_s = start_s
+        self._asked_s = 0
+        self._handlers[TRAFFIC] = self._traffic
         self._autoscaler = Autoscaler(self)
 
     async def propose(self, command):
+        self._asked_s = self.now_s
         self.world.do(command)
 
     async def _sample(self, _):
@@ -50,15 +56,27 @@ class Loop(Context):
         cores = sample.values.get(Key("service", "web", "cpu"), 0) / self.queues.count
         return Sample(sample.values | self.more, sample.latency, {task.id: cores for task in self.machine.tasks}, has_lag=True)
 
+    async def _traffic(self, _):
+        return {"web": self.queues.traffic()}
+
     def run(self, seconds, rate=0, visitors=0):
         """Return the count that is wanted in the end."""
-        for _ in range(seconds // self.queues.sample_s):
-            self.world.run(3)
-            self.queues.count = sum(task.is_published for task in self.machine.tasks)
-            self.now_s = self.queues.run(self.queues.sample_s, rate, visitors).now_s
-            asyncio.run(self._autoscaler._check())
+        asyncio.run(self._run(self.now_s + seconds, rate, visitors))
+        return self.machine.workloads["web"].replicas
+
+    async def _run(self, end_s, rate, visitors):
+        while self.now_s < end_s:
+            is_due = self.now_s >= self._asked_s + self._start_s
+            if is_due and self.queues.count != self.machine.workloads["web"].replicas:
+                self.world.run(3)
+                self.queues.count = sum(task.is_published for task in self.machine.tasks)
+            step_s = min(end_s - self.now_s, *(each - self.now_s % each for each in (READING_S, self.queues.sample_s)))
+            self.now_s = self.queues.run(step_s, rate, visitors).now_s
+            if self.now_s % self.queues.sample_s == 0:
+                await self._autoscaler._check()
+            if self.now_s % READING_S == 0:
+                await self._autoscaler._read()
             self.counts.append(self.machine.workloads["web"].replicas)
-        return self.counts[-1]
 
     def good_share(self, seconds, rate):
         self.queues.outcomes.clear()
@@ -74,12 +92,68 @@ class Loop(Context):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("options", [{}, {"queue_max": 3}, {"patience_s": 3}], ids=["queue", "503", "visitors leave"])
-def test_without_a_measurement_the_count_rises_until_the_objective_holds_and_falls_again(seed, options):
-    loop = Loop(Service(fixed(0.1), seed=seed, **options))
+@pytest.mark.parametrize("has_queue", [False, True])
+def test_without_a_measurement_the_count_rises_until_the_objective_holds_and_falls_again(seed, options, has_queue):
+    loop = Loop(Service(fixed(0.1), seed=seed, has_queue=has_queue, **options))
     assert loop.run(60, 3) == 1
     loop.run(300, 32)
     assert loop.good_share(200, 32) >= 0.99 and 4 <= loop.counts[-1] <= 8, loop.counts
     assert loop.run(150, 2) == 1 and loop.said() == ("", False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("sample_s", "spike_s"), [(10, 60), (10, 62), (10, 64), (10, 67), (10, 69), (1, 61), (60, 61)])
+@pytest.mark.parametrize("objective", [Objective(latency_ms=1000), None])
+def test_a_sevenfold_spike_gets_its_replicas_in_one_step_within_15_s(sample_s, spike_s, objective):
+    loop = Loop(Service(fixed(0.1), seed=spike_s, sample_s=sample_s, patience_s=5), start_s=5, objective=objective)
+    assert loop.run(spike_s, 6) == 1
+    assert 5 <= loop.run(15, 42) <= 8 and len(set(loop.counts)) == 2, loop.counts
+    loop.run(10, 42)
+    assert loop.good_share(100, 42) >= 0.99 and max(loop.counts) <= 8, loop.counts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("patience_s", [inf, 2])
+def test_a_spike_that_a_shared_backend_limits_causes_one_rise_which_is_taken_back(patience_s):
+    loop = Loop(Service(fixed(0.005), workers=inf, shared_s=0.1, patience_s=patience_s))
+    loop.run(63, 5)
+    assert loop.run(300, 35) == 1 and max(loop.counts) <= 7, loop.counts
+    assert "served its requests no better than 1" in loop.said()[0]
+
+
+@pytest.mark.slow
+def test_a_spike_adds_no_replica_beyond_the_measured_limit_of_a_shared_backend():
+    loop = Loop(Service(fixed(0.005), workers=inf, shared_s=0.1))
+    loop.machine.measurements.put(Measurement("web", 1, 0, True, 20_000, shared="db", shared_milli=10_000))
+    loop.run(60, 5)
+    assert loop.run(60, 35) == 1 and "db, which its replicas share" in loop.said()[0]
+
+
+@pytest.mark.slow
+def test_a_stall_at_the_usual_load_is_no_spike():
+    loop = Loop(Service(fixed(0.1)))
+    loop.run(60, 5)
+    loop.queues.duration = fixed(1.2)
+    loop.run(15, 5)
+    loop.queues.duration = fixed(0.1)
+    loop.run(30, 5)
+    assert max(loop.counts) <= 2
+
+
+@pytest.mark.slow
+def test_bursts_that_are_worked_off_are_no_spike():
+    loop = Loop(Service(fixed(0.02)), objective=Objective(latency_ms=10_000))
+    for _ in range(20):
+        loop.queues.burst(100)
+        loop.run(4)
+    assert max(loop.counts) == 1
+
+
+@pytest.mark.slow
+def test_scaling_by_cpu_counts_the_requests_that_full_replicas_could_not_take():
+    loop = Loop(Service(fixed(0.1), cpu_share=1), Autoscale(Signal.CPU, 800, 1, 16))
+    assert loop.run(60, 6) == 1
+    assert 5 <= loop.run(10, 42) <= 7
 
 
 @pytest.mark.slow
@@ -115,9 +189,10 @@ FUTILE = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", FUTILE)
-def test_replicas_that_do_not_help_are_taken_back_and_that_is_a_problem(name, seed):
+@pytest.mark.parametrize("has_queue", [False, True])
+def test_replicas_that_do_not_help_are_taken_back_and_that_is_a_problem(name, seed, has_queue):
     options, load = FUTILE[name]
-    loop = Loop(Service(seed=seed, **options))
+    loop = Loop(Service(seed=seed, has_queue=has_queue, **options))
     assert loop.run(600, **load) <= 2 and max(loop.counts) <= 4, loop.counts
     what, is_problem = loop.said()
     assert "served its requests no better than" in what and is_problem
@@ -133,7 +208,7 @@ def test_a_few_slow_requests_do_not_ratchet_the_count_up():
 def test_the_count_is_held_during_a_measurement():
     loop = Loop(Service(fixed(0.1)))
     loop.machine.measuring.put(Measuring("web", "id", 1, 1, loop.world.hosts[1].epoch))
-    assert loop.run(100, visitors=20) == 1
+    assert loop.run(20, 30) == loop.run(80, visitors=20) == 1
     assert loop.said() == ("The autoscaler holds the count, because its capacity is being measured.", False)
     loop.machine.measuring.drop("web")
     assert loop.run(100, visitors=20) > 1

@@ -1,5 +1,7 @@
 """The scheduling agent's loop that scales services by the nodes' samples. decisions.py makes the decisions.
 
+A second loop reads the proxies' counts between the samples, so that a surge is met within seconds.
+
 Why it holds a count is kept only in memory, since that may change with each sample. Other agents ask for it.
 """
 
@@ -13,17 +15,21 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.agent.holds import HOLDS, Hold
 from loggos.fleet.autoscaling.decisions import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
 from loggos.fleet.autoscaling.limits import limit_of
-from loggos.fleet.autoscaling.objective import LoadWatch, load_of
+from loggos.fleet.autoscaling.loads import counted_load, load_of
+from loggos.fleet.autoscaling.objective import LoadWatch
+from loggos.fleet.autoscaling.surge import FACTOR_MAX, READING_S
 from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.merge import merge_samples
-from loggos.fleet.history.recorder import latest_samples, sleep_until_sample
+from loggos.fleet.history.recorder import TRAFFIC, ask_all, latest_samples, sleep_until_sample
 from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate import from_measurement
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
+from loggos.fleet.state.commands import Scale
 from loggos.fleet.state.headroom import Headroom, figure
 from loggos.fleet.state.table_rows import Workload
 from loggos.node.registrations.state_machine import RegistrationState
+from loggos.protocols.service_watch import Traffic
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -75,8 +81,11 @@ class Autoscaler:
         self._scaled: dict[tuple[str, int], _Scaled] = {}  # by service and revision
         self._checked_s = 0.0
         self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
+        self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
+        self._read_s = 0.0
         context.answer(HOLDS, str, self._answer_holds)
         context.env.spawner.spawn(self._run(), "autoscaler")
+        context.env.spawner.spawn(self._keep_reading(), "autoscaler readings")
 
     async def _run(self) -> None:
         while True:
@@ -121,11 +130,8 @@ class Autoscaler:
             key = (workload.name, workload.revision)
             scaled = self._scaled[key] = earlier.get(key) or _Scaled(context.machine.spec_of(workload))
             demand = demand_of(workload.name, rule, context.machine.open_tasks_of(workload.name), measured)
-            if is_rolling(workload) or workload.name in context.machine.measuring:
-                demand = Unknown("a rollout is in progress" if is_rolling(workload) else "its capacity is being measured")
-                self._unknown[workload.name] = now_s, demand, False
-            elif is_in_maintenance(context.machine, context.machine.spec_of(workload)):  # its visitors return all at once
-                demand = Unknown("its application is in maintenance mode")
+            if pause := self._pause(workload):
+                demand = pause
                 self._unknown[workload.name] = now_s, demand, False
             elif gap := demand.gap if isinstance(demand, Demand) else demand:
                 self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)
@@ -133,6 +139,17 @@ class Autoscaler:
             if command := scaled.window.decide(workload, rule, known, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
+
+    def _pause(self, workload: Workload) -> Unknown | None:
+        """Return why a service's count must not change at present, or None."""
+        machine = self._context.machine
+        if is_rolling(workload):
+            return Unknown("a rollout is in progress")
+        if workload.name in machine.measuring:
+            return Unknown("its capacity is being measured")
+        if is_in_maintenance(machine, machine.spec_of(workload)):  # its visitors return all at once
+            return Unknown("its application is in maintenance mode")
+        return None
 
     def _follow(
         self, workload: Workload, rule: Autoscale, demand: Demand, measured: Measurements, values: Mapping[Key, float]
@@ -155,6 +172,9 @@ class Autoscaler:
                 inputs |= {"measured": headroom.replica_per_s or 0} if headroom else {}
                 shown = tuple((label, figure(value)) for label, value in inputs.items())
                 demand = demand._replace(total=scaled.watch.needed(workload.replicas, headroom), inputs=shown)
+            elif rule.signal is Signal.CPU and load.has_excess and load.served:  # full replicas cannot use the CPU that it needs
+                factor = min(load.arrived / load.served, FACTOR_MAX)
+                demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
         limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
         scaled.note_limit(limit, demand.total if rule.signal is Signal.LAG else None, self._checked_s)
         return demand
@@ -165,3 +185,52 @@ class Autoscaler:
         if (measurement := machine.measurements.get(workload.name)) is None:
             return None
         return from_measurement(measurement, machine.spec_of(workload), None, workload.replicas)
+
+    # --- surges -----------------------------------------------------------------------------------------------------------------
+
+    async def _keep_reading(self) -> None:
+        while True:
+            await asyncio.sleep(READING_S)
+            await self._read()
+
+    def _by_objective(self) -> list[tuple[Workload, Autoscale]]:
+        return [(workload, rule) for workload, rule in self._services() if rule.signal is Signal.OBJECTIVE]
+
+    async def _read(self) -> None:
+        """Read the proxies' counts, and scale the services that have a surge.
+
+        A node that does not answer, like one of an earlier release, lowers both the arrivals and the responses.
+        """
+        context = self._context
+        names = [workload.name for workload, _ in self._by_objective()]
+        earlier, earlier_s = self._counts, self._read_s
+        self._counts = {}
+        if not names:
+            return
+        self._read_s = context.env.clock.monotonic()
+        self._counts, _ = await ask_all(context, lambda node: context.ask(node, TRAFFIC, names, dict[str, Traffic]))
+        commands = []
+        for workload, rule in self._by_objective():
+            added = Traffic()
+            for node, counts in self._counts.items():
+                before = earlier.get(node, {}).get(workload.name)
+                if before is not None and workload.name in counts and before.has_queue:
+                    added = added.plus(counts[workload.name].since(before))
+            if command := self._meet_surge(workload, rule, added, self._read_s - earlier_s):
+                commands.append(command)
+        await asyncio.gather(*map(context.propose, commands))
+
+    def _meet_surge(self, workload: Workload, rule: Autoscale, added: Traffic, seconds: float) -> Scale | None:
+        """Record what the proxies have counted within `seconds`, and return the command that raises the count, if any."""
+        machine = self._context.machine
+        scaled = self._scaled.get((workload.name, workload.revision))
+        if scaled is None or scaled.watch is None or seconds <= 0 or self._pause(workload):
+            return None
+        load = counted_load(added, goal_of(machine.spec_of(workload)), seconds)
+        serving = sum(task.is_published for task in machine.open_tasks_of(workload.name))
+        found = scaled.watch.needed_for_surge(load, serving, self._measured_headroom(workload))
+        if found is None or found[0] <= workload.replicas:
+            return None
+        needed, surge = found
+        inputs = (("arrived/s", figure(surge.arrived_per_s)), ("a full replica served/s", figure(surge.replica_per_s)))
+        return scaled.window.decide(workload, rule, Demand(needed * rule.target, inputs=inputs), self._read_s)

@@ -1,58 +1,38 @@
 """Follows a routed service's requests, and finds the replicas that hold its objective. This module is pure.
 
 With a measurement, the count follows the rate of requests, as it will be once another replica has started. With or without one,
-it rises while the service is *strained*: requests wait, and too many of them fail or come close to the objective's latency.
+it rises in two cases:
 
-Such a rise is an experiment. If the added replicas bring neither more responses nor faster ones, then the cause is elsewhere, as
+- In a *surge* (surge.py), the proxies count both the arrivals and what a full replica serves. That gives the count in one step.
+- While the service is *strained*, requests wait, and too many of them fail or come close to the objective's latency. The demand
+  is then unknown, as with visitors who each wait for their response, so the count rises by a factor.
+
+Either rise is an experiment. If the added replicas bring neither more responses nor faster ones, then the cause is elsewhere, as
 in a database or a slow dependency. The count returns to what it was, and is tried again only later, or at another load.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
-from math import ceil, inf, log2, sqrt
+from collections.abc import Iterable
+from math import ceil, inf, sqrt
 from typing import Final, NamedTuple
 
-from loggos.fleet.history.merge import merge_samples
-from loggos.fleet.history.series import Key, Sample
+from loggos.fleet.autoscaling.loads import BAD_MIN, Load, total
+from loggos.fleet.autoscaling.surge import FACTOR_MAX, READING_S, UTILISATION, Surge, SurgeWatch
 from loggos.fleet.measure.estimate_steps import quantile
 from loggos.fleet.specs.goal import Goal
 from loggos.fleet.state.headroom import Headroom
 from loggos.fleet.state.table_rows import Task, TaskState
-from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING
 
-EARLY: Final = 0.7  # of the objective's latency, so that replicas start before it is missed
 RECENT_S: Final = 20.0  # of samples on which a decision rests
 RECENT_S_MIN: Final = 6.0
 START_S: Final = 60.0  # for which growth is anticipated: until it is noticed, and a replica is ready
 RETRY_S: Final = 1_800.0  # after replicas did not help; it doubles each time
 SAMPLES_KEPT: Final = 360
-BAD_MIN: Final = 3  # requests; fewer are chance
+SURGE_KNOWN_S: Final = 3 * READING_S  # for which a rise by a factor waits, because a surge may be about to give the count
+SHARED_REACHED: Final = 0.8  # of the measured limit of what the replicas share
 PLAINLY_BAD: Final = 0.1  # a share of bad requests that needs no other sign of a queue
-
-
-class Load(NamedTuple):
-    """The requests that ended within some time. `late` ones took over EARLY, and `missed` ones count against the objective."""
-
-    seconds: float
-    requests: float
-    errors: float
-    abandoned: float
-    late: float
-    missed: float
-    in_flight: float
-    p50_s: float
-
-    @property
-    def served_per_s(self) -> float:
-        """The rate of responses without an error."""
-        return max(self.requests - self.errors - self.abandoned, 0) / self.seconds
-
-    @property
-    def bad_share(self) -> float:
-        """The share of the requests that were late or failed."""
-        return min((self.late + self.errors) / (self.requests or 1), 1)
 
 
 class Futility(NamedTuple):
@@ -62,24 +42,6 @@ class Futility(NamedTuple):
     after: int
     load: Load
     retry_s: float
-
-
-def load_of(name: str, samples: Sequence[Sample], goal: Goal, sample_s: float) -> Load:
-    """Return a service's load in the nodes' latest samples."""
-    values = merge_samples(samples)
-    requests, errors, abandoned, slow, in_flight, p50_s = (
-        values.get(Key("service", name, metric), 0.0)
-        for metric in ("requests", "errors", "abandoned", "slow", "in_flight", "latency_p50")
-    )
-    edge = BUCKETS_PER_DOUBLING * log2(EARLY * goal.planning_latency_s * 1e6)
-    late = sum(count for sample in samples for bucket, count in sample.latency.get(name, {}).items() if bucket > edge + 1)
-    missed = errors + (slow + abandoned if goal.latency_s else 0)
-    return Load(sample_s, requests * sample_s, errors * sample_s, abandoned * sample_s, late, missed * sample_s, in_flight, p50_s)
-
-
-def _total(loads: Sequence[Load]) -> Load:
-    sums = Load(*map(sum, zip(*loads, strict=True)))
-    return sums._replace(in_flight=sums.in_flight / len(loads), p50_s=quantile((one.p50_s for one in loads), 0.5))
 
 
 class LoadWatch:
@@ -92,7 +54,10 @@ class LoadWatch:
         self._replicas: set[int] = set()  # that have been ready; an overloaded one may fail its check
         self._steady = 0  # whole samples since their number changed
         self._trial: tuple[int, Load] | None = None  # the count and the load before a rise that has yet to be judged
-        self._replica_per_s = 0.0  # what a replica has served without strain
+        self._replica_per_s = 0.0  # what a replica has served without strain, or before a rise
+        self._surges = SurgeWatch()
+        self._surge: Surge | None = None  # for which replicas are starting
+        self._excess_s = 0.0  # for which the samples have shown an excess
         self._has_helped = False
         self._retry_s = RETRY_S
         self._now_s = 0.0
@@ -105,11 +70,18 @@ class LoadWatch:
         count = len(replicas)
         if count < len(self._replicas):
             self._trial = None
-        elif count > len(self._replicas) > 0 and self._trial is None and self._is_strained(before := self._recent(0.5)):
-            self._trial = len(self._replicas), before
+        elif count > len(self._replicas) > 0 and self._trial is None:
+            if self._surge is not None:
+                self._trial = self._surge.replicas, self._surge.load
+            elif self._is_strained(self._recent(0.5)):
+                self._trial = len(self._replicas), self._recent(0.5)
         self._steady = self._steady + 1 if count == len(self._replicas) else 0
-        self._replicas = replicas
         self._loads.append(load)
+        has_excess = self._recent(0.5).has_excess
+        self._excess_s = self._excess_s + load.seconds if has_excess else 0.0
+        if count != len(self._replicas) or not (has_excess or self.is_strained):
+            self._surge = None
+        self._replicas = replicas
         if not count or not self._is_settled():
             return
         recent = self._recent()
@@ -119,6 +91,30 @@ class LoadWatch:
             self._replica_per_s = max(self._replica_per_s, recent.served_per_s / count)
             if self.futility is not None and recent.p50_s < self.futility.load.p50_s / 2 and not recent.errors:
                 self.futility = None
+
+    def needed_for_surge(self, load: Load, replicas: int, measured: Headroom | None) -> tuple[int, Surge] | None:
+        """Record a reading at whose end `replicas` served. If it shows a surge, return the count for it, and the surge.
+
+        Replicas that serve less than they did before are waiting for something else, so the earlier rate counts. For the same
+        reason, added replicas that do not help cause no further rise.
+        """
+        surge = self._surges.observe(load, replicas)
+        if surge is None or self.futility is not None:
+            return None
+        wanted_per_s = surge.arrived_per_s
+        if measured is not None and measured.shared_per_s:
+            if surge.load.served_per_s >= SHARED_REACHED * measured.shared_per_s:
+                return None
+            wanted_per_s = min(wanted_per_s, measured.shared_per_s)
+        self._replica_per_s = max(self._replica_per_s, surge.replica_per_s, self._before_rise_per_s(replicas))
+        self._surge = self._surge or surge
+        return min(ceil(wanted_per_s / (UTILISATION * self._replica_per_s)), FACTOR_MAX * self._surge.replicas), surge
+
+    def _before_rise_per_s(self, replicas: int) -> float:
+        """Return what a replica served before a rise to `replicas` that has yet to be judged, or 0."""
+        if self._trial is not None:
+            return self._trial[1].served_per_s / self._trial[0]
+        return self._recent(0.5).served_per_s / len(self._replicas) if replicas > len(self._replicas) > 0 else 0.0
 
     @property
     def is_strained(self) -> bool:
@@ -130,7 +126,7 @@ class LoadWatch:
         """Whether the requests of the last minute missed the objective."""
         if not self._loads:
             return False
-        minute = _total(self._last(60))
+        minute = total(self._last(60))
         return minute.missed >= max(BAD_MIN, (1 - self._goal.availability) * minute.requests)
 
     def needed(self, replicas: int, measured: Headroom | None) -> int:
@@ -141,7 +137,7 @@ class LoadWatch:
         if len(self._replicas) < replicas or ((is_strained or self._trial) and not self._is_settled()):
             return max(by_rate or 0, replicas)  # until the last change shows its effect
         if is_strained:
-            is_shared = measured is not None and recent.served_per_s >= 0.8 * (measured.shared_per_s or inf)
+            is_shared = measured is not None and recent.served_per_s >= SHARED_REACHED * (measured.shared_per_s or inf)
             return max(by_rate or 0, replicas if is_shared else self._under_strain(replicas, recent))
         if recent.errors > recent.requests / 2:  # failing is fast, and says nothing about what serving will need
             return max(by_rate or 0, replicas)
@@ -157,19 +153,22 @@ class LoadWatch:
                 return min(replicas, futile.before)
         if self._recent(0.5).in_flight < 0.8 * recent.in_flight:  # a backlog is being worked off
             return replicas
+        if 0 < self._excess_s <= SURGE_KNOWN_S:
+            return replicas
         factor = 2 if recent.bad_share > 0.3 else 1.5
         return max(replicas, min(ceil(factor * replicas), ceil(3 * recent.in_flight)))
 
     def _judge(self, count: int, before: Load, after: Load) -> None:
         replicas = len(self._replicas)
         gain = min(0.2, (replicas / count - 1) / 3) + 2 / sqrt(max(before.requests, 1))
-        is_faster = after.p50_s <= 0.8 * before.p50_s and after.errors / after.seconds <= before.errors / before.seconds
+        fails_no_more = after.errors / after.seconds <= before.errors / before.seconds
+        is_faster = after.p50_s <= 0.8 * before.p50_s and fails_no_more and not after.has_excess  # shedding is fast too
         is_relieved = before.bad_share >= PLAINLY_BAD and after.bad_share <= before.bad_share / 2
         if after.served_per_s > (1 + gain) * before.served_per_s or is_faster or is_relieved:
             self.futility = None
             self._has_helped = True
             self._replica_per_s = before.served_per_s / count
-        elif after.abandoned > after.requests / 2 and replicas < 4 * count:
+        elif after.abandoned > after.requests / 2 and replicas < 4 * count and not after.has_excess:
             return  # The replicas work for visitors who have left, which hides their effect.
         elif self._is_strained(after):
             self.futility = Futility(count, replicas, after, self._now_s + self._retry_s)
@@ -193,11 +192,11 @@ class LoadWatch:
     def _recent(self, share: float = 1.0) -> Load:
         """Return the total of the latest `share` of the recent samples at the present count."""
         sample_s = self._loads[-1].seconds
-        return _total(self._last(share * min(max(RECENT_S, 2 * sample_s), max(self._steady, 1) * sample_s)))
+        return total(self._last(share * min(max(RECENT_S, 2 * sample_s), max(self._steady, 1) * sample_s)))
 
     def _coming_per_s(self) -> float:
-        """Return the rate that is expected in START_S. Errors are left out, since failing fast invites more requests."""
-        latest, longer = _total(self._last(RECENT_S / 2)), _total(self._last(START_S))
-        now, mean = ((one.requests - one.errors) / one.seconds for one in (latest, longer))
+        """Return the rate that is expected in START_S. It leaves out the replicas' errors, which invite more requests."""
+        latest, longer = total(self._last(RECENT_S / 2)), total(self._last(START_S))
+        now, mean = ((one.requests - one.errors + one.refused) / one.seconds for one in (latest, longer))
         rise = max(now - mean - 2 * sqrt(latest.requests) / latest.seconds, 0)
         return now + min(2 * rise, now / 2)  # the mean of the last START_S lags by half of that time

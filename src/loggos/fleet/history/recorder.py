@@ -35,6 +35,7 @@ logger = logging.getLogger(__name__)
 FILE: Final = "history.sqlite"
 SAMPLE: Final = "history.sample"  # the names of the requests between agents
 READ: Final = "history.read"
+TRAFFIC: Final = "history.traffic"
 PROC: Final = Path("/proc")
 SOURCE_TIMEOUT_S: Final = 2.0  # for the runner and the machine's files; a source that takes longer is left out of the sample
 STALE_SAMPLES: Final = 3  # an older sample is no longer passed off as the present use
@@ -73,6 +74,7 @@ class Recorder:
         self._problem = ""
         context.answer(SAMPLE, bool, self._answer_sample)
         context.answer(READ, Selection, self._answer_read)
+        context.answer(TRAFFIC, list[str], self._answer_traffic)
         context.env.spawner.spawn(self._run(), "history")
 
     async def with_store(self, work: Callable[[HistoryStore], Result]) -> Result:
@@ -92,6 +94,10 @@ class Recorder:
 
     async def _answer_read(self, selection: Selection) -> Page:
         return await self.with_store(lambda store: store.read(selection))
+
+    async def _answer_traffic(self, services: list[str]) -> dict[str, Traffic]:
+        traffic = await self._traffic()
+        return {name: traffic[name] for name in services if name in traffic}
 
     async def _run(self) -> None:
         env = self._context.env
