@@ -65,7 +65,8 @@ def headroom_of(
 
 def behaviour_of(spec: WorkloadSpec) -> tuple[object, ...]:
     """Return the parts of a specification on which the capacity of a replica depends."""
-    return spec.code, spec.image, spec.build, spec.command, spec.environment, spec.resources, spec.uses, goal_of(spec)
+    program = spec.code, spec.image, spec.build, spec.command, spec.environment
+    return *program, spec.resources, spec.uses, spec.concurrency, goal_of(spec)
 
 
 def from_measurement(measurement: Measurement, spec: WorkloadSpec, measured: WorkloadSpec | None, replicas: int) -> Headroom:

@@ -39,15 +39,18 @@ class _Seen(msgspec.Struct, frozen=True):
 
 
 class Visits(NamedTuple):
-    """The visitors' requests that have ended until `at_s`, or within that long, and the bad ones among them."""
+    """The visitors' requests that have ended until `at_s`, or within that long. `delayed` ones waited in a proxy's queue."""
 
     at_s: float
     requests: int = 0
     bad: int = 0
+    delayed: int = 0
 
     def since(self, earlier: Visits) -> Visits:
         """Return what was counted after `earlier`."""
-        return Visits(self.at_s - earlier.at_s, self.requests - earlier.requests, self.bad - earlier.bad)
+        return Visits(
+            self.at_s - earlier.at_s, self.requests - earlier.requests, self.bad - earlier.bad, self.delayed - earlier.delayed
+        )
 
     @property
     def per_s(self) -> float:
@@ -107,17 +110,18 @@ class Gauges:
         for node, why in missing.items():
             if node in self._traffic or (node in context.machine.nodes and context.machine.nodes[node].is_live):
                 raise MeasurementError(f"the visitors of node {node} cannot be watched ({why}): measure again when it is back")
-        _, requests, bad = self.visits
+        _, requests, bad, delayed = self.visits
         for node, (seen, at_s) in replies.items():
             added = seen.traffic.since(self._traffic.get(node, seen.traffic))
             self._traffic[node] = seen.traffic if seen.traffic.requests else self._traffic.get(node, seen.traffic)
             late = sum(count for bucket, count in added.latency.items() if bucket > self._late_bucket)
             requests += added.requests
+            delayed += added.delayed
             bad += min(added.errors + (added.slow + added.abandoned if added.is_timed else late), added.requests)
             self.by_node[node] = self.by_node.get(node, 0) + added.requests
             self.shifted += [Request(at_s - (age_us + took_us) / 1e6, took_us / 1e6, ok) for age_us, took_us, ok in seen.ended]
         self.has_shift = {node: seen.has_shift for node, (seen, _) in replies.items()}
-        self.visits = Visits(context.env.clock.monotonic(), requests, bad)
+        self.visits = Visits(context.env.clock.monotonic(), requests, bad, delayed)
         return self.visits
 
     async def cpu(self) -> dict[int, NodeCpu]:

@@ -23,6 +23,7 @@ from loggos.protocols.routes import STICKY_POLICIES
 from loggos.protocols.service_watch import Shift
 
 if TYPE_CHECKING:
+    from loggos.fleet.specs.goal import Goal
     from loggos.fleet.state.measurements import Measurement
     from loggos.fleet.state.table_rows import Task
     from loggos.fleet.state.tables import FleetTables
@@ -33,6 +34,7 @@ LEASE_MS: Final = 3_000
 PROXY_MISSES_SHARE: Final = 0.004  # of the requests, beyond the usual, from which a proxy stops shifting
 MISSES_SHARE: Final = 0.006  # the same for all proxies; the requests that are still in flight may add to it
 SUFFERING_SHARE: Final = 0.02  # of bad requests before the measurement
+DELAYED_SHARE: Final = 0.5  # the same for waiting ones; the replicas are then full, and none has room for a shift
 
 
 class NotLiveError(Exception):
@@ -54,6 +56,17 @@ def why_not_live(tables: FleetTables, service: str) -> str:
     return "it has fewer than 2 ready replicas" if len(serving_replicas(tables, service)) < 2 else ""
 
 
+def why_unfit(usual: Visits, goal: Goal) -> str:
+    """Return why the visitors' usual requests cannot show a replica's capacity, or ""."""
+    if usual.per_s < RATE_MIN:
+        return f"it gets {rate(usual.per_s)}, and {RATE_MIN:g} are needed"
+    if usual.bad > 2 and usual.bad_share > max(SUFFERING_SHARE, 1 - goal.availability):
+        return f"{100 * usual.bad_share:.0f} % of its requests already miss the objective"
+    if usual.delayed > DELAYED_SHARE * usual.requests:
+        return f"{min(100 * usual.delayed / usual.requests, 100):.0f} % of its requests already wait in the proxy's queue"
+    return ""
+
+
 class LiveMeasurement:
     """Raises NotLiveError before it has changed anything."""
 
@@ -64,12 +77,8 @@ class LiveMeasurement:
         self._serials = count()
         self._served = 0  # the requests that have ended at the replica
         usual = procedure.usual
-        if why := why_not_live(machine, procedure.row.service):
+        if why := why_not_live(machine, procedure.row.service) or why_unfit(usual, procedure.goal):
             raise NotLiveError(why)
-        if usual.per_s < RATE_MIN:
-            raise NotLiveError(f"it gets {rate(usual.per_s)}, and {RATE_MIN:g} are needed")
-        if usual.bad > 2 and usual.bad_share > max(SUFFERING_SHARE, 1 - procedure.goal.availability):
-            raise NotLiveError(f"{100 * usual.bad_share:.0f} % of its requests already miss the objective")
         replicas = serving_replicas(machine, procedure.row.service)
         self._fair_share = 1 / len(replicas)
         by_zone = Counter[str]()
