@@ -1,6 +1,7 @@
 """The keys of a fleet file that shape the proxy, with gunicorn's synchronous worker as the replica."""
 
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
@@ -29,6 +30,27 @@ def app(environ, respond):
     return [environ.get("HTTP_X_FORWARDED_PROTO", "tcp").encode()]
 """
 SERVER = 'command = "exec python -m gunicorn -t 0 -b $LOGGOS_HOST:$PORT app:app"\ncode = "app"\nstop_timeout = "100ms"'
+BUSY_APP = """
+import time
+
+serving, sent = [], []
+
+def download():
+    yield from [bytes(1 << 20)] * 64
+    sent.append(1)
+
+def app(environ, respond):
+    respond("200 OK", [])
+    if environ["PATH_INFO"].endswith("/download"):
+        return download()
+    if environ["PATH_INFO"].endswith("/sent"):
+        return [b"%d" % len(sent)]
+    serving.append(1)
+    time.sleep(0.1)
+    at_once = len(serving)
+    serving.pop()
+    return [b"%d" % at_once]
+"""
 PATIENCE_S = 50  # less than the default timeouts of requests and idle connections
 
 
@@ -139,3 +161,26 @@ def test_every_proxy_follows_the_options_of_a_route(loggos, pair):
     assert 0 < int(get("/login")[1]["Retry-After"]) <= 3600
     status, headers, _ = get("/x?y=1", "www.a.test")
     assert (status, headers["Location"]) == (308, "http://a.test/x?y=1")
+
+
+def test_the_proxy_follows_a_service_s_concurrency_and_buffer_responses(loggos, port, send, tmp_path):
+    (tmp_path / "app/app.py").write_text(BUSY_APP)
+    threaded = SERVER.replace("-t 0", "-t 0 --threads 16")
+    loggos.apply(f"""
+        [service.web]
+        {threaded}
+        route = "a.test"
+        concurrency = 2
+        [service.live]
+        {threaded}
+        route = "a.test/live"
+        buffer_responses = false
+    """)
+    wait_for(lambda: http(port, "/", Host="a.test")[0] == http(port, "/live", Host="a.test")[0] == 200, "both routes")
+    with ThreadPoolExecutor(8) as pool:
+        assert set(pool.map(lambda _: http(port, "/", Host="a.test"), range(8))) <= {(200, "1"), (200, "2")}
+
+    for path in b"/live/download", b"/download":
+        assert b" 200 " in send(b"GET %b HTTP/1.1\r\nHost: a.test\r\n\r\n" % path).readline()
+    wait_for(lambda: http(port, "/sent", Host="a.test") == (200, "1"), "the end of the buffered response")
+    assert http(port, "/live/sent", Host="a.test") == (200, "0")
