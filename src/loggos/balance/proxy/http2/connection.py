@@ -18,9 +18,10 @@ import asyncio
 from collections.abc import Callable
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
-from hpack import Decoder, HPACKError
+from hpack import HPACKError
+from hpack.table import HeaderTable
 from hyperframe.frame import (
     ContinuationFrame,
     DataFrame,
@@ -35,9 +36,12 @@ from hyperframe.frame import (
 )
 
 from loggos.balance.proxy.downstream import ClientConnection
+from loggos.balance.proxy.http2.blocks import decode_block
 from loggos.balance.proxy.http2.fields import request_head
 from loggos.balance.proxy.http2.frames import (
     BLOCK_BYTES_MAX,
+    END_HEADERS,
+    END_STREAM,
     FIRST_WINDOW_BYTES,
     FRAME_BYTES_MAX,
     NUMBER_MAX,
@@ -45,6 +49,7 @@ from loggos.balance.proxy.http2.frames import (
     FrameReader,
     Http2Error,
     StreamError,
+    frame_header,
 )
 from loggos.balance.proxy.http2.stream import Stream
 from loggos.balance.proxy.memory import BUFFER_FACTOR, EXCHANGE_BYTES, HTTP2_BYTES, TABLE_ENTRY_BYTES
@@ -68,7 +73,7 @@ class Http2Connection(ClientConnection):
     """`stream_window` is what the client accepts of a stream at first, and `sent_s` is when it was last sent a part of a body."""
 
     __slots__ = (
-        "_block_start", "_busy", "_decoder", "_has_settings", "_is_scheduled", "_last_id", "_output",
+        "_block_start", "_busy", "_table", "_has_settings", "_is_scheduled", "_last_id", "_output",
         "_overhead_until_s", "_reader", "_received_bytes", "_send_window", "_sending", "_streams", "_waiting", "sent_s",
         "stream_window", "_heads_bytes",
     )  # fmt: skip
@@ -79,7 +84,7 @@ class Http2Connection(ClientConnection):
         self.stream_window = FIRST_WINDOW_BYTES
         self.sent_s = 0.0
         self._reader = FrameReader()
-        self._decoder = Decoder(BLOCK_BYTES_MAX)
+        self._table = HeaderTable()
         self._heads_bytes = 0  # about the most that the client can have put into the table
         self._has_settings = False
         self._last_id = 0
@@ -101,8 +106,8 @@ class Http2Connection(ClientConnection):
 
     def held_bytes(self) -> int:
         """Return about how much memory the connection takes without its streams."""
-        table_bytes = TABLE_ENTRY_BYTES * len(self._decoder.header_table.dynamic_entries)
-        table_bytes += min(self._heads_bytes, self._decoder.header_table_size)
+        table_bytes = TABLE_ENTRY_BYTES * len(self._table.dynamic_entries)
+        table_bytes += min(self._heads_bytes, self._table.maxsize)
         return super().held_bytes() + HTTP2_BYTES + table_bytes + BUFFER_FACTOR * self._reader.held_bytes()
 
     def is_unused(self, now_s: float) -> bool:
@@ -176,7 +181,7 @@ class Http2Connection(ClientConnection):
 
     def _on_headers(self, frame: HeadersFrame) -> None:
         try:  # also for a stream that is closed or refused, since the block changes the table
-            fields = cast("list[tuple[bytes, bytes]]", self._decoder.decode(frame.data, raw=True))
+            fields = decode_block(frame.data, self._table, BLOCK_BYTES_MAX)
         except HPACKError:
             raise Http2Error(f"a head is invalid, or longer than {BLOCK_BYTES_MAX} bytes", ErrorCode.COMPRESSION_ERROR) from None
         self._heads_bytes += 2 * len(frame.data)
@@ -266,28 +271,26 @@ class Http2Connection(ClientConnection):
         self.advance()
 
     def send_block(self, stream_id: int, block: bytes, *, is_last: bool) -> None:
-        """Send a field block, which ends its stream if it `is_last`."""
+        """In a stream's turn, send a field block, which ends its stream if it `is_last`."""
         block, self._block_start = self._block_start + block, b""
-        frame: Frame = HeadersFrame(stream_id, block[:FRAME_BYTES_MAX], flags=["END_STREAM"] * is_last)
-        for start in range(FRAME_BYTES_MAX, len(block), FRAME_BYTES_MAX):
-            self.send(frame)
-            frame = ContinuationFrame(stream_id, block[start : start + FRAME_BYTES_MAX])
-        frame.flags.add("END_HEADERS")
-        self.send(frame)
+        kind, flags = HeadersFrame.type, END_STREAM if is_last else 0
+        while len(block) > FRAME_BYTES_MAX:
+            self._output += frame_header(FRAME_BYTES_MAX, kind, flags, stream_id) + block[:FRAME_BYTES_MAX]
+            kind, flags, block = ContinuationFrame.type, 0, block[FRAME_BYTES_MAX:]
+        self._output += frame_header(len(block), kind, flags | END_HEADERS, stream_id) + block
 
     def send_data(self, stream_id: int, content: memoryview, *, is_last: bool) -> None:
-        """Send a part of a body, for which the windows have space."""
+        """In a stream's turn, send a part of a body, for which the windows have space."""
         self._send_window -= len(content)
         self.sent_s = monotonic()
-        frame = DataFrame(stream_id)
+        output = self._output
         while len(content) > FRAME_BYTES_MAX:
-            frame.data, content = bytes(content[:FRAME_BYTES_MAX]), content[FRAME_BYTES_MAX:]
-            self._output += frame.serialize()
-        frame.data = bytes(content)
-        if is_last:
-            frame.flags.add("END_STREAM")
-        self.send(frame)
-        if len(self._output) >= UNSENT_BYTES_MAX:
+            output += frame_header(FRAME_BYTES_MAX, DataFrame.type, 0, stream_id)
+            output += content[:FRAME_BYTES_MAX]
+            content = content[FRAME_BYTES_MAX:]
+        output += frame_header(len(content), DataFrame.type, END_STREAM if is_last else 0, stream_id)
+        output += content
+        if len(output) >= UNSENT_BYTES_MAX:
             self._flush()
 
     def enqueue(self, stream: Stream) -> None:

@@ -18,6 +18,10 @@ from loggos.balance.proxy.http2.frames import StreamError
 
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":authority", b":path"))
 _FOR_CONNECTIONS: Final = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
+_COMMON: Final = frozenset(  # valid names without a rule of their own, which browsers send
+    b"accept accept-encoding accept-language cache-control content-type if-modified-since if-none-match origin priority referer "
+    b"sec-ch-ua sec-ch-ua-mobile sec-ch-ua-platform sec-fetch-dest sec-fetch-mode sec-fetch-site user-agent".split()
+)
 _NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
 _CACHED_LINES_MAX: Final = 1024
 _CACHED_LINE_BYTES_MAX: Final = 512
@@ -31,6 +35,10 @@ def request_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tu
     cookies = []
     is_past_pseudo = False
     for name, value in fields:
+        if name in _COMMON:
+            lines.append(b"%b: %b\r\n" % (name, value))
+            is_past_pseudo = True
+            continue
         is_pseudo = name in _PSEUDO and not is_past_pseudo
         is_past_pseudo = not is_pseudo
         if name in single or not (is_pseudo or _NAME.fullmatch(name)):

@@ -1,7 +1,8 @@
-"""Cuts a client's input into frames, without I/O. Each size is checked before the bytes are waited for."""
+"""Cuts a client's input into frames, and frames output, without I/O. Each size is checked before the bytes are waited for."""
 
 from __future__ import annotations
 
+import struct
 from enum import IntEnum
 from typing import Final
 
@@ -16,7 +17,10 @@ BLOCK_BYTES_MAX: Final = 2 * HEAD_BYTES_MAX  # of a field block, coded or not. U
 BLOCK_FRAMES_MAX: Final = 64  # of a field block, since a frame may be empty
 FIRST_WINDOW_BYTES: Final = 65_535
 NUMBER_MAX: Final = 2**31 - 1  # of a window, and of a stream's id
-_HEADER_BYTES: Final = 9
+END_STREAM: Final = 0x1
+END_HEADERS: Final = 0x4
+_HEADER: Final = struct.Struct("!IBI")  # the size and the type, the flags, and the stream
+_HEADER_BYTES: Final = _HEADER.size
 _TYPE_AT: Final = 3  # in a frame's header
 _LAST_TYPE: Final = 9  # later ones belong to extensions, and are ignored (RFC 9113, section 5.5)
 
@@ -45,6 +49,11 @@ class Http2Error(Exception):
 
 class StreamError(Http2Error):
     """The client has broken a rule, which ends only the stream of the frame."""
+
+
+def frame_header(size_bytes: int, kind: int | None, flags: int, stream_id: int) -> bytes:
+    """Return what precedes a frame's payload. For the frames of responses, hyperframe's objects and copies cost too much."""
+    return _HEADER.pack(size_bytes << 8 | (kind or 0), flags, stream_id)
 
 
 class FrameReader:

@@ -166,7 +166,7 @@ class Stream(Client):
         is_last = self._is_complete and size_bytes == len(output)
         if size_bytes or (is_empty and not heads):
             self._send_window -= size_bytes
-            connection.send_data(self.id, memoryview(output[:size_bytes]), is_last=is_last)
+            connection.send_data(self.id, memoryview(output)[:size_bytes], is_last=is_last)
             del output[:size_bytes]
             self.extend_deadline()
         if is_last:  # a client that is still sending is asked to stop (RFC 9113, section 8.1)
