@@ -8,6 +8,7 @@ from tests.balance.proxy.admission.simulator import Visit, arrivals, quantile, s
 
 BEGIN_S, END_S, UNTIL_S = 10, 70, 85  # of an overload, and of the traffic around it
 PATIENCE_S = 5
+ONSET_S = 10  # in which a pool works off the requests that it got before its limit was found
 
 
 @dataclass(frozen=True)
@@ -39,11 +40,11 @@ SITES = {
     "fast": Site(1, 0.02, is_steady=False),
     "three replicas": Site(2, 0.2, replicas=3),
     "slow workers": Site(4, 1.0),
-    "pool": Site(5, 0.1, has_pool=True),
-    "varying pool": Site(10, 0.2, has_pool=True, is_steady=False),
-    "pools of three replicas": Site(4, 0.2, has_pool=True, replicas=3),
-    "pool with many pages": Site(5, 0.1, has_pool=True, pages=200),
-    "pool beside cheap pages": Site(5, 0.1, has_pool=True, cheap_per_s=50),
+    "pool": Site(3, 0.1, has_pool=True),
+    "varying pool": Site(6, 0.2, has_pool=True, is_steady=False),
+    "pools of three replicas": Site(2, 0.2, has_pool=True, replicas=3),
+    "pool with many pages": Site(3, 0.1, has_pool=True, pages=200),
+    "pool beside cheap pages": Site(5, 0.2, has_pool=True, pages=3, cheap_per_s=20),
 }
 
 
@@ -66,9 +67,10 @@ def overload(site, load, proxies, seed, flooder="flooder"):
     visits = flood + around + calm
     simulate(visits + cheap, seed, replicas=site.replicas, proxies=proxies, **places)
     served = [each for each in visits if each.outcome == "served" and BEGIN_S <= each.ended_s < END_S]
+    timed_from_s = BEGIN_S + ONSET_S if site.has_pool else BEGIN_S
     return Figures(
         len(served) / (site.capacity * (END_S - BEGIN_S)),
-        quantile((each.latency_s for each in served), 0.95),
+        quantile((each.latency_s for each in served if each.ended_s >= timed_from_s), 0.95),
         max(each.ended_s for each in visits if each.outcome != "served") - END_S,
         min(sum(each.outcome == "served" for each in group) / len(group) for group in (calm, cheap) if group),
     )

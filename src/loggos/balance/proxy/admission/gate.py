@@ -1,7 +1,9 @@
 """`Gate` decides for one service whether a request is sent, waits or is refused.
 
 A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
-segment of its path. The caller's duties:
+segment of its path. The service's limit leaves out quick pages, which evidently do not pass its bottleneck, and would hide it.
+
+The caller's duties:
 
 1. It sends a request at once if `is_open` and its replica is not full, and otherwise calls `hold`.
 2. It calls `sent`, and later `answered` or `dropped`, for each request. `leave` removes one that is waiting.
@@ -22,6 +24,7 @@ from loggos.balance.proxy.admission.latency_limit import LatencyLimit
 from loggos.balance.proxy.admission.overload import Overload
 
 REFUSED_AFTER_S: Final = 1.5  # in an overload
+QUICK_S: Final = 0.03
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
 _PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
@@ -33,6 +36,7 @@ class Page(LatencyLimit):
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
         self.used_s = now_s
+        self.is_quick = False  # by its last response
 
 
 class Lane(NamedTuple):
@@ -87,18 +91,23 @@ class Gate(Generic[Request]):
 
     def is_open(self, page: Page) -> bool:
         """Return whether the latency limits have a place for a request."""
-        return not self.finds_limits or not (page.is_full or self._whole.is_full)
+        return not self.finds_limits or (not page.is_full and (page.is_quick or not self._whole.is_full))
 
     def sent(self, request: Request, page: Page, now_s: float) -> None:
         """Count a request whose response depends only on the service."""
         page.sent(request, now_s)
-        self._whole.sent(request, now_s)
+        if not page.is_quick:
+            self._whole.sent(request, now_s)
 
     def answered(self, request: Request, page: Page, latency_s: float, now_s: float) -> None:
         """Note that a request's response has begun."""
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
+        page.is_quick = latency_s < QUICK_S
+        was_limited = page.is_limited
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
+        if page.is_limited and not was_limited:
+            self._whole.join(page, now_s)
 
     def dropped(self, request: Request, page: Page, now_s: float) -> None:
         """Note that a request has ended without a response."""
@@ -132,7 +141,7 @@ class Gate(Generic[Request]):
         if not lanes:
             return None
         slowest = max((lane.page for lane in lanes), key=lambda page: page.latency_s)
-        if 2 * len(slowest.requests) > len(self._whole.requests):
+        if not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests):
             lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes
         entry = self.queue.take(lanes, newest_first=self.overload.serves_newest)
         self.overload.passed += 1

@@ -38,6 +38,7 @@ MEMORY: Final = 0.9  # of the usual rates, after a second
 # The test of a limit
 PHASE_S: Final = 2.0  # or a power of PHASE_FACTOR times that, so that it outlasts a request
 PHASE_FACTOR: Final = 4
+SETTLING: Final = 0.4  # of a phase, during which the requests of other pages adjust to it
 SAMPLES_MIN: Final = 4  # in each phase
 SAMPLES_FOR_HALF_A_STEP: Final = 4  # few samples are noisy, and change the limit less
 RATIO: Final = 0.6  # of the two phases' latencies, at which half the limit just keeps the bottleneck busy
@@ -106,6 +107,7 @@ class LatencyLimit:
         self._counted_s = now_s
         self._high = 0.0
         self._is_low = False
+        self._settled_s = 0.0  # from when the latency shows the present phase
         self._needed_s = 0.0  # when the whole limit last held a request back
         self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
         self._low_samples, self._high_samples = _Mean(), _Mean()
@@ -120,7 +122,8 @@ class LatencyLimit:
         self._sent += 1
         self.requests[request] = (self._sent, now_s)
         if self.is_limited and self.is_full:
-            self._tested[request] = self._low_samples if self._is_low else self._high_samples
+            if now_s >= self._settled_s:
+                self._tested[request] = self._low_samples if self._is_low else self._high_samples
             if not self._is_low:
                 self._needed_s = now_s
 
@@ -211,6 +214,12 @@ class LatencyLimit:
         if found.rise_s >= WAIT_S or all(have >= need for have, need in zip(found, needed, strict=True)):
             self._begin(served_per_s * latency_s, now_s)
 
+    def join(self, part: LatencyLimit, now_s: float) -> None:
+        """Begin a limit, too, if a part of these requests has just got one, and the others do not overtake that part."""
+        backlog, part_backlog = self._sent - self._front, part._sent - part._front
+        if not self.is_limited and backlog >= part_backlog > 0:
+            self._begin(part._high * backlog / part_backlog, now_s)
+
     def _begin(self, limit: float, now_s: float) -> None:
         self.is_limited = True
         self._is_low = False
@@ -237,7 +246,7 @@ class LatencyLimit:
     def tick(self, now_s: float, wall_s: float) -> None:
         """Change the phase, and adapt or end the limit. Call it many times a second while `is_limited`."""
         phase_s = PHASE_S
-        while phase_s < self.latency_s:
+        while phase_s < 1.5 * self.latency_s:
             phase_s *= PHASE_FACTOR
         self._forget_parked(now_s)
         if self.is_full and not self._is_low:
@@ -250,6 +259,7 @@ class LatencyLimit:
         is_needed = now_s - self._needed_s < 1.5 * phase_s
         is_low = is_needed and wall_s % (2 * phase_s) < phase_s
         if is_low != self._is_low:
+            self._settled_s = now_s + SETTLING * phase_s
             self._enter(is_low=is_low)
             self._adapt()
 
