@@ -170,7 +170,8 @@ class Admission:
         """Note the head of an attempt's response. A WebSocket or an event stream gives its place up."""
         now_s, sender = monotonic(), exchange.sender
         assert sender.page is not None
-        self.gate.answered(exchange, sender.page, now_s - sender.attempt_s, now_s)
+        latency_s = now_s - sender.attempt_s
+        self.gate.answered(exchange, sender.page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
         if is_stream:
             replica.limit.ended(exchange, is_answered=True)
         if self.gate.queue.entries:
@@ -203,7 +204,7 @@ class Admission:
         except OSError:
             await asyncio.sleep(PAUSE_S)
         else:
-            replica.limit.ping_returned(ping, monotonic(), delay_s)
+            replica.limit.ping_returned(ping, monotonic(), delay_s, is_overloaded=self.gate.overload.serves_newest)
 
     def _ping_ended(self, replica: Upstream, ping: Ping, task: asyncio.Task[None]) -> None:
         """Forget a ping, also one that has failed or was cancelled."""

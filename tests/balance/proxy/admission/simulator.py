@@ -138,7 +138,8 @@ class Proxy:
 
     def ping(self, server, limit):
         def returned():
-            limit.ping_returned(ping, self.clock.now_s, self.clock.now_s - ping.sent_s - 2 * NETWORK_S)
+            delay_s = self.clock.now_s - ping.sent_s - 2 * NETWORK_S
+            limit.ping_returned(ping, self.clock.now_s, delay_s, is_overloaded=self.gate.overload.serves_newest)
             self.dispatch()
 
         if ping := limit.next_ping(self.clock.now_s):
@@ -147,7 +148,8 @@ class Proxy:
     def answer(self, visit):
         if visit in self.in_flight:
             page, limit = self.in_flight.pop(visit)
-            self.gate.answered(visit, page, self.clock.now_s - visit.sent_s, self.clock.now_s)
+            latency_s = self.clock.now_s - visit.sent_s
+            self.gate.answered(visit, page, latency_s, self.clock.now_s, limit.explains(latency_s, self.clock.now_s))
             limit.ended(visit, is_answered=True)
             self.end(visit, "served")
             self.dispatch()

@@ -96,11 +96,13 @@ class Gate(Generic[Request]):
     def sent(self, request: Request, page: Page, now_s: float) -> None:
         """Count a request whose response depends only on the service."""
         page.sent(request, now_s)
-        if not page.is_quick:
-            self._whole.sent(request, now_s)
+        self._whole.sent(request, now_s, not page.is_quick)
 
-    def answered(self, request: Request, page: Page, latency_s: float, now_s: float) -> None:
-        """Note that a request's response has begun."""
+    def answered(self, request: Request, page: Page, latency_s: float, now_s: float, is_explained: bool) -> None:
+        """Note that a request's response has begun. Its latency `is_explained` if it has waited for a worker."""
+        if is_explained:
+            page.excuse()
+            self._whole.excuse()
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
         page.is_quick = latency_s < QUICK_S
         was_limited = page.is_limited
@@ -135,13 +137,14 @@ class Gate(Generic[Request]):
     def take(self, has_place: Callable[[tuple[str, ...]], bool]) -> Entry[Request, Lane] | None:
         """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.
 
-        The slowest page goes last while it has most of the requests at the replicas, so that it leaves places for the others.
+        In an overload, the slowest page goes last while it has most of the requests at the replicas, so that others get places.
         """
         lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
         if not lanes:
             return None
         slowest = max((lane.page for lane in lanes), key=lambda page: page.latency_s)
-        if not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests):
+        has_most = not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests)
+        if has_most and self.overload.serves_newest:
             lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes
         entry = self.queue.take(lanes, newest_first=self.overload.serves_newest)
         self.overload.passed += 1

@@ -75,8 +75,31 @@ class _Rise:
     began_s: float = 0.0
     front: int = 0
     sent: int = 0
+    arrived: int = 0
     answers: int = 0
     usual_per_s: float = 0.0
+
+
+@dataclass(slots=True)
+class _UsualRate:
+    """The rate of a counter, as the quotient of two sums in which old seconds fade."""
+
+    read_s: float
+    count: int = 0
+    faded_count: float = 0.0
+    faded_s: float = 0.0
+
+    def read(self, count: int, now_s: float) -> None:
+        elapsed_s = now_s - self.read_s
+        kept = MEMORY**elapsed_s
+        self.faded_count = kept * self.faded_count + count - self.count
+        self.faded_s = kept * self.faded_s + elapsed_s
+        self.count = count
+        self.read_s = now_s
+
+    @property
+    def per_s(self) -> float:
+        return self.faded_count / self.faded_s if self.faded_s else 0.0
 
 
 @dataclass(slots=True)
@@ -100,11 +123,9 @@ class LatencyLimit:
         self.latency_s = 0.0  # of the front
         self._rise = _Rise(inf, inf, now_s)
         self._leavers = 0  # since the front has moved
-        # The usual rate is the quotient of two sums in which old seconds fade.
-        self._faded_requests = 0.0
-        self._faded_s = 0.0
-        self._counted_front = 0
-        self._counted_s = now_s
+        self._arrived = 0  # with the requests that are not counted
+        self._arrival_rate = _UsualRate(now_s)
+        self._answer_rate = _UsualRate(now_s)
         self._high = 0.0
         self._is_low = False
         self._settled_s = 0.0  # from when the latency shows the present phase
@@ -117,8 +138,13 @@ class LatencyLimit:
         """Whether a further request must wait."""
         return len(self.requests) >= self.limit
 
-    def sent(self, request: Hashable, now_s: float) -> None:
-        """Count a request."""
+    def sent(self, request: Hashable, now_s: float, is_counted: bool = True) -> None:
+        """Count a request. One that is not counted still shows how busy the service is."""
+        if now_s >= self._arrival_rate.read_s + 1:
+            self._arrival_rate.read(self._arrived, now_s)
+        self._arrived += 1
+        if not is_counted:
+            return
         self._sent += 1
         self.requests[request] = (self._sent, now_s)
         if self.is_limited and self.is_full:
@@ -144,8 +170,8 @@ class LatencyLimit:
         self._front = number
         self.latency_s = latency_s
         self._leavers = 0
-        if now_s >= self._counted_s + 1:
-            self._count_usual_rate(now_s)
+        if now_s >= self._answer_rate.read_s + 1:
+            self._answer_rate.read(number, now_s)
         if not self.is_limited:
             self._follow_rise(latency_s, now_s)
 
@@ -161,20 +187,9 @@ class LatencyLimit:
         number, sent_s = entry
         self._leavers += number > self._front and now_s - sent_s > max(PARKED_S_MIN, self._rise.from_s)
         if self._leavers >= max(LEAVERS_MIN, len(self.requests) / 2):
-            self._begin(2 * self._usual_per_s() * self.latency_s, now_s)
+            self._begin(2 * self._answer_rate.per_s * self.latency_s, now_s)
 
     # --- the start of a limit ---------------------------------------------------------------------------------------------------
-
-    def _count_usual_rate(self, now_s: float) -> None:
-        elapsed_s = now_s - self._counted_s
-        kept = MEMORY**elapsed_s
-        self._faded_requests = kept * self._faded_requests + self._front - self._counted_front
-        self._faded_s = kept * self._faded_s + elapsed_s
-        self._counted_front = self._front
-        self._counted_s = now_s
-
-    def _usual_per_s(self) -> float:
-        return self._faded_requests / self._faded_s if self._faded_s else 0.0
 
     def _follow_rise(self, latency_s: float, now_s: float) -> None:
         rise = self._rise
@@ -191,7 +206,8 @@ class LatencyLimit:
             if rise.steps == 1:
                 rise.began_s, rise.front, rise.sent = now_s, self._front, self._sent
                 rise.answers = 0
-                rise.usual_per_s = self._usual_per_s()
+                rise.arrived = self._arrived
+                rise.usual_per_s = self._arrival_rate.per_s
         if rise.steps >= STEPS_MIN:
             self._judge_rise(latency_s, now_s)
 
@@ -206,13 +222,17 @@ class LatencyLimit:
         served_per_s = advance / elapsed_s
         usual = rise.usual_per_s * elapsed_s
         sent = self._sent - rise.sent
-        is_surge = sent > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
+        is_surge = self._arrived - rise.arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
         expected_s = backlog / served_per_s
         deviations = (sent - advance) / sqrt(sent + advance)
         found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s, deviations)
         needed = IN_A_SURGE if is_surge else AT_THE_USUAL_RATE
         if found.rise_s >= WAIT_S or all(have >= need for have, need in zip(found, needed, strict=True)):
             self._begin(served_per_s * latency_s, now_s)
+
+    def excuse(self) -> None:
+        """End the present rise, which has a known cause."""
+        self._rise.step_s = inf
 
     def join(self, part: LatencyLimit, now_s: float) -> None:
         """Begin a limit, too, if a part of these requests has just got one, and the others do not overtake that part."""
@@ -254,7 +274,7 @@ class LatencyLimit:
         if now_s - self._needed_s > UNNEEDED_PHASES * PHASE_S + phase_s:
             self.is_limited = False
             self.limit = inf
-            self._rise.step_s = inf
+            self.excuse()
             return
         is_needed = now_s - self._needed_s < 1.5 * phase_s
         is_low = is_needed and wall_s % (2 * phase_s) < phase_s

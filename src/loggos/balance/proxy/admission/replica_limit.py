@@ -19,7 +19,11 @@ TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy
 LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
 INITIAL: Final = 8
 GROWTH_MAX: Final = 4.0  # with each ping
+SLOW_S: Final = 3 * TARGET_S  # a delay which shows that slow requests have all the workers
+CAUTIOUS_SPARE: Final = 2.0
+CAUTIOUS_S: Final = 2.0
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
+EXPLAINED_SHARE: Final = 1 / 4
 PINGS_MAX: Final = 4  # at a time. A further ping may find a free process of a server that has a queue in each.
 TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
 IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
@@ -42,7 +46,8 @@ class ReplicaLimit:
     """
 
     __slots__ = (
-        "_begun_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare", "closes_pings", "limit", "requests",
+        "_begun_s", "_cautious_until_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare",
+        "closes_pings", "limit", "requests",
     )  # fmt: skip
 
     def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
@@ -53,6 +58,8 @@ class ReplicaLimit:
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
         self._pings: list[Ping] = []
         self._ping_due_s = -inf
+        self._delay_s = 0.0  # of the last ping
+        self._cautious_until_s = -inf
         self._begun_s = -inf  # the requests that were sent until then have reached a worker
         self.configure(fixed)
 
@@ -103,6 +110,11 @@ class ReplicaLimit:
 
     # --- pings ------------------------------------------------------------------------------------------------------------------
 
+    def explains(self, latency_s: float, now_s: float) -> bool:
+        """Return whether the wait for a worker is a good part of a request's latency."""
+        wait_s = max(self._delay_s, now_s - self._pings[0].sent_s) if self._pings else self._delay_s
+        return wait_s > TARGET_S and wait_s > EXPLAINED_SHARE * latency_s and bool(self.closes_pings)
+
     def next_ping(self, now_s: float) -> Ping | None:
         """Return a ping that the caller must send, if one is due. Call it before and after `sent`, and while requests wait."""
         if self._fixed:
@@ -131,8 +143,11 @@ class ReplicaLimit:
         has_space = bool(self.closes_pings) and len(self._pings) < PINGS_MAX
         return has_space and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
 
-    def ping_returned(self, ping: Ping, now_s: float, delay_s: float) -> None:
-        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
+    def ping_returned(self, ping: Ping, now_s: float, delay_s: float, *, is_overloaded: bool = False) -> None:
+        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips.
+
+        In an overload with slow requests, a few quick ones must not raise the limit, since slow ones would take the places.
+        """
         if ping not in self._pings:  # a later one has returned
             return
         del self._pings[: self._pings.index(ping) + 1]
@@ -142,6 +157,11 @@ class ReplicaLimit:
         working = len(self.requests) - self._unconfirmed()
         growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
         self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
+        self._delay_s = delay_s
+        if is_overloaded and delay_s > SLOW_S:
+            self._cautious_until_s = now_s + CAUTIOUS_S
+        if now_s < self._cautious_until_s:
+            self._spare = min(self._spare, CAUTIOUS_SPARE)
         found = working + int(self._spare)
         self._set(found if delay_s > TARGET_S else max(found, self._found))
 
