@@ -7,7 +7,6 @@ from math import inf
 from tests.balance.proxy.admission.simulator import Visit, arrivals, quantile, simulate
 
 BEGIN_S, END_S, UNTIL_S = 10, 70, 85  # of an overload, and of the traffic around it
-PATIENCE_S = 5
 ONSET_S = 10  # in which a pool works off the requests that it got before its limit was found
 
 
@@ -22,6 +21,8 @@ class Site:
     replicas: int = 1
     pages: int = 1
     cheap_per_s: float = 0  # of requests that need no pool
+    cheap_path: bytes = b"/static/x"
+    patience_s: float = 5
 
     @property
     def capacity(self):
@@ -30,7 +31,7 @@ class Site:
     def visits(self, dice, load, from_s, until_s, client=None):
         for at_s in arrivals(dice, load * self.capacity, from_s, until_s):
             work_s = self.mean_s * (dice.uniform(0.98, 1.02) if self.is_steady else dice.expovariate(1))
-            yield Visit(at_s, work_s, b"/page%d" % dice.randrange(self.pages), client, PATIENCE_S, self.has_pool)
+            yield Visit(at_s, work_s, b"/page%d" % dice.randrange(self.pages), client, self.patience_s, self.has_pool)
 
 
 SITES = {
@@ -44,6 +45,8 @@ SITES = {
     "varying pool": Site(6, 0.2, has_pool=True, is_steady=False),
     "pools of three replicas": Site(2, 0.2, has_pool=True, replicas=3),
     "pool with many pages": Site(3, 0.1, has_pool=True, pages=200),
+    "pool with cache hits": Site(3, 0.1, has_pool=True, cheap_per_s=30, cheap_path=b"/page0"),
+    "impatient visitors": Site(2, 0.05, patience_s=0.8),
     "pool beside cheap pages": Site(5, 0.2, has_pool=True, pages=3, cheap_per_s=20),
 }
 
@@ -62,7 +65,7 @@ def overload(site, load, proxies, seed, flooder="flooder"):
     around = [*site.visits(dice, 0.4, 0, BEGIN_S), *site.visits(dice, 0.4, END_S, UNTIL_S)]
     calm = list(site.visits(dice, 0.1, 0, UNTIL_S, "calm"))
     times = arrivals(dice, site.cheap_per_s, 0, UNTIL_S) if site.cheap_per_s else ()
-    cheap = [Visit(at_s, 0.002, b"/static/x", patience_s=0.1) for at_s in times]
+    cheap = [Visit(at_s, 0.002, site.cheap_path, patience_s=0.1 if site.cheap_path == Site.cheap_path else 5) for at_s in times]
     places = {"pool" if site.has_pool else "workers": site.places}
     visits = flood + around + calm
     simulate(visits + cheap, seed, replicas=site.replicas, proxies=proxies, **places)
@@ -72,7 +75,11 @@ def overload(site, load, proxies, seed, flooder="flooder"):
         len(served) / (site.capacity * (END_S - BEGIN_S)),
         quantile((each.latency_s for each in served if each.ended_s >= timed_from_s), 0.95),
         max(each.ended_s for each in visits if each.outcome != "served") - END_S,
-        min(sum(each.outcome == "served" for each in group) / len(group) for group in (calm, cheap) if group),
+        min(
+            sum(each.outcome == "served" for each in group) / len(group)
+            for group in (calm, cheap if site.cheap_path == Site.cheap_path else ())
+            if group
+        ),
     )
 
 
@@ -104,6 +111,12 @@ def script(dice, sending_s, **servers):
     return before + [Visit(5 + dice.uniform(0, sending_s), 0.1, b"/", "script", uses_pool=uses_pool) for _ in range(400)], servers
 
 
+def stall(dice):
+    visits, servers = changing(dice, 14, lambda _: 0.1, workers=2)
+    visits[100].work_s = visits[101].work_s = 4
+    return visits, servers
+
+
 def ramp(low_s, high_s, seconds):
     return lambda at_s: low_s + (high_s - low_s) * min(max((at_s - 10) / seconds, 0), 1)
 
@@ -126,6 +139,8 @@ HEALTHY = {
     "a cold cache, threads": lambda dice: changing(dice, 20, lambda at_s: 0.01 + 0.5**at_s, workers=8),
     "a dependency that slows at once": lambda dice: changing(dice, 100, ramp(0.02, 2, 0.01)),
     "a dependency that slows in 5 s": lambda dice: changing(dice, 100, ramp(0.02, 1, 5)),
+    "a dependency that slows to 4 s": lambda dice: changing(dice, 60, ramp(0.05, 4, 4)),
+    "both workers stall once": stall,
     "a dependency that slows in 20 s": lambda dice: changing(dice, 30, ramp(0.05, 2, 20)),
     "a dependency that slows, threads": lambda dice: changing(dice, 20, ramp(0.02, 0.5, 3), workers=16),
     "varying latencies": lambda dice: changing(dice, 20, lambda _: dice.lognormvariate(-1, 1)),

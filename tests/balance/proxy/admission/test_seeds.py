@@ -55,6 +55,12 @@ def test_service_returns_soon_after_a_stall_during_which_visitors_left(places, s
     assert max(each.at_s for each in visits if each.outcome != "served") < 60
 
 
+def test_a_pool_whose_database_slows_down_serves_what_it_can(seed):
+    times = arrivals(random.Random(seed), 40, 0, 80)
+    visits = simulate([Visit(at_s, 0.05 if at_s < 20 else 0.2, patience_s=5, uses_pool=True) for at_s in times], seed, pool=4)
+    assert sum(each.outcome == "served" for each in visits if 40 <= each.at_s < 80) >= 0.85 * 20 * 40
+
+
 def test_clients_that_each_keep_many_requests_waiting_get_equal_shares(seed):
     visits = [Visit(0, 0.1, client=client) for client, count in (("large", 300), ("small", 100)) for _ in range(count)]
     simulate(visits, seed, workers=2)

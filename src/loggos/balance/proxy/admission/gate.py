@@ -24,7 +24,8 @@ from loggos.balance.proxy.admission.latency_limit import LatencyLimit
 from loggos.balance.proxy.admission.overload import Overload
 
 REFUSED_AFTER_S: Final = 1.5  # in an overload
-QUICK_S: Final = 0.03
+QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
+QUICK_AFTER_S: Final = 1.0
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
 _PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
@@ -36,7 +37,8 @@ class Page(LatencyLimit):
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
         self.used_s = now_s
-        self.is_quick = False  # by its last response
+        self.is_quick = False
+        self.slow_s = -inf  # when a response last was not
 
 
 class Lane(NamedTuple):
@@ -101,10 +103,12 @@ class Gate(Generic[Request]):
     def answered(self, request: Request, page: Page, latency_s: float, now_s: float, is_explained: bool) -> None:
         """Note that a request's response has begun. Its latency `is_explained` if it has waited for a worker."""
         if is_explained:
-            page.excuse()
-            self._whole.excuse()
+            page.detector.excuse()
+            self._whole.detector.excuse()
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
-        page.is_quick = latency_s < QUICK_S
+        if latency_s >= QUICK_S:
+            page.slow_s = now_s
+        page.is_quick = now_s - page.slow_s > QUICK_AFTER_S
         was_limited = page.is_limited
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
@@ -142,7 +146,7 @@ class Gate(Generic[Request]):
         lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
         if not lanes:
             return None
-        slowest = max((lane.page for lane in lanes), key=lambda page: page.latency_s)
+        slowest = max((lane.page for lane in lanes), key=lambda page: page.detector.latency_s)
         has_most = not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests)
         if has_most and self.overload.serves_newest:
             lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes

@@ -23,7 +23,7 @@ INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
 WAIT_S_MIN: Final = 1.0  # of the oldest request
-GAVE_UP_S: Final = 1.0  # a visitor who leaves earlier has changed their mind
+GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
 LEAVERS_MIN: Final = 3
 CALM_S: Final = 3.0
 FADING_S: Final = 15.0  # after which earlier latencies count half
@@ -97,12 +97,17 @@ class Overload:
             self._lost_s = now_s
 
     def _has_grown(self, interval_s: float, intervals: int) -> bool:
-        """Return whether the queue has got more requests than it has passed on in each of the last intervals."""
-        ends = list(self._samples)[:: -int(interval_s / SAMPLE_S)][: intervals + 1]
-        if len(ends) <= intervals:
+        """Return whether the queue has got more requests than it has passed on in each of the last intervals.
+
+        A pause of the replicas for half an interval is another cause.
+        """
+        stride = int(interval_s / SAMPLE_S)
+        samples = list(reversed(self._samples))[: intervals * stride + 1]
+        ends = samples[::stride]
+        has_paused = any(end.answered == start.answered for end, start in zip(samples, samples[stride // 2 :], strict=False))
+        if len(ends) <= intervals or has_paused:
             return False
-        for end, start in pairwise(ends):
-            if end.answered == start.answered or end.arrived - start.arrived <= end.passed - start.passed:
-                return False
+        if any(end.arrived - start.arrived <= end.passed - start.passed for end, start in pairwise(ends)):
+            return False
         passed = ends[0].passed - ends[-1].passed
         return ends[0].arrived - ends[-1].arrived - passed >= DEVIATIONS * sqrt(passed + 1)
