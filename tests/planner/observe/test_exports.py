@@ -9,6 +9,7 @@ import csv
 import io
 import json
 import re
+import shlex
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -175,6 +176,10 @@ OPEN = {
     "a count with its own period": (table({"request_count_1m": times(60)}), "1/min"),
     "a sum of rates": (table({"Sum of requests per minute": times(3600)}), "count"),
     "Datadog's sum of rates": (datadog_csv(("sum:nginx.net.request_per_s{*}.rollup(sum, 3600)", "*", 3600)), "count"),
+    "a sum of rates in brackets": (table({"Requests per minute (sum)": times(3600)}), "count"),
+    "revolutions": (table({"Fan speed (rpm)": times(60)}), "1/min"),
+    "revolutions in the name": (table({"fan_1_rpm": times(60)}), "1/min"),
+    "a frequency": (table({"refresh": grafana("Hz")}), "1/s"),
     "a factor": (table({"req/s x 60": times(60)}), "1/min"),
     "a gauge named total": (table({"requests_total": times(3600)}), "count"),
 }
@@ -225,6 +230,55 @@ def test_another_quantity_is_not_taken_for_requests(tmp_path: Path, name: str) -
 def test_a_period_alone_does_not_make_a_request_rate(tmp_path: Path, name: str) -> None:
     with pytest.raises(InputError, match="What is its highest value"):
         rates(tmp_path, table({name: times(1)}))
+
+
+@pytest.mark.parametrize("name", ["rpm", "peak rpm", "Throughput (rpm)", "api_rpm", "Requests per minute (avg)"])
+def test_requests_per_minute_need_no_question(tmp_path: Path, name: str) -> None:
+    assert rates(tmp_path, table({name: times(60)})) == pytest.approx(LOAD)
+
+
+@pytest.mark.parametrize("name", ["4xxRequests Sum", "Http5xx (req/h)", 'increase(requests_total{code=~"5.."}[1h])'])
+def test_failed_requests_are_the_load_only_if_the_user_names_them(tmp_path: Path, name: str) -> None:
+    found = read(tmp_path, table({name: times(3600)}))
+    with pytest.raises(InputError, match="leaves out the requests with the status 2xx") as caught:
+        request_rate(found, None)
+    answer = shlex.split(re.findall(r"add --series (.*)\. Otherwise", str(caught.value))[0])[0]
+    assert request_rate(found, answer)[0].values == pytest.approx(LOAD)
+
+
+def test_statuses_that_include_the_successes_are_a_load(tmp_path: Path) -> None:
+    assert rates(tmp_path, table({"2xx requests/s": times(0.9), "5xx requests/s": times(0.1)})) == pytest.approx(LOAD)
+    for selector in ('code!~"5.."', 'code=~"4..|2.."'):
+        assert rates(tmp_path, table({f"rate(requests_total{{{selector}}}[5m])": times(1)})) == pytest.approx(LOAD)
+
+
+@pytest.mark.parametrize(
+    ("header", "row", "decimal", "peak"),
+    [
+        ("Zeit;Anfragen pro Stunde", "2026-01-05 0{}:00;36.000", ",", 10),
+        ("Zeit,Anfragen pro Stunde", "2026-01-05 0{}:00,36.000", ",", 10),
+        ("Zeit,rps", "05.01.2026 0{}:00,36.000", ",", 36_000),
+        ("Zeit;rps", "2026-01-05 0{}:00;36,000", ",", 36),
+        ("Zeit;rps", "2026-01-05 0{}:00;36.000", ".", 36),
+    ],
+)
+def test_a_mark_that_may_separate_thousands_is_asked_for(tmp_path: Path, header: str, row: str, decimal: str, peak: int) -> None:
+    text = "\n".join([header, *map(row.format, range(4))])
+    with pytest.raises(InputError, match=rf"36000, or about 36\?.*--csv decimal=\{decimal} "):
+        rates(tmp_path, text)
+    assert max(rates(tmp_path, text, f"decimal={decimal}")) == pytest.approx(peak)
+
+
+def test_a_rate_per_second_may_have_three_decimals(tmp_path: Path) -> None:
+    assert max(rates(tmp_path, table({"rps": lambda rate: f"{rate / 100:.3f}"}))) == 15
+
+
+@pytest.mark.parametrize("form", ["%Y-%m", "%m/%Y", "%b %Y", "%B %Y"])
+def test_a_month_stands_for_its_first_day(tmp_path: Path, form: str) -> None:
+    months = [datetime(2024, month, 1, tzinfo=UTC) for month in range(1, 7)]
+    text = csv_text([["Month", "Requests per month"], *([f"{month:{form}}", 2_629_800] for month in months)])
+    rate, _ = request_rate(read(tmp_path, text), None)
+    assert (list(rate.times_s), list(rate.values)) == ([month.timestamp() for month in months], [1] * 6)
 
 
 def test_cloudwatchs_average_of_a_count_is_recognised_without_its_name(tmp_path: Path) -> None:

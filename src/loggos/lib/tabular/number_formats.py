@@ -93,6 +93,11 @@ def looks_like_number(cell: str) -> bool:
     return len(cell) <= _CELL_MAX and _ANY_NUMBER.fullmatch(_signed(normalize(cell))) is not None
 
 
+def is_ambiguous(cell: str) -> bool:
+    """Return whether a cell is a number such as 1.234, whose mark may separate either thousands or decimals."""
+    return any(pattern.match(cell.strip()) for pattern in _AMBIGUOUS.values())
+
+
 def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
     """Detect from a table's columns of text cells whether its decimal mark is a point or a comma."""
     texts = ["\n".join(column).translate(_BLANKS) for column in columns]

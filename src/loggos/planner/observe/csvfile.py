@@ -8,6 +8,7 @@ if most cells are unreadable, InputError is raised. Rows are processed in batche
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -25,7 +26,7 @@ from loggos.planner.observe.column_detection import UNIT_LABEL, ColumnDetector, 
 from loggos.planner.observe.csv_fast_path import parse_plain_columns
 from loggos.planner.observe.dates import DateOrder
 from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, series_label
-from loggos.planner.observe.quantities import GENERIC_NAMES
+from loggos.planner.observe.quantities import GENERIC_NAMES, Form, quantity_of
 from loggos.planner.observe.sar_cloudwatch import cloudwatch_unit
 from loggos.planner.observe.series_builder import VALUE_MAX, Duplicates, Labels, note_gaps, sort_and_deduplicate
 from loggos.planner.observe.stated_units import with_units
@@ -34,6 +35,7 @@ from loggos.planner.observe.timestamps import UNIT_SECONDS
 from loggos.planner.types import Floats, Series
 
 _BAD_SHARE_MAX = 0.5
+_DOTTED_DATE = re.compile(r"\s*\d\d?\.\d\d?\.\d\d")
 _Number = TypeVar("_Number", bound=np.generic)
 
 
@@ -142,7 +144,8 @@ class _CsvReader:
         if times.naive:
             self._note_naive_times(series, times.naive)
         found = Observation(series, self.finding_log.findings(), is_time_unit_assumed=times.is_unit_assumed)
-        return self._with_stated_units(found, sheet)
+        found = self._with_stated_units(found, sheet)
+        return replace(found, unclear_numbers=_unclear_numbers(found, sheet, layout))
 
     def _with_stated_units(self, found: Observation, sheet: Sheet) -> Observation:
         names = {column: _name_and_unit(sheet, index)[0] for index, column in enumerate(sheet.names)}
@@ -380,6 +383,27 @@ def _name_and_unit(sheet: Sheet, column_index: int) -> tuple[str, str]:
     if in_cells and in_cells != unit:
         return column, in_cells
     return name, unit
+
+
+def _unclear_numbers(found: Observation, sheet: Sheet, layout: ColumnLayout) -> dict[str, str]:
+    """Return a cell such as 36.000 for each series that would be 1,000 times off if the guess of a decimal point were wrong.
+
+    The guess holds for 36,000, and for a rate per second with three decimals, unless the file is laid out as in countries with a
+    decimal comma.
+    """
+    if not sheet.marks.ambiguity or sheet.marks.decimal != ".":
+        return {}
+    rows = [row for row in sheet.first.rows if len(row) == len(sheet.names)]
+    suggests_comma = sheet.delimiter == ";" or any(_DOTTED_DATE.match(row[layout.time]) for row in rows[:1])
+    quantities = {series.name: quantity_of(series, found) for series in found.series}
+    per_second = {name for name, quantity in quantities.items() if (quantity.form, quantity.period_s) == (Form.RATE, 1)}
+    unclear = {}
+    for index in layout.values:
+        name = _name_and_unit(sheet, index)[0]
+        example = next((row[index].strip() for row in rows if number_formats.is_ambiguous(row[index])), "")
+        if example and (suggests_comma or ("." in example and name not in per_second)):
+            unclear[name] = example
+    return unclear
 
 
 def _concatenate(parts: list[NDArray[_Number]]) -> NDArray[_Number]:

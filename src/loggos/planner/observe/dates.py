@@ -1,9 +1,9 @@
 """Parses dates in the formats that programs, people and spreadsheets write.
 
 The formats are ISO 8601, numeric dates with the day or the month first, dates with month names, and spreadsheet serial dates
-(days since 1899-12-30). One format applies to a whole column. An ambiguous date such as 03/04/2026 is resolved by a number above
-12 elsewhere in the column, by dots as separators (which imply day first), or by the reading that gives even steps. Otherwise
-`detect_date_order` raises an error that asks for the order.
+(days since 1899-12-30). A month such as 2024-01 stands for its first day. One format applies to a whole column. An ambiguous date
+such as 03/04/2026 is resolved by a number above 12 elsewhere in the column, by dots as separators (which imply day first), or by
+the reading that gives even steps. Otherwise `detect_date_order` raises an error that asks for the order.
 
 Sources: ISO 8601-1:2019; ECMA-376 part 1, 18.17.4.1 (serial dates, which count a leap day in 1900).
 """
@@ -28,6 +28,8 @@ _TEXT_MAX: Final = 64
 _NUMBERS: Final = re.compile(r"(\d{1,2})([-/. ])(\d{1,2})\2(\d{4}|\d{2})(?!\d)", re.ASCII)
 _DAY_NAMED: Final = re.compile(r"(?:[^\W\d]{2,9}\.?,? )?(\d{1,2})\.?[-/ ]?([^\W\d]{3,10})\.?[-/, ]+(\d{4}|\d{2})(?!\d)")
 _MONTH_NAMED: Final = re.compile(r"(?:[^\W\d]{2,9}\.?,? )?([^\W\d]{3,10})\.? (\d{1,2}),? (\d{4})(?!\d)")
+_YEAR_AND_MONTH: Final = re.compile(r"(?P<year>(?:19|20)\d\d)[-/](?P<month>\d\d?)", re.ASCII)
+_MONTH_AND_YEAR: Final = re.compile(r"(?P<month>[0-9]{1,2}|[^\W\d]{3,10})\.?[-/ ](?P<year>(?:19|20)[0-9]{2})")
 _MONTHS: Final = {
     name: month
     for month, names in enumerate(
@@ -60,6 +62,9 @@ def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
         days = days_since_epoch(_year(parts[3]), _month(parts[2]), int(parts[1]))
     elif parts := _MONTH_NAMED.match(text):
         days = days_since_epoch(int(parts[3]), _month(parts[1]), int(parts[2]))
+    elif parts := _YEAR_AND_MONTH.fullmatch(text) or _MONTH_AND_YEAR.fullmatch(text):
+        month = parts["month"]
+        days = days_since_epoch(int(parts["year"]), int(month) if month.isdecimal() else _month(month), 1)
     else:
         return None
     return None if days is None else parse_time_of_day(days * 86_400.0, text[parts.end() :])

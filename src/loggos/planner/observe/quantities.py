@@ -44,6 +44,9 @@ _CUMULATIVE: Final = re.compile(r"\b(?:cumulative|running total|to date|[my]td)\
 _DURATION: Final = re.compile(r"\b\d+[ -]?([a-z]+)")
 _COUNT_WORDS: Final = frozenset(("count", "counts", "sum", "number", "anzahl"))
 _REQUESTS_PER: Final = re.compile(r"\breq(?:uests?|s)? ?(?:/|per )")
+_BRACKETED_STATISTICS: Final = ("sum", "avg", "average", "mean", "median", "max", "maximum", "peak")  # no units
+# These also stand for revolutions, tokens or cycles, and for an advertisement's price.
+_AMBIGUOUS_RATES: Final = frozenset(("rpm", "tpm", "cpm", "hz"))
 _POINTS_MIN: Final = 10  # fewer counts may rise throughout by chance
 
 
@@ -99,7 +102,19 @@ def quantity_of(series: Series, observation: Observation) -> Quantity:
     other = by_unit.other or _other_by_name(series, query)
     if found.form is Form.COUNT and not is_requests:
         found = Quantity(Form.OPEN, doubt="is a count, but its name does not say that it counts requests")
+    if found.form is Form.RATE and (word := _ambiguous_rate(subject, series.unit)):
+        found = Quantity(Form.OPEN, doubt=f"is in {word}, but its name does not say that it counts requests")
+        is_requests = False
     return replace(found, other=other, is_requests=is_requests)
+
+
+def _ambiguous_rate(name: str, unit: str) -> str:
+    """Return a word such as "rpm" if it is the only sign of requests, and the name is about something else, as "fan" is."""
+    words = units.words_of(f"{name} {unit}")
+    ambiguous = _AMBIGUOUS_RATES.intersection(words)
+    neutral = {*ambiguous, *GENERIC_NAMES, *_BRACKETED_STATISTICS}
+    subject = " ".join(word for word in words if word not in neutral and len(word) > 1)
+    return min(ambiguous) if ambiguous and subject and not units.names_load(subject) else ""
 
 
 def _of_unit(unit: str) -> Quantity:
@@ -109,6 +124,8 @@ def _of_unit(unit: str) -> Quantity:
         return Quantity(Form.COUNT)
     if unit.lower() == units.COUNTER:
         return Quantity(Form.COUNTER)
+    if unit.lower() in _BRACKETED_STATISTICS:
+        return Quantity(Form.OPEN, doubt="has no unit")
     if units.names_events(unit):
         return Quantity(Form.OPEN, doubt=f"is in {unit}, without a period" if unit.strip("1") else "has no unit")
     return Quantity(Form.OPEN, other=f"is in {unit}, which")
@@ -116,6 +133,8 @@ def _of_unit(unit: str) -> Quantity:
 
 def _with_form(series: Series, observation: Observation, by_unit: Quantity, query: Query | None) -> Quantity:
     title = title_of(series)
+    if series.unit.lower() in _BRACKETED_STATISTICS:
+        title += f" {series.unit}"
     by_name = _of_name(title) if query is None else _of_query(query)
     if by_unit.form is Form.RATE:
         is_contradicted = by_name.form is not Form.OPEN and (by_name.form, by_name.period_s) != (Form.RATE, by_unit.period_s)

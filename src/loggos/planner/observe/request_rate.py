@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import Final, cast
@@ -34,6 +35,10 @@ from loggos.planner.observe.units import COUNT, COUNTER, names_load, names_reque
 from loggos.planner.types import Series
 
 _LENGTH: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([a-zA-Z]*)", re.ASCII)
+_STATUS: Final = re.compile(  # a class of HTTP statuses as in "4xxRequests", or a status as in code="503" and code=~"5.."
+    r"(?<!\d)([1-5])xx|(?:status|code|http)[_ ]?(?:=~?\"|:)?([1-5])(?:\d\d(?!\d)|\.\.|\*)|\|([1-5])(?:\d\d|\.\.)", re.IGNORECASE
+)
+_NEGATED_LABEL: Final = re.compile(r'!(?:[=~]"[^"]*"|[\w.]+:[^,}]*)')  # of Prometheus, and of Datadog
 _STEP_TOLERANCE: Final = 0.15  # February is 10 % shorter than most months
 _LONGER_RUN_MIN: Final = 10  # a run of this many equal longer steps is a coarser period, not gaps
 _AVERAGED_S_MAX: Final = 3_600.0  # a mean over a longer period hides the daily peak
@@ -55,6 +60,8 @@ def request_rate(observation: Observation, name: str | None, others: bool = Fals
     if len(parts) < len(selected):
         what = f"{_label(parts[0])} is the total of the others: using only that series"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, source)
+    if name is None and not others:
+        _check_statuses(parts)
     rates = []
     for series in parts:
         quantity = quantity_of(series, observation)
@@ -93,12 +100,29 @@ def resample_by_option(series: Series, option: str, is_load: bool = False) -> tu
     return drop_missing(replace(found, unit="") if loses_unit else found), findings
 
 
+def _check_statuses(parts: Sequence[Series]) -> None:
+    """Raise InputError if every series counts only the requests with some HTTP status, and none counts the successful ones."""
+    for series in parts:
+        text = _NEGATED_LABEL.sub("", f"{series_label(title_of(series), series.labels)} {series.unit}")
+        classes = {"".join(groups) for groups in _STATUS.findall(text)}
+        if not classes or "2" in classes:
+            return
+    titles = set(map(title_of, parts))
+    option = shlex.quote(min(titles) if len(titles) == 1 else "*")
+    raise InputError(
+        f"{parts[0].source}: {listed(map(_label, parts))} leaves out the requests with the status 2xx. Is that the load? "
+        f"If it is, add --series {option}. Otherwise export all requests, or name their series with --series"
+    )
+
+
 def _label(series: Series) -> str:
     title = title_of(series)
     return series_label(series.name, series.labels) if title == series.name else title
 
 
 def _to_per_second(series: Series, quantity: Quantity, observation: Observation, finding_log: FindingLog) -> Series:
+    if example := observation.unclear_numbers.get(series.name):
+        raise _unclear_number_error(series, example)
     if quantity.form is Form.RATE:
         return _from_rate(series, quantity.period_s, finding_log)
     if observation.is_time_unit_assumed:
@@ -175,6 +199,14 @@ def _open_unit_error(series: Series, quantity: Quantity, step_s: float | None) -
     return InputError(
         f"{series.source}: {_label(series)} {quantity.doubt}. What is its highest value, {highest:,.10g}? "
         f"Add {', '.join(answers)}, or --csv unit={COUNTER} if it is a running total"
+    )
+
+
+def _unclear_number_error(series: Series, example: str) -> InputError:
+    mark, other = (".", ",") if "." in example else (",", ".")
+    return InputError(
+        f"{series.source}: is {example} in {_label(series)} {example.replace(mark, '')}, or about {example.partition(mark)[0]}? "
+        f"Add --csv decimal={other} if {mark!r} separates thousands, or --csv decimal={mark} if it is the decimal mark"
     )
 
 
