@@ -10,16 +10,20 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
+import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from loggos.base.reserved_names import key_component
-from loggos.base.s3_listing import is_s3, list_pages
+from loggos.base.s3_listing import hides_keys_below_objects, is_s3, list_pages
 
 FileInfo = dict[str, Any]
 ANY_DEPTH: Final = "**"
+_MAY_HIDE: Final = "may_hide_keys"  # in the FileInfo of an object
+_DIRECTORY_NAME: Final = re.compile(r"(?!part-)[^.]+")  # without a suffix, and not a part of a job's output
 _NOT_NAMES: Final = ("", ".", "..")  # These components of a key come from joining paths, and do not mean that it is hidden.
 
 
@@ -37,6 +41,7 @@ def glob_entries(
     visited_links: tuple[str, ...] = (),
     *,
     matches_keys: bool = True,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> Iterator[FileInfo]:
     """Yield the entries below `top` that match `pattern`, which has one glob per directory level.
 
@@ -45,13 +50,21 @@ def glob_entries(
     directory cannot be listed, a link forms a cycle, or a match is an object that s3fs cannot open.
 
     With `matches_keys`, a file with a reserved name, such as `a.csv.loggos-object`, is matched by the S3 key that it holds. In
-    S3, an object and a directory can have the same name. Both are yielded, and the object is the last.
+    S3, an object and a directory can have the same name. Both are yielded, and the object is the last. MinIO does not list
+    such a directory, so there `warn` is called if the search meets an object with a name like a directory's.
     """
-    search = _Search(fs, accept_name, follow_links, matches_keys)
-    if is_s3(fs) and top["type"] == "file" and _is_also_prefix(fs, top["name"]):
-        found = search.visit({"name": top["name"], "type": "directory", "size": 0}, pattern, visited_links)
-        yield from (info for info in found if info["name"] != top["name"])
+    search = _Search(fs, accept_name, follow_links, matches_keys, [])
+    if is_s3(fs) and top["type"] == "file":
+        below = _first_page_below(fs, top["name"])
+        if below.get("Contents"):
+            found = search.visit({"name": top["name"], "type": "directory", "size": 0}, pattern, visited_links)
+            yield from (info for info in found if info["name"] != top["name"])
+        elif below:
+            top = {**top, _MAY_HIDE: hides_keys_below_objects(below)}
     yield from search.visit(top, pattern, visited_links)
+    if suspects := search.suspects:
+        problem = f"s3://{suspects[0]} is an object, and MinIO lists no key below an object, so any such key is left out"
+        warn(f"{problem}: if there is a folder of that name, rename the object")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +73,7 @@ class _Search:
     accept_name: Callable[[str], bool]
     follow_links: bool
     matches_keys: bool
+    suspects: list[str]  # the objects that may hide a directory in which the pattern has matches
 
     def visit(self, top: FileInfo, pattern: Sequence[str], visited_links: tuple[str, ...]) -> Iterator[FileInfo]:
         if not pattern:
@@ -69,6 +83,8 @@ class _Search:
         if pattern[0] == ANY_DEPTH:  # it also matches no level at all
             yield from self.visit(top, pattern[1:], visited_links)
         if top["type"] != "directory":
+            if top.get(_MAY_HIDE) and _DIRECTORY_NAME.fullmatch(name_of(top)):
+                self.suspects.append(top["name"])
             return
         if top.get("islink"):
             if not self.follow_links:
@@ -97,13 +113,15 @@ class _Search:
         return [(key_component(name_of(info), info["type"] == "directory", directories), info) for info in entries]
 
 
-def _is_also_prefix(fs: Any, name: str) -> bool:
-    """Return whether a bucket has keys below the object `name`. A user who may only read objects can still name one."""
+def _first_page_below(fs: Any, name: str) -> dict[str, Any]:
+    """Return a listing with a key below the object `name`, if there is one. It is {} for a user who may only read objects."""
     bucket, _, key = name.partition("/")
-    try:
-        return any(page.get("Contents") for page in list_pages(fs, bucket, f"{key}/", MaxKeys=1))
-    except PermissionError:
-        return False
+    page: dict[str, Any] = {}
+    with suppress(PermissionError):
+        for page in list_pages(fs, bucket, f"{key}/", MaxKeys=1):
+            if page.get("Contents"):
+                break
+    return page
 
 
 def _children_in_bucket(fs: Any, directory: FileInfo) -> list[tuple[str, FileInfo]]:
@@ -120,9 +138,8 @@ def _children_in_bucket(fs: Any, directory: FileInfo) -> list[tuple[str, FileInf
             key = listed["Key"]
             is_marker = key == prefix and not listed["Size"]
             if not is_marker:
-                objects.append(
-                    (key[len(prefix) :], {**listed, "name": f"{bucket}/{key}", "type": "file", "size": listed["Size"]})
-                )
+                info = {**listed, "name": f"{bucket}/{key}", "type": "file", "size": listed["Size"]}
+                objects.append((key[len(prefix) :], info | {_MAY_HIDE: hides_keys_below_objects(page)}))
     return directories + objects
 
 

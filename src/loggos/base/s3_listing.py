@@ -15,6 +15,11 @@ def is_s3(fs: Any) -> bool:
     return "s3" in ((fs.protocol,) if isinstance(fs.protocol, str) else fs.protocol)
 
 
+def hides_keys_below_objects(page: dict[str, Any]) -> bool:
+    """Return whether a listing is from MinIO, which stores `a/b` beside an object `a`, but shows it in no listing."""
+    return bool(page["ResponseMetadata"]["HTTPHeaders"].get("server", "").startswith("MinIO"))
+
+
 def list_pages(fs: Any, bucket: str, prefix: str, **options: Any) -> Iterator[dict[str, Any]]:
     """Yield each response of ListObjectsV2 for the keys that begin with `prefix`. Raises OSError unless it reaches the end."""
     while True:

@@ -187,6 +187,8 @@ class Attempt:
         for input_range in self.task.plan.splits[0]:
             path = input_range.path.replace(f"/.snapshot/{self.task.spec.id}", "")
             self.file = "/" + path.removeprefix(copies).partition("/")[2] if path.startswith(copies) else path
+            if input_range.warning:
+                self.warn(input_range.warning)
             yield input_range
             splits.check_unchanged(input_range)
 

@@ -85,6 +85,7 @@ class InputRange(msgspec.Struct, frozen=True, array_like=True):
     `url` identifies the file system or the brokers, and `path` the file or the partition. For a file, `size` is its total size,
     `version` detects a change, `hosts` store the range's block, and `partition` holds its Hive partition columns.
     `csv_format` replaces the job's format for a part of another job's output that was found to have no header.
+    `warning` is a doubt from the planning of the job, which the task logs.
     """
 
     url: str
@@ -96,6 +97,7 @@ class InputRange(msgspec.Struct, frozen=True, array_like=True):
     hosts: tuple[str, ...] = ()
     partition: tuple[PartitionColumn, ...] = ()
     csv_format: str = ""
+    warning: str = ""
 
 
 Split = tuple[InputRange, ...]

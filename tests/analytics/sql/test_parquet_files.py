@@ -1,14 +1,19 @@
 """Parquet files with different columns and types are combined without loss, or stop the query."""
 
+import threading
 from contextlib import chdir
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import combinations
 
+import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from loggos.analytics.sql.files import ClusterFiles
+from loggos.analytics.sql.listing import Listing
+from loggos.analytics.sql.parquet_fingerprints import representatives
 from loggos.analytics.sql.session import SqlSession
 from loggos.analytics.sql.sources import Sources
 from loggos.client import SqlError
@@ -199,3 +204,82 @@ def test_a_decimal_that_duckdb_rounds_is_reported(query, warnings, tmp_path):
     pq.write_table(pa.table({"v": pa.array([10**45 + 1], pa.decimal256(50))}), tmp_path / "0.parquet")
     query("FROM '0.parquet'")
     assert "over 38 digits" in warnings[0]
+
+
+def test_duckdb_parses_one_footer_for_each_schema(tmp_path):
+    wide = {f"column_{number}": [number] for number in range(300)}  # Its footer is longer than the first read.
+    tables = {
+        "a": pa.table({"v": [1]}),
+        "a_longer": pa.table({"v": range(1000)}).replace_schema_metadata({"rows": "1000"}),
+        "renamed": pa.table({"w": [1]}),
+        "seconds": pa.table({"v": pa.array([1], pa.duration("s"))}),
+        "seconds_too": pa.table({"v": pa.array([2, 3], pa.duration("s"))}),
+        "millis": pa.table({"v": pa.array([1], pa.duration("ms"))}),
+        "wide": pa.table(wide | {"last": [{"t": datetime(2026, 1, 2, tzinfo=UTC)}]}),
+        "wide_too": pa.table(wide | {"last": [{"t": datetime(2027, 1, 2, tzinfo=UTC)}]}),
+        "wide_naive": pa.table(wide | {"last": [{"t": datetime(2026, 1, 2)}]}),
+    }
+    for name, table in tables.items():
+        pq.write_table(table, tmp_path / name)
+    damaged = {"short": b"PAR1", "no_thrift": b"PAR1\xff\xff\x02\0\0\0PAR1", "too_long": b"PAR1\xff\xff\xff\x7fPAR1"}
+    for name, content in damaged.items():
+        (tmp_path / name).write_bytes(content)
+    with chdir(tmp_path), duckdb.connect() as database:
+        listing = Listing(database, ClusterFiles(Sources("", None), is_writable=False), print, is_confined=False)
+        found = representatives(listing, [*tables, *damaged], threading.Event())
+    assert {path: other for path, other in found.items() if path != other} == {
+        "a_longer": "a",
+        "seconds_too": "seconds",
+        "wide_too": "wide",
+    }
+
+
+def test_a_file_in_an_excluded_folder_counts_if_its_own_column_matches(query, tmp_path):
+    for folder, columns in {"day=1": {"n": [1]}, "day=2": {"n": [2], "day": [1]}}.items():
+        (tmp_path / folder).mkdir()
+        pq.write_table(pa.table(columns), tmp_path / folder / "0.parquet")
+    assert query("SELECT sum(n) FROM '*/*.parquet' WHERE day = 1") == [(3,)]
+
+
+MACRO = "CREATE MACRO m(path) AS TABLE FROM read_parquet(path{}); FROM m('*.parquet')"
+
+
+@pytest.mark.parametrize(
+    ("text", "second", "reason"),
+    [
+        (MACRO.format(""), "2.5::DOUBLE AS v", "v is INTEGER in 0.parquet, but DOUBLE in 1.parquet"),
+        (MACRO.format(", union_by_name=true"), "'x' AS v", "but VARCHAR in 1.parquet"),
+        (MACRO.format(""), "2 AS v, 3 AS w", "1.parquet has the column w, which 0.parquet lacks"),
+        ("PREPARE p AS FROM read_parquet(?); EXECUTE p(['0.parquet', '1.parquet'])", "2.5 AS v", "but DECIMAL"),
+    ],
+)
+def test_a_path_that_is_a_parameter_stops_the_query_if_duckdb_would_lose_values(query, text, second, reason):
+    with pytest.raises(SqlError, match=f"^[^:]*{reason}.*single quotes"):
+        query(text, "1 AS v", second)
+
+
+@pytest.mark.parametrize(
+    ("options", "second", "rows"),
+    [("", "2::BIGINT AS v", [(1,), (2,)]), (", union_by_name=true", "2 AS w", [(1, None), (None, 2)])],
+)
+def test_a_macro_reads_files_that_duckdb_combines_without_loss(query, warnings, options, second, rows):
+    assert query(MACRO.format(options), "1 AS v", second) == rows
+    assert not warnings
+
+
+def test_a_macro_stops_if_a_folder_would_replace_other_values(query, tmp_path):
+    (tmp_path / "day=1").mkdir()
+    query("CREATE MACRO m(path) AS TABLE FROM read_parquet(path); COPY (SELECT 1 AS day) TO 'day=1/0.parquet'")
+    assert query("FROM m('*/*.parquet')") == [(1,)]
+    with pytest.raises(SqlError, match="differs from the folder"):
+        query("COPY (SELECT 2 AS day) TO 'day=1/1.parquet'; FROM m('*/*.parquet')")
+
+
+@pytest.mark.parametrize("format", ["parquet", "json", "csv"])
+@pytest.mark.parametrize("source", ["'*/*.{}'", "'p=1/a\\b[1].{}'"])
+def test_a_local_name_may_have_a_backslash_and_a_bracket(query, tmp_path, format, source):
+    (tmp_path / "p=1").mkdir()
+    query(f"COPY (SELECT 5 AS n) TO 'plain.{format}'")
+    name = f"p=1/a\\b[1].{format}"
+    (tmp_path / f"plain.{format}").rename(tmp_path / name)
+    assert query(f"SELECT n, p, filename FROM {source.format(format)}") == [(5, 1, name)]

@@ -208,6 +208,59 @@ def test_parts_that_leave_their_header_open_stop_a_query_and_a_job(disk):
     assert len(disk.query(f"FROM read_csv('{url}', header=true)")) == len(records_of_job(url, "csv?header=yes")) == 2
 
 
+def test_one_part_of_text_stops_if_a_job_would_have_quoted_its_header(disk):
+    url = output_of_job(disk, [["green tea", "China"], ["oil", "Spain"]])
+    with pytest.raises(SqlError, match=r"begins with \['green tea', 'China'\].*header=false"):
+        disk.query(f"FROM read_csv('{url}')")
+    with pytest.raises(JobError, match=r"begins with \['green tea', 'China'\].*header=no"):
+        records_of_job(url, "csv")
+    url = output_of_job(disk, [{"green tea": "oil", "China": "Spain"}])
+    assert disk.query(f"FROM read_csv('{url}')") == [{"green tea": "oil", "China": "Spain"}]
+
+
+SPARK_PART = "part-0000{}-0a1b2c3d-4e5f-4a6b-8c7d-9e0f1a2b3c4d{}c000.csv"
+
+
+@pytest.mark.parametrize("name", ["part-00000", SPARK_PART.format(0, "-")])
+def test_one_part_of_text_is_read_with_a_warning_that_quotes_its_header(disk, caplog, name):
+    url = disk.folder({name: "tea,green\r\noil,gold\r\n"})
+    warnings = []
+    assert (
+        disk.query(f"FROM read_csv('{url}')", warnings.append) == records_of_job(url, "csv") == [{"tea": "oil", "green": "gold"}]
+    )
+    for text_of_warnings, option in ((warnings[0], "header=false"), (caplog.text, "header=no")):
+        assert "['tea', 'green'] is taken as the header" in text_of_warnings and option in text_of_warnings
+
+
+@pytest.mark.parametrize(
+    ("contents", "rows"),
+    [
+        (["tea,1\noil,2\n", "salt,3\n"], 3),
+        (["tea,green\noil,gold\n", "salt,grey\n"], 3),
+        (["name,colour\noil,gold\n", "name,colour\nsalt,grey\n"], 2),
+        (["name,colour\n", "name,colour\n"], 0),
+    ],
+)
+def test_sparks_parts_are_judged_together_across_partition_folders(disk, contents, rows):
+    url = disk.folder({f"day={n}/{SPARK_PART.format(n, '.')}": content for n, content in enumerate(contents)})
+    assert len(disk.query(f"FROM read_csv('{url}')")) == len(records_of_job(url, "csv")) == rows
+
+
+def test_an_object_that_may_hide_a_folder_in_minio_gets_a_warning(s3, caplog):
+    url = s3.folder({"day=1/a.csv": "n\n1\n", "day=1/part-00000": "", "_SUCCESS": ""})
+    warnings = []
+    s3.query(f"FROM read_csv('{url}')", warnings.append)
+    assert not warnings
+    url = s3.folder({"day=1/a.csv": "n\n1\n", "day=2": "n\n3\n", "day=2/a.csv": "n\n2\n"})
+    expected = f"{url}/day=2 is an object, and MinIO lists no key below an object"
+    for pattern in (f"{url}/*/*.csv", f"{url}/day=2"):
+        warnings.clear()
+        caplog.clear()
+        s3.query(f"FROM read_csv('{pattern}')", warnings.append)
+        records_of_job(pattern, "csv")
+        assert expected in warnings[0] and expected in caplog.text
+
+
 @pytest.mark.parametrize(
     ("format", "options"),
     [

@@ -6,16 +6,20 @@ listing.py finds the files. text_files/ reads CSV and JSON, and parquet_files.py
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from glob import has_magic
 from typing import Any, Final
 
 import duckdb
 
 from loggos.analytics.sql.files import ClusterFiles
+from loggos.analytics.sql.late_paths import LatePaths
 from loggos.analytics.sql.listing import Files, Listing
 from loggos.analytics.sql.origins import Context
 from loggos.analytics.sql.parquet_files import ParquetFiles
+from loggos.analytics.sql.parquet_fingerprints import representatives
 from loggos.analytics.sql.references import Call, Reference, find_references, format_of, number_parameters
 from loggos.analytics.sql.statements import TableName, literal, on_one_line, quote_name, words_of
 from loggos.analytics.sql.text_files.copy_from import check_headers, without_guessed_dates
@@ -45,8 +49,10 @@ class FileViews:
         self._warn = warn
         self._listing = Listing(database, files, warn, is_confined=is_confined)
         self._text_files = TextFiles(database, files, self._listing, warn, is_confined=is_confined)
+        self.late_paths = LatePaths(database, warn)
         self._calls: dict[TableName, Call] = {}
-        self._parquet: list[tuple[Call, ParquetFiles]] = []  # of the running statement
+        self._parquet: list[tuple[Call, ParquetFiles]] = []  # of the running statement, like the next
+        self._cancelled = threading.Event()
 
     def has_view(self, table: TableName) -> bool:
         """Return whether `rewrite` has returned this view."""
@@ -62,8 +68,11 @@ class FileViews:
         self._listing.end_statement()
         self._text_files.end_statement()
 
-    def rewrite(self, statement: str, parameters: Parameters) -> tuple[str, list[TableName], Parameters]:
+    def rewrite(
+        self, statement: str, parameters: Parameters, cancelled: threading.Event
+    ) -> tuple[str, list[TableName], Parameters]:
         """Return the statement with views in place of files, those views, and its parameters, of which some may be unused."""
+        self._cancelled = cancelled
         self._listing.begin_statement(statement)
         check_headers(self._database, statement)
         statement = without_guessed_dates(self._database, statement, self._warn)
@@ -92,14 +101,15 @@ class FileViews:
             statement = number_parameters(statement)
             parameters = {str(number): value for number, value in enumerate(parameters, 1)}
             references = list(find_references(statement))
-        views = []
+        views: list[TableName] = []
         for reference in reversed(references):
             call = self._evaluate(reference, parameters if isinstance(parameters, Mapping) else {})
             if call is None:
-                continue
-            replacement, its_views = self._replacement(call, reference, statement, is_saved=is_saved)
-            if replacement:
+                replacement = self._late_call(reference)
+            else:
+                replacement, its_views = self._replacement(call, reference, statement, is_saved=is_saved)
                 views += its_views
+            if replacement:
                 replacement = f" {replacement} " + "\n" * statement.count("\n", reference.start, reference.end)
                 statement = statement[: reference.start] + replacement + statement[reference.end :]
         return statement, views, parameters
@@ -125,6 +135,16 @@ class FileViews:
             self._warn(f"WITH ORDINALITY needs DuckDB's own reader, {_GUESSES}: use row_number() OVER ()")
             return "", []
         return self._view(call, reference.alias) if format else self._quoted_query(call, is_saved=is_saved)
+
+    def _late_call(self, reference: Reference) -> str:
+        """Return the SQL that takes the place of a reference whose arguments are not constants, or "" if it stays."""
+        format = format_of(reference.function)
+        if format == "parquet" and (checked := self.late_paths.checked_call(reference)):
+            return checked
+        if format:
+            risk = _RISKS[format]
+            self._warn(f"the arguments of {reference.function} are not constants, {risk}: write them in 'single quotes'")
+        return ""
 
     def _view(self, call: Call, alias: str) -> tuple[str, list[TableName]]:
         same = (view for view, known in self._calls.items() if known == call and view.name == alias)
@@ -152,9 +172,6 @@ class FileViews:
             given = {name: value for name, value in parameters.items() if name.lower() in used}
             patterns, *values = self._database.execute(parsed, given or None).fetchall()[0]
         except (duckdb.BinderException, duckdb.ParserException, duckdb.InvalidInputException):
-            if format := format_of(reference.function):
-                risk = _RISKS[format]
-                self._warn(f"the arguments of {reference.function} are not constants, {risk}: write them in 'single quotes'")
             return None
         options = {_SYNONYMS.get(name, name): value for name, value in zip(reference.options, values, strict=True)}
         return Call(reference.function, patterns, options)
@@ -176,7 +193,8 @@ class FileViews:
         for known, files in self._parquet:
             if known == call:
                 return files
-        files = ParquetFiles(self._database, self._find(call), call.options, self._warn)
+        alike = partial(representatives, self._listing, cancelled=self._cancelled)
+        files = ParquetFiles(self._database, self._find(call), call.options, self._warn, alike)
         self._parquet.append((call, files))
         return files
 

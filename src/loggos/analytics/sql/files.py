@@ -14,7 +14,7 @@ from loggos.analytics.sql.sources import Sources
 from loggos.client.files.filesystem import LoggosFileSystem
 
 FILE: Final = "loggos_file"  # the column with each row's path
-COPY_PREFIX: Final = "loggos://(copy)/"  # before the name of a file that is read from a temporary copy
+COPY_PREFIX: Final = "loggos://(copy)/"  # before the name of a file that is read from a temporary copy, or under an alias
 
 
 class ClusterFiles(AbstractFileSystem):  # type: ignore[misc]

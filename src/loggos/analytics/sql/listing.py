@@ -9,14 +9,14 @@ import glob
 import os
 import posixpath
 import re
+import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import IO, Any, Final
 
 import duckdb
-import fsspec
 
-from loggos.analytics.sql.files import ClusterFiles
+from loggos.analytics.sql.files import COPY_PREFIX, ClusterFiles
 from loggos.analytics.sql.s3_files import S3_SCHEMES, S3Choice
 from loggos.base.fs_glob import ANY_DEPTH, FileInfo, glob_entries
 from loggos.client.errors import SqlError
@@ -27,6 +27,7 @@ Files = Sequence[tuple[str, int | None]]  # paths and sizes. A file is repeated 
 
 COMPRESSIONS: Final = r"(?:\.(?:gz|zst|bz2|xz|zip|lz4))?"
 SUFFIXES: Final = {"csv": "csv|tsv", "json": "json|jsonl|ndjson", "parquet": "parquet"}  # by format
+_KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # as fsspec calls them
 
 
 class Listing:
@@ -68,6 +69,7 @@ class Listing:
                 self._found[pattern, format] = self._find(pattern, format)
             except OSError as error:
                 raise SqlError(f"cannot list {pattern}: {_reason(error)}") from None
+            self._files.copies.update({for_duckdb(path): path for path in self._found[pattern, format] if needs_alias(path)})
         return self._found[pattern, format]
 
     def found_by_duckdb(self, pattern: str) -> list[str]:
@@ -77,6 +79,12 @@ class Listing:
     def can_open(self, path: str) -> bool:
         """Return whether `open` can read a path. Otherwise only an extension of DuckDB can."""
         return "://" not in path or path.startswith(("loggos://", "file://")) or self._is_in_s3(path)
+
+    def is_listed_file(self, path: str) -> bool:
+        """Return whether a path that `find` has returned is a file that `open` can read, and no pipe. Any thread may ask."""
+        if "://" not in path:
+            return os.path.isfile(path)
+        return path in self._files.listed or (self._s3 is not None and path in self._s3.files.listed)
 
     def open(self, path: str) -> IO[bytes]:
         """Open a file that `find` has returned."""
@@ -107,10 +115,13 @@ class Listing:
             found = self._search(self._s3.files.explaining(pattern), path, f"{scheme}://", format)
             self._s3.files.listed.update(found)
         else:
-            by_duckdb = self.found_by_duckdb(pattern)
             path = os.path.expanduser(pattern.removeprefix("file://"))
-            if not self.can_open(pattern) or by_duckdb == [path] or self._setting("file_search_path"):
-                return dict.fromkeys(by_duckdb)
+            if not self.can_open(pattern) or self._setting("file_search_path"):
+                return dict.fromkeys(self.found_by_duckdb(pattern))
+            self._check_allowed(pattern)
+            # DuckDB refuses this if its local file system is disabled. A path without a pattern saves it a second listing.
+            if self.found_by_duckdb(_fixed_part(_LocalDisk, path)) == [path]:
+                return {path: None}
             found = self._search_locally(path, format)
         return {url: info["size"] if info["type"] == "file" else None for url, info in sorted(found.items())}
 
@@ -123,7 +134,7 @@ class Listing:
 
     def _search_locally(self, path: str, format: str) -> dict[str, FileInfo]:
         """Return local files by names that begin as `path` does, since the column `filename` shows them."""
-        fs = fsspec.filesystem("file")
+        fs = _LocalDisk
         given = _fixed_part(fs, path)
         given_prefix = posixpath.join(given, "")
         real = os.path.realpath(given)
@@ -136,7 +147,7 @@ class Listing:
         with opened as fs:
             fixed = _fixed_part(fs, path)
             levels = list(filter(None, path.removeprefix(fixed).split("/")))
-            found = {scheme + info["name"]: info for info in _files_below(fs, fixed, levels, hidden)}
+            found = {scheme + info["name"]: info for info in _files_below(fs, fixed, levels, hidden, self._warn)}
         for name in hidden:
             if _has_suffix(name, format) and not name.startswith("._"):  # macOS keeps a file's attributes in those.
                 self._warn(f"{name} below {scheme}{fixed} is left out, because it begins with {name[0]}: name it to read it")
@@ -152,9 +163,50 @@ class Listing:
         return {url: found[url] for url in found.keys() - set(others)}
 
 
+class _LocalDisk:
+    """What `glob_entries` needs of a file system. fsspec's own takes several times as long for each entry."""
+
+    protocol = "file"
+    exists = staticmethod(os.path.exists)
+
+    @staticmethod
+    def info(path: str) -> FileInfo:
+        status = os.stat(path)
+        kind = _KINDS.get(stat.S_IFMT(status.st_mode), "other")
+        return {"name": path.rstrip("/") or "/", "type": kind, "size": status.st_size, "islink": os.path.islink(path)}
+
+    @staticmethod
+    def ls(path: str, detail: bool) -> list[FileInfo]:
+        listed = []
+        with os.scandir(path) as entries:
+            for entry in entries:
+                with suppress(FileNotFoundError):  # It was deleted meanwhile.
+                    status = entry.stat(follow_symlinks=False)
+                    kind = _KINDS.get(stat.S_IFMT(status.st_mode), "other")
+                    listed.append({"name": entry.path, "type": kind, "size": status.st_size, "islink": entry.is_symlink()})
+        return listed
+
+
 def for_duckdb(path: str) -> str:
     """Return a path that `find` has returned in the form in which DuckDB does not take it for a pattern."""
-    return path if "://" in path else glob.escape(path)
+    if "://" in path or not glob.has_magic(path):
+        return path
+    return COPY_PREFIX + path if needs_alias(path) else glob.escape(path)
+
+
+def as_named_by_duckdb(path: str) -> str:
+    """Return the value that a file has in DuckDB's column of file names."""
+    return COPY_PREFIX + path if needs_alias(path) else path
+
+
+def from_duckdb(name: str) -> str:
+    """Return the path of a file that DuckDB has named."""
+    return name.removeprefix(COPY_PREFIX)
+
+
+def needs_alias(path: str) -> bool:
+    """Return whether DuckDB can open a local file only through ClusterFiles. In a pattern, it takes a backslash for a slash."""
+    return "\\" in path and "://" not in path and glob.has_magic(path)
 
 
 def _reason(error: OSError) -> str:
@@ -167,7 +219,7 @@ def _fixed_part(fs: Any, path: str) -> str:
     return path
 
 
-def _files_below(fs: Any, fixed: str, levels: list[str], hidden: list[str]) -> Iterator[FileInfo]:
+def _files_below(fs: Any, fixed: str, levels: list[str], hidden: list[str], warn: Callable[[str], None]) -> Iterator[FileInfo]:
     """Yield the files that match `levels` below the path `fixed`, and those in matching folders. Add other names to `hidden`."""
 
     def accept(name: str) -> bool:
@@ -180,7 +232,8 @@ def _files_below(fs: Any, fixed: str, levels: list[str], hidden: list[str]) -> I
         top = fs.info(fixed)
     except (FileNotFoundError, NotADirectoryError):
         return
-    yield from (info for info in glob_entries(fs, top, [*levels, ANY_DEPTH], accept) if info["type"] != "directory")
+    found = glob_entries(fs, top, [*levels, ANY_DEPTH], accept, warn=warn)
+    yield from (info for info in found if info["type"] != "directory")
 
 
 def _has_suffix(path: str, format: str) -> bool:

@@ -1,22 +1,22 @@
 """Reads a set of Parquet files as one table, whose columns are matched by name and have the types of parquet_types.py.
 
-The footers of all files are read first. Files with equal schemas form a group, which DuckDB reads in one scan.
+The footers of all files are compared first. Files with equal schemas form a group, which DuckDB reads in one scan.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import duckdb
 
 from loggos.analytics.sql.column_names import check_spellings, fold_case
-from loggos.analytics.sql.files import FILE
-from loggos.analytics.sql.listing import Files, for_duckdb
+from loggos.analytics.sql.files import COPY_PREFIX, FILE
+from loggos.analytics.sql.listing import Files, for_duckdb, from_duckdb, needs_alias
 from loggos.analytics.sql.parquet_footers import dotted_names, duration_units
 from loggos.analytics.sql.parquet_types import Combiner, Source, Type, by_name
-from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, partitions_of
+from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, one_of_each_folder, partitions_of
 from loggos.analytics.sql.statements import call_sql, literal, quote_name, select_sql
 from loggos.lib.tabular.datasets import partition_folders
 
@@ -30,6 +30,7 @@ _SCHEMAS: Final = """
     FROM parquet_schema(?) GROUP BY file_name
 """
 _HANDLED_OPTIONS: Final = ("filename", "union_by_name", *HIVE_OPTIONS)
+_INTEGERS: Final = {f"{sign}{size}" for sign in ("", "U") for size in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT")}
 _PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")  # DuckDB's parser differs from ours on others
 
 
@@ -47,10 +48,21 @@ class _Group(NamedTuple):
 
 
 class ParquetFiles:
-    """The files of one call of `read_parquet`, which has these `options`. Their schemas are read here."""
+    """The files of one call of `read_parquet`, which has these `options`. Their schemas are read here.
 
-    def __init__(self, database: Any, files: Files, options: Mapping[str, Any], warn: Callable[[str], None]) -> None:
+    `representatives` maps each of some paths to one with the same schema, which is read in its place.
+    """
+
+    def __init__(
+        self,
+        database: Any,
+        files: Files,
+        options: Mapping[str, Any],
+        warn: Callable[[str], None],
+        representatives: Callable[[Sequence[str]], Mapping[str, str]] | None = None,
+    ) -> None:
         self._database = database
+        self._representatives = representatives
         self._options = options
         self._reading = {name: value for name, value in options.items() if name not in _HANDLED_OPTIONS}
         self._has_warned = False
@@ -64,13 +76,38 @@ class ParquetFiles:
 
     def direct_call(self) -> str | None:
         """Return a call of DuckDB's reader, if that alone reads the files rightly. Unlike a view, it has virtual columns."""
-        if len(self._groups) > 1 or not self._has_plain_partitions():
+        if len(self._groups) > 1 or not self._has_plain_partitions() or any(map(needs_alias, self._paths)):
             return None
         options = {name: value for name, value in self._options.items() if name not in HIVE_OPTIONS}
         options["hive_partitioning"] = bool(self._partitions)
         if self._partitions:
             options["hive_types"] = {partition.name: partition.type for partition in self._partitions}
         return call_sql("read_parquet", list(map(for_duckdb, self._paths)), options)
+
+    def loss_in_duckdb(self) -> str:
+        """Return a difference between the files for which DuckDB's own reader may change or drop values, or "" if none is."""
+        folders = {fold_case(partition.name) for partition in self._partitions}
+        first_names = set(map(fold_case, self._groups[0].types))
+        seen: dict[str, tuple[str, str]] = {}  # the first path and type of each column
+        for group in self._groups:
+            path = group.paths[0]
+            for name, kind in group.types.items():
+                folded = fold_case(name)
+                if folded in folders and self._contradicts_folder(group, name):
+                    return f"the column {name} of {path} or a file like it differs from the folder of that name"
+                if folded not in first_names and not self._options.get("union_by_name"):
+                    return f"{path} has the column {name}, which {self._paths[0]} lacks"
+                described = self._units.get(path, {}).get(name) or str(kind)
+                other_path, other = seen.setdefault(folded, (path, described))
+                are_integers = {described, other} <= _INTEGERS  # DuckDB's cast fails instead of changing one.
+                if described != other and not are_integers:
+                    return f"{name} is {other} in {other_path}, but {described} in {path}"
+        return ""
+
+    def _contradicts_folder(self, group: _Group, name: str) -> bool:
+        partition = next(each for each in self._partitions if fold_case(each.name) == fold_case(name))
+        condition = f"{quote_name(name)}::VARCHAR IS DISTINCT FROM {partition.text()}"
+        return bool(self._database.execute(f"SELECT 1 FROM {self._scan(group.paths)} WHERE {condition} LIMIT 1").fetchall())
 
     def query(self, words: Collection[str]) -> str:
         """Return a query for the rows. It has a virtual column, such as `filename`, if the statement's `words` name it."""
@@ -106,8 +143,10 @@ class ParquetFiles:
 
     def _read_schemas(self) -> dict[str, str]:
         """Return a text for each path that is equal for files with equal schemas. Raises SqlError if their names are unclear."""
-        rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, dict.fromkeys(self._paths)))]).fetchall()
-        footers = [_Footer(*row) for row in sorted(rows)]
+        paths = list(dict.fromkeys(self._paths))
+        alike = self._representatives(paths) if self._representatives and len(paths) > 1 else {path: path for path in paths}
+        rows = self._database.execute(_SCHEMAS, [list(map(for_duckdb, dict.fromkeys(alike.values())))]).fetchall()
+        footers = [_Footer(from_duckdb(path), *rest) for path, *rest in sorted(rows)]
         if wide := next((footer for footer in footers if footer.wide_decimal), None):
             problem = f"{wide.wide_decimal} in {wide.path} is a decimal of over 38 digits, which DuckDB rounds to a DOUBLE"
             self._warn(f"{problem}: a job reads it whole")
@@ -116,7 +155,8 @@ class ParquetFiles:
         with_integers = [footer.path for footer in footers if footer.may_have_durations]
         if len(with_integers) > 1:
             self._units = duration_units(self._database, with_integers)
-        return {footer.path: f"{footer.schema} {self._units.get(footer.path, {})}" for footer in footers}
+        schemas = {footer.path: f"{footer.schema} {self._units.get(footer.path, {})}" for footer in footers}
+        return {path: schemas.get(other, other) for path, other in alike.items()}
 
     def _describe(self, paths: list[str]) -> _Group:
         relation = self._database.sql(f"SELECT * EXCLUDE ({FILE}) FROM {self._scan(paths[:1])}")
@@ -131,7 +171,7 @@ class ParquetFiles:
         if not self._partitions:
             return True
         names = [partition.name for partition in self._partitions]
-        for path in self._paths:
+        for path in one_of_each_folder(self._paths):
             folders = partition_folders(path)
             are_plain = all(_PLAIN_FOLDER.fullmatch(f"{name}={value}") for name, value in folders)
             if not are_plain or sorted(name for name, _ in folders) != names:
@@ -169,15 +209,16 @@ class ParquetFiles:
         return dict(sorted(columns.items(), key=lambda column: fold_case(column[0]) not in stored))
 
     def _virtual_columns(self, words: Collection[str], taken: Collection[str]) -> dict[str, str]:
-        known = {"filename": FILE, "file_row_number": "file_row_number"}
+        path = f"replace({FILE}, '{COPY_PREFIX}', '')" if any(map(needs_alias, self._paths)) else FILE
+        known = {"filename": path, "file_row_number": "file_row_number"}
         if "file_index" in words:
-            known["file_index"] = f"(list_position({literal(self._paths)}, {FILE}) - 1)::UBIGINT"
+            known["file_index"] = f"(list_position({literal(self._paths)}, {path}) - 1)::UBIGINT"
         columns = {name: sql for name, sql in known.items() if name in words and name not in taken}
         if "filename" not in self._options:
             return columns
         columns.pop("filename", None)
         if filename := self._options["filename"]:
-            columns[filename if isinstance(filename, str) else "filename"] = FILE
+            columns[filename if isinstance(filename, str) else "filename"] = path
         return columns
 
     def _warn_of_missing(self, name: str, group: _Group) -> None:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Any, Final
 
 import pyarrow as pa
 
-from loggos.analytics.sql.listing import for_duckdb
+from loggos.analytics.sql.listing import for_duckdb, from_duckdb
 
 _ARROW_SCHEMAS: Final = "SELECT value, list(file_name) FROM parquet_kv_metadata(?) WHERE key = 'ARROW:schema' GROUP BY value"
 _DURATION: Final = re.compile(r"duration\[\w+\]")
@@ -37,9 +36,15 @@ def duration_units(database: Any, paths: Sequence[str]) -> dict[str, dict[str, s
     """
     found: dict[str, dict[str, str]] = {}
     for encoded, files in database.execute(_ARROW_SCHEMAS, [list(map(for_duckdb, paths))]).fetchall():
-        with suppress(ValueError, OSError, pa.ArrowException):  # Without a valid Arrow schema, the integers have no unit.
-            schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(encoded)))
-            units = {field.name: ", ".join(_DURATION.findall(str(field.type))) for field in schema}
-            for file in files:
-                found[file] = {name: unit for name, unit in units.items() if unit}
+        found.update(dict.fromkeys(map(from_duckdb, files), units_in(encoded)))
     return found
+
+
+def units_in(arrow_schema: bytes) -> dict[str, str]:
+    """Return the Arrow types of the durations, by column, given the value of a footer's key "ARROW:schema"."""
+    try:
+        schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(arrow_schema)))
+    except (ValueError, OSError, pa.ArrowException):  # Without a valid Arrow schema, the integers have no unit.
+        return {}
+    units = {field.name: ", ".join(_DURATION.findall(str(field.type))) for field in schema}
+    return {name: unit for name, unit in units.items() if unit}

@@ -61,7 +61,7 @@ def partitions_of(paths: Sequence[str], options: Mapping[str, Any]) -> list[Part
     if not options.get("hive_partitioning", True):
         return []
     found: dict[str, Partition] = {}
-    for path in paths:
+    for path in one_of_each_folder(paths):
         for encoded_name, encoded_value in partition_folders(path):
             name = unquote(encoded_name)
             partition = found.setdefault(name.lower(), Partition(name))
@@ -74,6 +74,11 @@ def partitions_of(paths: Sequence[str], options: Mapping[str, Any]) -> list[Part
         inferred = _type_of(partition.encoded_values) if options.get("hive_types_autocast", True) else "VARCHAR"
         partition.type = stated.get(name, inferred)
     return sorted(found.values(), key=lambda partition: partition.name)
+
+
+def one_of_each_folder(paths: Sequence[str]) -> Collection[str]:
+    """Return one path for each folder, since its files have the same partition values."""
+    return {path.rpartition("/")[0]: path for path in paths}.values()
 
 
 def _type_of(encoded_values: Collection[str]) -> str:

@@ -193,6 +193,7 @@ class SqlSession:
         self._cancelled = threading.Event()
         rewritten, tables = rewrite(statement, self._view_of)
         self._scans = Scans()
+        self._file_views.late_paths.failure = None
         self._misfits.restart()
         resources = ExitStack()
         result = None
@@ -233,6 +234,8 @@ class SqlSession:
             return self._interruption()
         if self._scans.failure:
             return self._scans.failure
+        if self._file_views.late_paths.failure:
+            return self._file_views.late_paths.failure
         if self._misfits.stop:
             return self._misfits.stop.error()
         if self._is_confined and str(error).startswith("Out of Memory Error"):
@@ -266,7 +269,7 @@ class SqlSession:
         self._forget_sources()
         resources.callback(self._file_views.end_statement)
         original = statement
-        statement, file_views, parameters = self._file_views.rewrite(statement, parameters)
+        statement, file_views, parameters = self._file_views.rewrite(statement, parameters, self._cancelled)
         if statement != original:
             parsed = self._database.extract_statements(statement)
             tables = [*tables, *file_views]

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import posixpath
 import socket
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from glob import has_magic
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, starmap
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -24,8 +24,10 @@ from loggos.jobs.inputs import formats, text, topics
 from loggos.jobs.limits import FILE_COST_BYTES, HEAD_BYTES, MAPS_MAX, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError, JobSpec, PartitionColumn, Split
 from loggos.lib.tabular.datasets import are_integers, is_data, partition_values
-from loggos.lib.tabular.headers import part_layouts
+from loggos.lib.tabular.headers import PartLayout, header_warning, part_layouts
 from loggos.lib.tabular.streams import compression_of
+
+_WARNINGS_MAX = 10  # that a job's log shows about its input
 
 
 class _File(NamedTuple):
@@ -84,7 +86,7 @@ def unpin(spec: JobSpec) -> None:
                     fs.delete_snapshot(directory, spec.id)
 
 
-def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
+def _files(spec: JobSpec, url: str, format: str, warn: Callable[[str], None]) -> Iterator[_File]:
     fs, path = resolve_url(url)
     try:
         path = _pin_snapshot(fs, path, spec.id) if spec.settings.snapshot else path
@@ -94,7 +96,7 @@ def _files(spec: JobSpec, url: str, format: str) -> Iterator[_File]:
     else:
         pattern = [*filter(None, path.removeprefix(fixed).split("/")), ANY_DEPTH]
         accept = partial(is_data, pattern=pattern, has_partitions=formats.has_columns(format))
-        found = {info["name"]: info for info in glob_entries(fs, top, pattern, accept)}
+        found = {info["name"]: info for info in glob_entries(fs, top, pattern, accept, warn=warn)}
     if not found:
         raise JobError(f"there is nothing at {url}: correct the input's path or pattern")
     for name, info in sorted(found.items()):
@@ -173,8 +175,8 @@ def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn
     return partition_columns(["/".join(path[len(root) :]) for path in paths])
 
 
-def _headerless_parts(files: list[_File], format: str, encoding: str) -> dict[str, str]:
-    """Return the format for each part of another job's output that has no header, unless the job's format states its own."""
+def _part_layouts(files: list[_File], format: str, encoding: str) -> dict[str, PartLayout]:
+    """Return the layout of each part of another job's output, unless the job's format states its own."""
     if format != "csv":
         return {}
     by_path = {file.info["name"]: file for file in files}
@@ -184,9 +186,12 @@ def _headerless_parts(files: list[_File], format: str, encoding: str) -> dict[st
         return text.exact_lines(InputRange(by_path[path].url, path, 0, size, size), encoding)
 
     try:
-        layouts = part_layouts(list(by_path), lines_of)
+        return part_layouts(list(by_path), lines_of)
     except InputError as error:
         raise JobError(str(error)) from None
+
+
+def _headerless_formats(layouts: dict[str, PartLayout]) -> dict[str, str]:
     return {
         path: f"csv?header=no&delimiter={layout.delimiter}" if layout.delimiter else "csv?header=no"
         for path, layout in layouts.items()
@@ -211,6 +216,17 @@ def _by_lines(files: list[_File], count: int) -> tuple[Split, ...]:
     return tuple(tuple(ranges[at : at + per_task]) for at in range(0, len(ranges), per_task))
 
 
+def _with_warnings(splits: Sequence[Split], warnings: list[str]) -> tuple[Split, ...]:
+    """Return the splits with the first warnings in their first range, so that one task logs them."""
+    if not splits or not warnings:
+        return tuple(splits)
+    text = "\n".join(warnings[:_WARNINGS_MAX])
+    if len(warnings) > _WARNINGS_MAX:
+        text += f"\nand {len(warnings) - _WARNINGS_MAX:,} more warnings about the input"
+    (first, *rest), *others = splits
+    return ((replace(first, warning=text), *rest), *others)
+
+
 def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_split: int = 0) -> tuple[Split, ...]:
     """Return the splits of a job's input, one per map task. `work` is the job's working directory.
 
@@ -221,21 +237,24 @@ def compute_splits(spec: JobSpec, format: str, work: FsDirectory, lines_per_spli
     if format not in formats.LINES and any(map(topics.is_topic, spec.inputs)):
         raise JobError(f"a topic's records cannot be read as {format}: give text, bytes or jsonl")
     urls = [url for url in spec.inputs if not topics.is_topic(url)]
-    found = [(number, file) for number, url in enumerate(urls) for file in _files(spec, url, format)]
+    warnings: list[str] = []
+    found = [(number, file) for number, url in enumerate(urls) for file in _files(spec, url, format, warnings.append)]
     files = [_copy_if_in_memory(file, work, number) for number, file in found]
     if lines_per_split:
         if len(urls) < len(spec.inputs):
             raise JobError("NLineInputFormat reads files, not topics: leave it out")
-        return _by_lines(files, lines_per_split)
+        return _with_warnings(_by_lines(files, lines_per_split), warnings)
     partitions = _partitions(spec, [file for _, file in found]) if formats.has_columns(format) else [()] * len(files)
-    csv_formats = _headerless_parts(files, format, settings.encoding)
+    layouts = _part_layouts(files, format, settings.encoding)
+    warnings += filter(None, starmap(header_warning, layouts.items()))
+    csv_formats = _headerless_formats(layouts)
     range_bytes = max(settings.split_bytes, sum([file.info["size"] for file in files]) // MAPS_MAX)
     ranges = (
         replace(each, partition=partition, csv_format=csv_formats.get(each.path, ""))
         for file, partition in zip(files, partitions, strict=True)
         for each in _ranges(file, format, settings.encoding, range_bytes)
     )
-    splits = group_into_splits(ranges, range_bytes)
+    splits = _with_warnings(group_into_splits(ranges, range_bytes), warnings)
     return (*splits, *[(each,) for url in filter(topics.is_topic, spec.inputs) for each in topics.ranges(url, range_bytes)])
 
 

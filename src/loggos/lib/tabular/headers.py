@@ -1,7 +1,8 @@
 """Decides whether the first row of a CSV file is a header.
 
 A job writes tuples without a header, so the first row of each of its parts is data. One part seldom shows that, but the parts of
-a folder do together: with a header they begin alike, and a job never writes a header without a row below it.
+a folder do together: with a header they begin alike, and a job never writes a header without a row below it. Spark also writes no
+header by default, so its parts are judged too.
 """
 
 from __future__ import annotations
@@ -17,16 +18,22 @@ from loggos.lib.tabular import delimited
 from loggos.lib.tabular.delimited import SAMPLE_ROWS, Row, is_number_or_date
 
 _PART: Final = re.compile(r"part-(?:(?:\d+-)?[mrw]-)?\d{5}(?:\.gz)?")  # as Loggos and Hadoop name them
+_SPARK_PART: Final = re.compile(r"part-\d{5,}-(?:tid-\d+-)?[0-9a-f-]{36}(?:-\d+-\d+)?[-.]c\d{3}\.csv(?:\.\w+)?")
+_PARTITION_FOLDERS: Final = re.compile(r"(?:(?:^|/)[^/=]+=[^/]*)+$")
 _PARTS_SAMPLED: Final = 16  # of a folder; each costs a request before the first row is read
 _SAMPLE_CELL_CHARS_MAX: Final = 64 << 20  # as long as a line may be
 _OTHER_VALUE: Final = re.compile(r"true|false|yes|no|t|f|nan|-?inf|(?:[\d/-]+[T ])?\d\d?:\d\d[-+:.\dZ]*", re.IGNORECASE)
 
 
 class PartLayout(NamedTuple):
-    """How the parts in one folder begin. An empty `delimiter` is left to be detected in each."""
+    """How the parts in one folder begin. An empty `delimiter` is left to be detected in each.
+
+    `doubtful_header` is the first row of a part that is taken as the header although nothing shows that it is one.
+    """
 
     has_header: bool
     delimiter: str = ""
+    doubtful_header: tuple[str, ...] = ()
 
 
 class _Start(NamedTuple):
@@ -38,6 +45,15 @@ class _Start(NamedTuple):
 
     def names(self) -> list[str]:
         return self.rows[0].cells
+
+    def is_from_spark(self) -> bool:
+        return _SPARK_PART.fullmatch(posixpath.basename(self.path)) is not None
+
+    def is_unlike_a_jobs_header(self) -> bool:
+        """Return whether the first line ends as a job's, but lacks the quotation marks that a job would give to such names."""
+        is_unquoted = not self.line.lstrip("\ufeff").startswith('"')
+        are_identifiers = all(name.lstrip("\ufeff").isidentifier() for name in self.names())
+        return not self.is_from_spark() and self.line.endswith("\r\n") and is_unquoted and not are_identifiers
 
     def shows_header(self) -> bool:
         """Return whether the first row has names above numbers, or the quotation marks that a job gives only to a header."""
@@ -57,15 +73,28 @@ def part_layouts(paths: Sequence[str], lines_of: Callable[[str], Iterator[str]])
     """
     folders: dict[str, list[str]] = {}
     for path in paths:
-        if _PART.fullmatch(posixpath.basename(path)):
-            folders.setdefault(posixpath.dirname(path), []).append(path)
+        folder, name = posixpath.split(path)
+        if _PART.fullmatch(name):
+            folders.setdefault(folder, []).append(path)
+        elif _SPARK_PART.fullmatch(name):  # One write fills all partition folders, often with one part each.
+            folders.setdefault(_PARTITION_FOLDERS.sub("", folder), []).append(path)
     layouts = {}
     for parts in folders.values():
         starts = (_start_of(path, list(islice(lines_of(path), SAMPLE_ROWS))) for path in parts)
         sampled = list(islice((start for start in starts if start.rows), _PARTS_SAMPLED))
         if sampled:
-            layouts.update(dict.fromkeys(parts, _layout_of(sampled)))
+            layout = _layout_of(sampled)
+            layouts.update(dict.fromkeys(parts, layout._replace(doubtful_header=())))
+            layouts[sampled[0].path] = layout
     return layouts
+
+
+def header_warning(path: str, layout: PartLayout) -> str:
+    """Return the warning for a part with a doubtful header, or ""."""
+    if not layout.doubtful_header:
+        return ""
+    advice = "if it is data, use --format 'csv?header=no', or else --format 'csv?header=yes'"
+    return f"{path} has only text, and its first row {list(layout.doubtful_header[:5])} is taken as the header: {advice}"
 
 
 def _start_of(path: str, lines: list[str]) -> _Start:
@@ -79,7 +108,13 @@ def _start_of(path: str, lines: list[str]) -> _Start:
 
 def _layout_of(starts: Sequence[_Start]) -> PartLayout:
     if _have_header(starts):
-        return PartLayout(has_header=True)
+        first, *others = starts
+        if others or first.shows_header():
+            return PartLayout(has_header=True)
+        if first.is_unlike_a_jobs_header():
+            advice = "if that row is data, use --format 'csv?header=no', or else --format 'csv?header=yes'"
+            raise InputError(f"{first.path} begins with {first.names()[:5]}, unlike a header that a job writes: {advice}")
+        return PartLayout(has_header=True, doubtful_header=tuple(first.names()))
     is_csv_of_job = all(start.line.endswith("\r\n") and "," in start.line for start in starts)
     return PartLayout(has_header=False, delimiter="," if is_csv_of_job else "")
 
@@ -90,9 +125,10 @@ def _have_header(starts: Sequence[_Start]) -> bool:
         return True
     if any(begins_with_data(start.rows) for start in unproven):
         return False
-    if all(len(start.rows) == 1 for start in starts):
-        return False
     names = {frozenset(start.names()) for start in starts}
+    may_be_empty_table = len(names) == 1 and starts[0].is_from_spark()  # Spark writes a header even without rows.
+    if all(len(start.rows) == 1 for start in starts) and not may_be_empty_table:
+        return False
     widths = {len(start.names()) for start in starts}
     if len(names) == 1 or len(widths) > 1:
         return True

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from typing import IO, Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -23,7 +23,7 @@ from loggos.client.errors import SqlError
 from loggos.lib.tabular import delimited
 from loggos.lib.tabular.delimited import SAMPLE_ROWS, CsvReader, Dialect, Row
 from loggos.lib.tabular.encoding import encoding_of
-from loggos.lib.tabular.headers import begins_with_data, part_layouts
+from loggos.lib.tabular.headers import begins_with_data, header_warning, part_layouts
 from loggos.lib.tabular.row_dicts import BadRecord, CsvOptions, RecordReader
 from loggos.lib.tabular.streams import decompressed, recoded, split_lines
 
@@ -183,6 +183,8 @@ class CsvRows:
         self._parts = part_layouts(paths, self._lines) if header is None else {}
         if headerless := [path for path, part in self._parts.items() if not part.has_header]:
             warn(f"{headerless[0]} and the parts beside it are read without a header: pass header=false or true to read_csv")
+        for warning in filter(None, starmap(header_warning, self._parts.items())):
+            warn(for_sql(warning))
         headers = {path: table.column_names for path in paths for table in islice(self._tables(path), 1)}
         check_spellings(self._spelled)
         names: dict[str, str] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -23,6 +23,7 @@ from loggos.analytics.sql.text_files.json_times import JsonTimes
 from loggos.client.errors import SqlError
 
 _BATCH_ROWS: Final = 8_192
+_BATCH_BYTES: Final = 1 << 20  # at which the batches of small files are no longer joined
 _FIRST_ROWS: Final = 100  # They show whether records are objects, and whether a field is called filename.
 # DuckDB accepts a comma after the last member or item, so that is removed.
 _STANDARD: Final = r"""if(
@@ -41,6 +42,22 @@ def _with_partition(documents: str, partition: Partition) -> str:
         f"substr(json, 1, length(json) - 1) || {separator} || {quote_text(json.dumps(partition.name))} || ':' || {value} || '}}'"
     )
     return f"(SELECT * REPLACE (if(starts_with(json, '{{') AND NOT {has_own}, {added}, json) AS json) FROM {documents})"
+
+
+def _joined(batches: Iterable[pa.RecordBatch]) -> Batches:
+    """Yield the same rows in fewer batches. DuckDB ends one with each file, and every batch has a fixed cost."""
+    held: list[pa.RecordBatch] = []
+    rows = size_bytes = 0
+    for batch in batches:
+        held.append(batch)
+        rows += len(batch)
+        size_bytes += batch.get_total_buffer_size()
+        if rows >= _BATCH_ROWS // 2 or size_bytes >= _BATCH_BYTES:
+            yield from pa.Table.from_batches(held).combine_chunks().to_batches()
+            held = []
+            rows = size_bytes = 0
+    if held:
+        yield from pa.Table.from_batches(held).combine_chunks().to_batches()
 
 
 class _Pattern(TableName):
@@ -81,7 +98,7 @@ class JsonOrigin(Origin):
         with self.context.database.cursor() as cursor:
             try:
                 with cursor.sql(f"SELECT {selected} FROM {self._objects}").to_arrow_reader(_BATCH_ROWS) as reader:
-                    for batch in reader:
+                    for batch in _joined(reader):
                         self.check_cancelled()
                         arrays = {name: batch[name] for name in columns} | self._positions(batch[FILE], counts)
                         yield pa.record_batch(arrays | {UNREADABLE: pa.nulls(len(batch), pa.string())})

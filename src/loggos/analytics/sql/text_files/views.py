@@ -19,7 +19,7 @@ from typing import Any, Final
 import duckdb
 
 from loggos.analytics.sql.files import COPY_PREFIX, FILE, ClusterFiles
-from loggos.analytics.sql.listing import Listing, for_duckdb
+from loggos.analytics.sql.listing import Listing, as_named_by_duckdb, for_duckdb
 from loggos.analytics.sql.origins import Context
 from loggos.analytics.sql.partitions import HIVE_OPTIONS, partitions_of
 from loggos.analytics.sql.references import Call
@@ -141,7 +141,8 @@ class TextFiles:
 
     def _other_dialect(self, path: str) -> dict[str, str]:
         """Return the options for comments and quoting that DuckDB detects in a file and the reader of jobs lacks."""
-        query = f"SELECT Comment, Quote, Escape FROM sniff_csv({quote_text(path)}) WHERE SkipRows = 0 AND len(Columns) > 1"
+        file = quote_text(for_duckdb(path))
+        query = f"SELECT Comment, Quote, Escape FROM sniff_csv({file}) WHERE SkipRows = 0 AND len(Columns) > 1"
         with suppress(duckdb.InvalidInputException):
             for marks in self._database.execute(query).fetchall():
                 pairs = zip(("comment", "quote", "escape"), marks, strict=True)
@@ -242,7 +243,8 @@ class TextFiles:
             if name is None:
                 columns[partition.name] = partition.value()
             elif lacking := [path for path in paths if not self._has_column(_call_sql(function, [path], options), name)]:
-                columns[name] = f"if({FILE} IN {literal(lacking)}, {partition.text()}, {quote_name(name)})"
+                named = list(map(as_named_by_duckdb, lacking))
+                columns[name] = f"if({FILE} IN {literal(named)}, {partition.text()}, {quote_name(name)})"
         return f"({select_sql(columns, rows)})"
 
     def _has_column(self, rows: str, name: str) -> bool:
@@ -251,7 +253,7 @@ class TextFiles:
     def _json_origin(self, context: Context, call: Call, paths: list[str]) -> JsonOrigin:
         options = {name: value for name, value in call.options.items() if name in _SPLITTING_OPTIONS}
         options.setdefault("format", "newline_delimited" if "ndjson" in call.function else "auto")
-        paths = self._for_duckdb(paths, options)
+        paths = list(map(as_named_by_duckdb, self._for_duckdb(paths, options)))
         return JsonOrigin(context, str(call.patterns), paths, _call_sql("read_json_objects", paths, options), call.options)
 
     def _duckdb_json(self, call: Call, paths: list[str], option: str) -> tuple[str, dict[str, str]]:

@@ -21,7 +21,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError
 from fsspec.asyn import sync
 
-from loggos.base.s3_listing import list_pages
+from loggos.base.s3_listing import hides_keys_below_objects, list_pages
 from loggos.client.files.errors import os_error
 from loggos.client.files.mirror import headers as object_headers
 from loggos.client.files.mirror.headers import Headers
@@ -110,7 +110,7 @@ class S3Root(ObjectRoot):
         bucket, prefix = self.locate(start)
         with _as_os_error(self.url):
             for page in list_pages(self.fs, bucket, prefix, **options):
-                if page["ResponseMetadata"]["HTTPHeaders"].get("server", "").startswith("MinIO"):
+                if hides_keys_below_objects(page):
                     self.listing_caveat = _MINIO_CAVEAT
                 for listed in page.get("Contents", []):
                     if listed["Key"].startswith(prefix):  # A store may have normalised the prefix.

@@ -1,0 +1,148 @@
+"""Finds the Parquet files that have the same schema by comparing bytes, so that DuckDB parses the footer of only one of them.
+
+A footer is a struct in Thrift's compact protocol. It begins with the schema, and has pairs of keys and values near its end.
+Nothing here needs to understand a schema: files whose bytes differ, or cannot be read, are each left to DuckDB.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from typing import IO, Final
+
+import duckdb
+
+from loggos.analytics.sql.listing import Listing
+from loggos.analytics.sql.parquet_footers import units_in
+
+_MAGIC: Final = b"PAR1"
+_TRAILER_BYTES: Final = 8  # the footer's length, and the magic
+_LOCAL_TAIL_BYTES: Final = 8 << 10  # read at once, in the hope that they hold the footer
+_REMOTE_TAIL_BYTES: Final = 64 << 10  # more, because a second read is another request
+_REMOTE_READS: Final = 8  # at a time
+_SCHEMA_FIELD: Final = 2  # of FileMetaData
+_STOP, _TRUE, _FALSE, _BYTE, _I16, _I32, _I64, _DOUBLE, _BINARY, _LIST, _SET, _MAP, _STRUCT = range(13)  # Thrift's types
+_FIXED_BYTES: Final = {_TRUE: 0, _FALSE: 0, _BYTE: 1, _DOUBLE: 8}
+_LONG_LIST: Final = 15  # in place of a length, which then follows
+_NEXT_BINARY: Final = 0x10 | _BINARY  # the header of a field whose id is one more than the last
+
+
+def representatives(listing: Listing, paths: Sequence[str], cancelled: threading.Event) -> dict[str, str]:
+    """Return for each path the first one that certainly has the same columns, types and units of durations."""
+    fingerprints = _Fingerprints(listing, cancelled)
+    if any("://" in path for path in paths):
+        with ThreadPoolExecutor(_REMOTE_READS) as pool:
+            found = list(pool.map(fingerprints.of, paths))
+    else:
+        found = list(map(fingerprints.of, paths))
+    first: dict[object, str] = {}
+    return {path: first.setdefault(fingerprint, path) for path, fingerprint in zip(paths, found, strict=True)}
+
+
+class _Fingerprints:
+    def __init__(self, listing: Listing, cancelled: threading.Event) -> None:
+        self._listing = listing
+        self._cancelled = cancelled
+        self._last_schema = b""
+        self._units = cache(lambda encoded: tuple(units_in(encoded).items()))
+
+    def of(self, path: str) -> object:
+        """Return a value that is equal only for files with equal schemas."""
+        if self._cancelled.is_set():
+            raise duckdb.InterruptException
+        if not self._listing.is_listed_file(path):
+            return path
+        try:
+            with self._listing.open(path) as file:
+                footer = _read_footer(file, _REMOTE_TAIL_BYTES if "://" in path else _LOCAL_TAIL_BYTES)
+            # DuckDB takes the types of geometries from the key "geo".
+            return self._schema(footer), self._units(_value_of(footer, b"ARROW:schema")), _value_of(footer, b"geo")
+        except (OSError, ValueError, IndexError, RecursionError):  # DuckDB reports what is wrong with the file.
+            return path
+
+    def _schema(self, footer: bytes) -> bytes:
+        """Return the footer up to the end of its schema."""
+        schema = self._last_schema
+        if not schema or not footer.startswith(schema):
+            reader = _Thrift(footer)
+            reader.skip_struct(last_field=_SCHEMA_FIELD)
+            schema = self._last_schema = footer[: reader.position]
+        return schema
+
+
+def _read_footer(file: IO[bytes], tail_bytes: int) -> bytes:
+    size = file.seek(0, os.SEEK_END)
+    file.seek(max(size - tail_bytes, 0))
+    tail = file.read(min(size, tail_bytes))
+    length = int.from_bytes(tail[-_TRAILER_BYTES : -len(_MAGIC)], "little") + _TRAILER_BYTES
+    if not tail.endswith(_MAGIC) or length > size:
+        raise ValueError("no plain footer")
+    if length > len(tail):
+        file.seek(size - length)
+        tail = file.read(length)
+    return tail[-length:-_TRAILER_BYTES]
+
+
+def _value_of(footer: bytes, key: bytes) -> bytes:
+    """Return the value of a key, or b"". Raises ValueError if the key's bytes occur twice, as one is then something else."""
+    marker = bytes([len(key), *key, _NEXT_BINARY])
+    start = footer.find(marker)
+    if start < 0:
+        return b""
+    if footer.find(marker, start + 1) >= 0:
+        raise ValueError("ambiguous key")
+    reader = _Thrift(footer, start + len(marker))
+    length = reader.varint()
+    return footer[reader.position : reader.position + length]
+
+
+class _Thrift:
+    """Skips values of the compact protocol. Raises ValueError or IndexError if they are malformed."""
+
+    def __init__(self, data: bytes, position: int = 0) -> None:
+        self._data = data
+        self.position = position
+
+    def _byte(self) -> int:
+        self.position += 1
+        return self._data[self.position - 1]
+
+    def varint(self) -> int:
+        value = 0
+        for shift in range(0, 64, 7):
+            byte = self._byte()
+            value |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                return value
+        raise ValueError("overlong integer")
+
+    def skip_struct(self, last_field: int | None = None) -> None:
+        field = 0
+        while field != last_field:
+            delta, kind = divmod(self._byte(), 16)
+            if kind == _STOP:
+                return
+            field = field + delta if delta else self.varint() >> 1
+            self._skip(kind)
+
+    def _skip(self, kind: int) -> None:
+        if kind in _FIXED_BYTES:
+            self.position += _FIXED_BYTES[kind]
+        elif kind in (_I16, _I32, _I64):
+            self.varint()
+        elif kind == _BINARY:
+            length = self.varint()
+            self.position += length
+        elif kind == _STRUCT:
+            self.skip_struct()
+        elif kind == _LIST:
+            length, item_kind = divmod(self._byte(), 16)
+            if item_kind != _STRUCT:
+                raise ValueError("a schema has only lists of structs")
+            for _ in range(self.varint() if length == _LONG_LIST else length):
+                self.skip_struct()
+        else:
+            raise ValueError("a schema has no such type")
