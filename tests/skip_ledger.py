@@ -12,6 +12,7 @@ import resource
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
@@ -83,6 +84,14 @@ def has_few_descriptors() -> bool:
     """May no process here open what ten thousand connections take?"""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     return hard != resource.RLIM_INFINITY and hard < DESCRIPTORS_WANTED
+
+
+@cache
+def has_small_disk() -> bool:
+    """Is $TMPDIR in memory, or too full for the proxy to buffer 4,000 MiB beside the space that it leaves to others?"""
+    probe = import_module("loggos.host.disk_probe")
+    folder = Path(tempfile.gettempdir())
+    return probe.file_system(folder) in probe.MEMORY_FILE_SYSTEMS or shutil.disk_usage(folder).free < 10 << 30
 
 
 @cache
@@ -192,6 +201,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-write-sync": lambda: not hasattr(os, "RWF_DSYNC"),  # missing on macOS, and in Pythons built for an old C library
     "no-history": lambda: not has_released_commit(),
     "few-descriptors": has_few_descriptors,
+    "small-disk": has_small_disk,
     "no-openb": lambda: not Path(os.environ.get("LOGGOS_OPENB", OPENB)).is_dir(),
 }
 
