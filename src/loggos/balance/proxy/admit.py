@@ -37,15 +37,16 @@ class Admission:
         # Half of the connections stay free for other services, and for the clients that the queue serves first.
         self.gate: Gate[Exchange] = Gate(max(settings.connections_max // 2, 1), monotonic())
         self.concurrency = 0
+        self.is_on = True
         self._service = service
         self._timer: asyncio.TimerHandle | None = None
         self._is_scheduled = False  # a place may be free for a waiting request
         self._replica_count = 0
 
-    @property
-    def is_on(self) -> bool:
-        """Whether the service has a limit."""
-        return self.concurrency != NO_CONCURRENCY_LIMIT
+    def configure(self, concurrency: int) -> None:
+        """Take up the service's setting. `update` must follow."""
+        self.concurrency = concurrency
+        self.is_on = concurrency != NO_CONCURRENCY_LIMIT
 
     def update(self) -> None:
         """Take up a change of the service's replicas or of `concurrency`."""
@@ -68,7 +69,7 @@ class Admission:
         """Send a request to the replica that was chosen for it, or let it wait for whichever replica is free first."""
         sender = exchange.sender
         page = sender.page = self.gate.page(exchange.request.target, now_s)
-        has_place = not (self._is_scheduled or replica.limit.is_full) and self.gate.is_open(page)
+        has_place = not (self._is_scheduled or replica.limit.is_full) and (page.is_quick or self.gate.is_open(page))
         if has_place or self._is_measured(replica, now_s):
             sender.send_to(replica, now_s)
             return
@@ -158,12 +159,10 @@ class Admission:
 
     def attempt_began(self, exchange: Exchange, replica: Upstream, now_s: float) -> None:
         """Count an attempt of an admitted request."""
-        if replica.limit.closes_pings is None:
+        if replica.limit.sent(exchange, now_s):
             self._ping_if_due(replica, now_s)
-        replica.limit.sent(exchange, now_s)
-        self._ping_if_due(replica, now_s)
         page = exchange.sender.page
-        if page is not None and exchange.body is None:  # otherwise its latency depends on the client
+        if page is not None and not page.is_quick and exchange.body is None:  # the latency of an upload depends on its client
             self.gate.sent(exchange, page, now_s)
 
     def response_began(self, exchange: Exchange, replica: Upstream, *, is_stream: bool) -> None:
@@ -171,7 +170,8 @@ class Admission:
         now_s, sender = monotonic(), exchange.sender
         assert sender.page is not None
         latency_s = now_s - sender.attempt_s
-        self.gate.answered(exchange, sender.page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
+        if not self.gate.answered_quickly(exchange, sender.page, latency_s, now_s):
+            self.gate.answered(exchange, sender.page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
         if is_stream:
             replica.limit.ended(exchange, is_answered=True)
         if self.gate.queue.entries:
@@ -182,11 +182,11 @@ class Admission:
         page = exchange.sender.page
         assert page is not None
         replica.limit.ended(exchange, is_answered=exchange.response is not None)
-        if exchange in page.requests:
-            self.gate.dropped(exchange, page, now_s)
+        if exchange.response is None:
+            self.gate.dropped(exchange, page, now_s - exchange.sender.attempt_s, now_s)
         if self.gate.queue.entries:
             self._schedule()
-        elif self.gate.is_limited(page):
+        elif not page.is_quick and self.gate.is_limited(page):
             self._keep_ticking()
 
     # --- pings ------------------------------------------------------------------------------------------------------------------

@@ -83,7 +83,8 @@ class Service:
         self.application = listing.application
         self.bucket = listing.bucket.encode()
         self.meter.set_bound(listing.latency_ms)
-        self.admission.concurrency = NO_CONCURRENCY_LIMIT if listing.bucket else listing.concurrency or self._settings.concurrency
+        concurrency = listing.concurrency or self._settings.concurrency
+        self.admission.configure(NO_CONCURRENCY_LIMIT if listing.bucket else concurrency)
         self.meter.has_queue = self.admission.is_on and any(not split_route(route).port for route in listing.routes)
         self.rollout.revisions = listing.revisions
         self.keeps_assets = bool(listing.asset_keys)

@@ -46,6 +46,7 @@ SITES = {
     "pools of three replicas": Site(2, 0.2, has_pool=True, replicas=3),
     "pool with many pages": Site(3, 0.1, has_pool=True, pages=200),
     "pool with cache hits": Site(3, 0.1, has_pool=True, cheap_per_s=30, cheap_path=b"/page0"),
+    "pool of quick queries": Site(1, 0.015, has_pool=True),
     "impatient visitors": Site(2, 0.05, patience_s=0.8),
     "pool beside cheap pages": Site(5, 0.2, has_pool=True, pages=3, cheap_per_s=20),
 }

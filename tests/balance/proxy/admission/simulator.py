@@ -128,13 +128,16 @@ class Proxy:
 
     def send(self, visit, page):
         server, limit = min((each for each in self.limits if not each[1].is_full), key=lambda each: len(each[1].requests))
-        self.ping(server, limit)
         visit.sent_s = now_s = self.clock.now_s
         self.in_flight[visit] = page, limit
-        self.gate.sent(visit, page, now_s)
-        limit.sent(visit, now_s)
+        if not page.is_quick:
+            self.gate.sent(visit, page, now_s)
+        needs_ping = limit.sent(visit, now_s)
+        if needs_ping and limit.closes_pings is None:
+            self.ping(server, limit)
         self.clock.after(NETWORK_S, server.request, visit, lambda: self.answer(visit))
-        self.ping(server, limit)
+        if needs_ping:
+            self.ping(server, limit)
 
     def ping(self, server, limit):
         def returned():
@@ -149,7 +152,8 @@ class Proxy:
         if visit in self.in_flight:
             page, limit = self.in_flight.pop(visit)
             latency_s = self.clock.now_s - visit.sent_s
-            self.gate.answered(visit, page, latency_s, self.clock.now_s, limit.explains(latency_s, self.clock.now_s))
+            if not self.gate.answered_quickly(visit, page, latency_s, self.clock.now_s):
+                self.gate.answered(visit, page, latency_s, self.clock.now_s, limit.explains(latency_s, self.clock.now_s))
             limit.ended(visit, is_answered=True)
             self.end(visit, "served")
             self.dispatch()
@@ -164,7 +168,7 @@ class Proxy:
             self.gate.leave(visit, visit.patience_s, self.clock.now_s)
         if visit in self.in_flight:
             page, limit = self.in_flight.pop(visit)
-            self.gate.dropped(visit, page, self.clock.now_s)
+            self.gate.dropped(visit, page, self.clock.now_s - visit.sent_s, self.clock.now_s)
             limit.ended(visit, is_answered=False)
             self.dispatch()
 

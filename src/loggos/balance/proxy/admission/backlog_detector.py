@@ -33,6 +33,7 @@ RISE_S_MAX: Final = 8.0  # which is a queue however slowly it came
 LEAVERS_MIN: Final = 5
 GAVE_UP_S: Final = 0.5
 LATENCY_S_MIN: Final = 0.05  # for which a limit is made after visitors have left
+ANSWERS_KEPT_S: Final = 15.0  # an older front is from before the page was quick, when its answers were not counted
 MEMORY: Final = 0.9  # of the usual rates, after a second
 
 
@@ -94,7 +95,7 @@ class BacklogDetector:
     def __init__(self, requests: dict[Hashable, float], now_s: float) -> None:
         self.front_s = -inf  # when the front was sent
         self.latency_s = 0.0  # of the front
-        self.arrivals = _UsualRate(now_s)  # the caller counts them
+        self.arrivals = _UsualRate(now_s)  # the caller counts them, and reads the count each second
         self._answers = _UsualRate(now_s)
         self._requests = requests
         self._rise = _Rise(inf, inf, now_s)
@@ -174,4 +175,5 @@ class BacklogDetector:
         if self._leavers < LEAVERS_MIN or not (has_risen or 2 * self._leavers >= len(self._requests)):
             return 0
         latency_s = max(min(self.latency_s, waited_s / 8), self._rise.from_s, LATENCY_S_MIN)
-        return max(2 * self._answers.per_s * latency_s, 1)
+        rate = self._answers if now_s - self.front_s < ANSWERS_KEPT_S else self.arrivals
+        return max(2 * rate.per_s * latency_s, 1)

@@ -1,7 +1,8 @@
 """`Gate` decides for one service whether a request is sent, waits or is refused.
 
 A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
-segment of its path. The service's limit leaves out quick pages, which evidently do not pass its bottleneck, and would hide it.
+segment of its path. The limits leave out *quick* pages. Those evidently pass no bottleneck and would hide one, and counting
+them would cost the most CPU.
 
 The caller's duties:
 
@@ -36,7 +37,6 @@ class Page(LatencyLimit):
 
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
-        self.used_s = now_s
         self.is_quick = False
         self.slow_s = -inf  # when a response last was not
 
@@ -57,24 +57,31 @@ class Gate(Generic[Request]):
         self.finds_limits = True
         self._length_max = length_max
         self._whole = LatencyLimit(now_s)
+        self._arrivals = self._whole.detector.arrivals
         self._pages: dict[bytes, Page] = {}
         self._other_pages = Page(now_s)
         self._swept_s = now_s
         self._latest_passed_s = -inf  # the latest arrival among the requests that have been sent
 
     def page(self, target: bytes, now_s: float) -> Page:
-        """Return the page of a request's target. "/api" and a version do not count as its first segment."""
+        """Count a request's arrival, and return its page. "/api" and a version do not count as its first segment."""
         found = _PAGE.match(target)
         assert found is not None
         page = self._pages.get(found[0]) or self._add_page(found[0], now_s)
-        page.used_s = now_s
+        arrivals = page.detector.arrivals
+        if now_s >= arrivals.read_s + 1:
+            arrivals.read(now_s)
+            self._arrivals.read(now_s)
+        arrivals.count += 1
+        self._arrivals.count += 1
         return page
 
     def _add_page(self, name: bytes, now_s: float) -> Page:
         if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > PAGE_MEMORY_S / 4:
             self._swept_s = now_s
             recent_s = now_s - PAGE_MEMORY_S
-            self._pages = {key: page for key, page in self._pages.items() if page.used_s > recent_s or page.is_limited}
+            pages = self._pages.items()
+            self._pages = {key: page for key, page in pages if page.detector.arrivals.read_s > recent_s or page.is_limited}
         return self._pages.setdefault(name, Page(now_s)) if len(self._pages) < PAGES_MAX else self._other_pages
 
     def _limits(self) -> list[LatencyLimit]:
@@ -93,12 +100,12 @@ class Gate(Generic[Request]):
 
     def is_open(self, page: Page) -> bool:
         """Return whether the latency limits have a place for a request."""
-        return not self.finds_limits or (not page.is_full and (page.is_quick or not self._whole.is_full))
+        return page.is_quick or not self.finds_limits or not (page.is_full or self._whole.is_full)
 
     def sent(self, request: Request, page: Page, now_s: float) -> None:
-        """Count a request whose response depends only on the service."""
+        """Count a request to a page that is not quick, whose response depends only on the service."""
         page.sent(request, now_s)
-        self._whole.sent(request, now_s, not page.is_quick)
+        self._whole.sent(request, now_s)
 
     def answered(self, request: Request, page: Page, latency_s: float, now_s: float, is_explained: bool) -> None:
         """Note that a request's response has begun. Its latency `is_explained` if it has waited for a worker."""
@@ -108,15 +115,25 @@ class Gate(Generic[Request]):
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
         if latency_s >= QUICK_S:
             page.slow_s = now_s
-        page.is_quick = now_s - page.slow_s > QUICK_AFTER_S
+        page.is_quick = now_s - page.slow_s > QUICK_AFTER_S and not page.is_limited
         was_limited = page.is_limited
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
         if page.is_limited and not was_limited:
             self._whole.join(page, now_s)
 
-    def dropped(self, request: Request, page: Page, now_s: float) -> None:
+    def answered_quickly(self, request: Request, page: Page, latency_s: float, now_s: float) -> bool:
+        """Take the answer of a quick page and return True, unless the caller must pass it to `answered`."""
+        if page.is_quick and latency_s < QUICK_S and request not in page.requests:
+            self.overload.answered(latency_s, now_s)
+            return True
+        return False
+
+    def dropped(self, request: Request, page: Page, waited_s: float, now_s: float) -> None:
         """Note that a request has ended without a response."""
+        if waited_s >= QUICK_S:
+            page.slow_s = now_s
+            page.is_quick = False
         page.dropped(request, now_s)
         self._whole.dropped(request, now_s)
 

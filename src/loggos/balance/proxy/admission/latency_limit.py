@@ -60,14 +60,8 @@ class LatencyLimit:
         """Whether a further request must wait."""
         return len(self.requests) >= self.limit
 
-    def sent(self, request: Hashable, now_s: float, is_counted: bool = True) -> None:
-        """Count a request. One that is not counted still shows how busy the service is."""
-        arrivals = self.detector.arrivals
-        if now_s >= arrivals.read_s + 1:
-            arrivals.read(now_s)
-        arrivals.count += 1
-        if not is_counted:
-            return
+    def sent(self, request: Hashable, now_s: float) -> None:
+        """Count a request."""
         self.requests[request] = now_s
         if self.is_limited and self.is_full:
             if now_s >= self._settled_s:

@@ -24,6 +24,7 @@ CAUTIOUS_SPARE: Final = 2.0
 CAUTIOUS_S: Final = 2.0
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
 EXPLAINED_SHARE: Final = 1 / 4
+CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
 PINGS_MAX: Final = 4  # at a time. A further ping may find a free process of a server that has a queue in each.
 TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
 IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
@@ -46,7 +47,7 @@ class ReplicaLimit:
     """
 
     __slots__ = (
-        "_begun_s", "_cautious_until_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare",
+        "_begun_s", "_cautious_until_s", "_check_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare",
         "closes_pings", "limit", "requests",
     )  # fmt: skip
 
@@ -58,6 +59,7 @@ class ReplicaLimit:
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
         self._pings: list[Ping] = []
         self._ping_due_s = -inf
+        self._check_s = -inf
         self._delay_s = 0.0  # of the last ping
         self._cautious_until_s = -inf
         self._begun_s = -inf  # the requests that were sent until then have reached a worker
@@ -80,9 +82,10 @@ class ReplicaLimit:
 
     # --- requests ---------------------------------------------------------------------------------------------------------------
 
-    def sent(self, request: Hashable, now_s: float) -> None:
-        """Count a request."""
+    def sent(self, request: Hashable, now_s: float) -> bool:
+        """Count a request, and return whether the caller must call `next_ping` before it sends the request."""
         self.requests[request] = now_s
+        return now_s >= self._check_s or len(self.requests) >= self.limit
 
     def ended(self, request: Hashable, *, is_answered: bool) -> None:
         """Stop counting a request, if it is counted. If it may still wait in the replica, its place stays taken."""
@@ -116,7 +119,8 @@ class ReplicaLimit:
         return wait_s > TARGET_S and wait_s > EXPLAINED_SHARE * latency_s and bool(self.closes_pings)
 
     def next_ping(self, now_s: float) -> Ping | None:
-        """Return a ping that the caller must send, if one is due. Call it before and after `sent`, and while requests wait."""
+        """Return a ping that the caller must send, if one is due. Also call it regularly while requests wait."""
+        self._check_s = now_s + CHECK_S
         if self._fixed:
             return None
         if self._pings:
