@@ -159,12 +159,12 @@ class Balancer:
         """
         self._in_flight += 1
         self._policy.started(name, now_s)
-        if self._filters.started(name, now_s):
+        if self._filters.follows_requests and self._filters.started(name, now_s):
             self._stale_at_s = -inf
-        if not is_repeat:
-            for guard in (self._retries, self._hedging):
-                if guard is not None:
-                    guard.request(now_s)
+        if self._retries is not None and not is_repeat:
+            self._retries.request(now_s)
+        if self._hedging is not None and not is_repeat:
+            self._hedging.request(now_s)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
         """Record that a request ended `latency_s` after `started`, with the load `report` from its response.
@@ -180,7 +180,7 @@ class Balancer:
             self._policy.finished_without_outcome(name, now_s, latency_s, report)
         else:
             self._policy.finished(name, now_s, latency_s, ok, report)
-        if self._filters.finished(name, now_s, latency_s, ok):
+        if self._filters.follows_requests and self._filters.finished(name, now_s, latency_s, ok):
             self._stale_at_s = -inf
         if ok and self._keeps_latencies:
             self._latencies.add(latency_s)
@@ -211,7 +211,7 @@ class Balancer:
         return self._hedging is not None and self.may_send(now_s, deadline) is None and self._hedging.take(now_s)
 
     def _candidates(self, now_s: float) -> tuple[Endpoint, ...]:
-        splits = self.splits(now_s)
+        splits = self._splits if now_s < self._stale_at_s else self.splits(now_s)
         if len(splits) == 1:
             return splits[0].endpoints
         point = self._rng.random()

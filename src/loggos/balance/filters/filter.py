@@ -48,8 +48,10 @@ class FilterChain(Filter):
 
     def __init__(self, filters: Sequence[Filter]) -> None:
         self._filters = tuple(filters)
-        self._start_listeners = [one for one in filters if type(one).started is not Filter.started]
-        self._finish_listeners = [one for one in filters if type(one).finished is not Filter.finished]
+        active = [one for one in filters if not isinstance(one, FilterChain) or one.follows_requests]
+        self._start_listeners = [one for one in active if type(one).started is not Filter.started]
+        self._finish_listeners = [one for one in active if type(one).finished is not Filter.finished]
+        self.follows_requests: bool = bool(self._start_listeners or self._finish_listeners)  # or else it need not be called
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:
         for one in self._filters:
