@@ -139,14 +139,15 @@ def test_with_a_queue_in_the_proxy_late_requests_count_although_the_old_replicas
     assert "did not answer 108 of 228" in traffic_failure(tally.new, tally.old)
 
 
-def paced(new_per_s, old_per_s=lambda now_s: 30, is_full=True, growth=1):
+def paced(new_per_s, old_per_s=lambda now_s: 30, is_full=True, growth=1, waiting_ms=200):
     """Return the pace after 30 s beside two old replicas."""
     tally = Tally("new", ["old1", "old2"], growth)
     new = old = 0
     for now_s in range(31):
         new += new_per_s(now_s)
         old += old_per_s(now_s)
-        tally.add({"proxy": {"new": Outcomes(new, is_full=is_full), "old1": Outcomes(old), "old2": Outcomes(old)}}, now_s)
+        counts = {"new": Outcomes(new, 0, 0, waiting_ms, is_full), "old1": Outcomes(old), "old2": Outcomes(old)}
+        tally.add({"proxy": counts}, now_s)
     return tally.pace
 
 
@@ -160,6 +161,7 @@ def test_a_full_replica_that_serves_far_fewer_requests_fails():
     [
         pytest.param({"new_per_s": lambda now_s: 15}, id="half as fast"),
         pytest.param({"new_per_s": lambda now_s: 1, "is_full": False}, id="it gets few requests"),
+        pytest.param({"new_per_s": lambda now_s: 0, "waiting_ms": 0}, id="the proxy prefers its own zone"),
         pytest.param({"new_per_s": lambda now_s: 30 * (now_s > 15)}, id="cold caches"),
         pytest.param({"new_per_s": lambda now_s: 6, "growth": 4}, id="more and smaller replicas"),
         pytest.param({"new_per_s": lambda now_s: 1, "old_per_s": lambda now_s: 500 * (now_s % 5 == 0)}, id="slow pages on both"),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from loggos.base.addresses import split_address
 from loggos.client.fleet.service import HOLDING_WAIT_MS, REPLY_S, RETRY_S, TRAFFIC_WAIT_MS
 from loggos.fleet.agent.endpoints import MOVE_S, Watch
@@ -36,6 +38,7 @@ class Proxy:
         self._env = home.host.env
         self._draws = self._env.rng(f"proxy {home.node}")
         self._sites = {site.host.address: site for site in sites}
+        self.is_overloaded = False  # it reports its replicas as full
         self._starts = 0
         self._tasks: list[asyncio.Task[None]] = []
         self._requests: list[Request] = []
@@ -94,7 +97,8 @@ class Proxy:
             site = self._sites[host]
             if self._reaches(site) and (process := site.runner.serving(port)):
                 lasts_s = self._draws.uniform(*(LONG_S if self._draws.chance(LONG_SHARE) else SHORT_S))
-                self._requests.append(Request(address, process, self._env.loop.time() + lasts_s))
+                if not process.is_hung:  # otherwise its visitor leaves
+                    self._requests.append(Request(address, process, self._env.loop.time() + lasts_s))
                 self._count(address, process)
 
     def _count(self, address: str, process: Process) -> None:
@@ -105,7 +109,9 @@ class Proxy:
         after = Outcomes(before.succeeded + (not has_failed), before.failed + has_failed)
         if process.is_hung:
             after = Outcomes(before.succeeded, before.failed, before.unanswered + 1)
-        self._traffic = {**self._traffic, service: Traffic(replicas={**counts, address: after})}
+        if self.is_overloaded:
+            after = replace(after, waiting_ms=100, is_full=True)
+        self._traffic = {**self._traffic, service: Traffic(replicas={**counts, address: after}, has_queue=True)}
 
     async def _watch(self) -> None:
         failures = 0

@@ -141,9 +141,11 @@ class FakeRunner:
     async def problem(self, port: int, check: Check) -> str:
         if (process := self.serving(port)) is None:
             return "nothing listens"
-        if process.is_hung:
-            await asyncio.sleep(check.timeout_s)
-            return f"it did not answer within {check.timeout_s:g} s"
+        deadline_s = self._env.loop.time() + check.timeout_s
+        while process.is_hung:
+            if self._env.loop.time() >= deadline_s:
+                return f"it did not answer within {check.timeout_s:g} s"
+            await asyncio.sleep(0.5)
         if process.is_unready and check.expects == "success":
             return f"GET {check.target} returned 503"
         return "GET / returned 500" if process.program == RETURN_500 and check.expects == "page" else ""

@@ -101,6 +101,29 @@ def test_a_trial_waits_to_see_whether_a_silent_replica_with_visitors_is_busy_or_
 
 
 @pytest.mark.parametrize(
+    ("is_overloaded", "stalls_s", "remains"),
+    [(True, [20], "v2"), (False, [20], "v1"), (True, [90], "v1"), (True, [20, 20], "v1")],
+)
+def test_a_replica_that_joins_an_overload_may_stall_once(is_overloaded, stalls_s, remains):
+    async def script(web):
+        await web.first()
+        for proxy in web.proxies.values():
+            proxy.is_overloaded = is_overloaded
+            proxy.start()
+        new = await web.deploy("v2", 'healthy_after = "10s"')
+        for stall_s in stalls_s:
+            new.is_hung = True
+            await asyncio.sleep(stall_s)
+            new.is_hung = False
+            await asyncio.sleep(2)
+        web._stop_proxies()
+        version, cause = await web.outcome()
+        assert version == remains and ("did not answer" in cause) == (remains == "v1")
+
+    Service(0).play(script)
+
+
+@pytest.mark.parametrize(
     ("lapses", "expected"), [(1, ("v2", "")), (3, ("v1", "task 2 did not stay ready for 10 s: GET /health returned 503"))]
 )
 def test_a_replica_that_keeps_becoming_unready_is_reverted(lapses, expected):

@@ -40,7 +40,7 @@ def _add(sample: Sample, now: Outcomes, before: Outcomes) -> None:
     sample.failed += max(now.failed - before.failed, 0)
     sample.unanswered += max(now.unanswered - before.unanswered, 0)
     sample.waiting_ms = max(sample.waiting_ms, now.waiting_ms)
-    sample.is_full |= now.is_full
+    sample.is_full |= now.is_full and now.waiting_ms > 0  # a page's limit also holds requests back from an unused replica
     sample.lacks_queue |= not now.has_queue and now != before
 
 
@@ -54,6 +54,7 @@ class Tally:
         self.new = Sample()
         self.old = Sample(replicas=len(old_addresses) * growth)
         self.pace = Pace()
+        self.was_overloaded = False  # an old replica has been full
         self._samples = {**dict.fromkeys(old_addresses, self.old), new_address: self.new}
         self._last: Reports = {}
         self._last_s = 0.0
@@ -73,6 +74,7 @@ class Tally:
             for address, sample in self._samples.items():
                 _add(sample, counts.get(address, Outcomes()), earlier.get(address, Outcomes()))
         self._last.update(reports)
+        self.was_overloaded |= old.is_full
         if was_full and new.is_full and old.replicas:
             self.pace.add(now_s - self._last_s, new.succeeded - new_succeeded, (old.succeeded - old_succeeded) / old.replicas)
         self._last_s = now_s

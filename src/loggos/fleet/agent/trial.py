@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.agent import Agent
 from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.agent.patience import PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Probe, checks_of, is_timeout
 from loggos.fleet.agent.tally import Tally, reports_of
 from loggos.fleet.rules.trials import (
@@ -22,6 +24,7 @@ from loggos.fleet.rules.trials import (
     is_doubtful,
     is_strict,
     lone_failure,
+    may_be_flooded,
     pace_failure,
     traffic_failure,
 )
@@ -52,11 +55,16 @@ async def front_page_problem(context: Agent, probe: Probe, task_id: int) -> str:
 
 async def keep_trying(context: Agent, probe: Probe, task_id: int, health: HealthCheck) -> None:
     """Try one start of a replica until it has passed. After a failure it gets another trial, unless it is reverted."""
+    may_repeat = True
     while (task := context.machine.tasks.get(task_id)) is not None and task.is_on_trial and task.is_active:
         if not task.is_ready or not health.is_ready:
             await context.changed(ROUND_S)
             continue
-        failure = await Trial(context, probe, task, health).run()
+        trial = Trial(context, probe, task, health)
+        failure = await trial.run()
+        if failure and may_repeat and await trial.recovers_from_flood():
+            may_repeat = False
+            continue
         outcome = None
         while outcome is None:
             outcome = await context.propose(EndTrial(task.node, context.epoch, task.id, task.restarts, failure))
@@ -82,7 +90,8 @@ class Trial:
         may_revert = workload.rollout is RolloutState.ROLLING and workload.stable not in (0, task.revision)
         may_revert |= can_fail_release(machine, task)  # which may have added or renamed the service
         self._is_compared = may_revert and (bool(self._old) or is_strict(self._spec))
-        self._page = checks_of(machine, task).front_page if self._is_compared else None
+        self._front_page = checks_of(machine, task).front_page
+        self._page = self._front_page if self._is_compared else None
         self._page_failures_s: list[float] = []
         self._old_page_works = False
 
@@ -110,6 +119,19 @@ class Trial:
                 return ""
             await asyncio.sleep(left_s if 0 < left_s < ROUND_S else ROUND_S)
 
+    async def recovers_from_flood(self) -> bool:
+        """Return whether the replica may have failed only because it began with a backlog, and has then worked that off.
+
+        Under overload, all proxies fill a new replica at once, before they know how many requests it can take.
+        """
+        if self._front_page is None or not may_be_flooded(self._tally.new, self._tally.was_overloaded):
+            return False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE_S_MIN):
+                check = replace(self._front_page, expects="response", timeout_s=PATIENCE_S_MIN)
+                return not await self._probe.problem(self._task.port, check)
+        return False
+
     def _memory_failure(self) -> str:
         """A server replaces a worker that was killed, so the replica itself does not restart."""
         kills = (self._context.machine.tasks.get(self._task.id) or self._task).oom_kills
@@ -124,7 +146,9 @@ class Trial:
         tally.add(await reports_of(self._context, self._task.workload), self._now_s())
         if not self._old:
             return lone_failure(tally.new)
-        return traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_final else "")
+        gets_its_share = not self._spec.is_sticky  # otherwise the old replicas keep their visitors
+        is_pace_due = is_final and gets_its_share
+        return traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_pace_due else "")
 
     async def _page_failure(self) -> str:
         if self._page is None:

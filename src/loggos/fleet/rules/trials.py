@@ -110,7 +110,7 @@ class Sample:
     @property
     def has_work(self) -> bool:
         """Whether requests are in progress, or may be although their clients have left."""
-        return self.waiting_ms > 0 or self.unanswered > 0 or self.is_full
+        return self.waiting_ms > 0 or self.unanswered > 0
 
 
 @dataclass(slots=True)
@@ -170,6 +170,11 @@ def lone_failure(new: Sample) -> str:
     is_swamped = new.lacks_queue and new.unanswered >= UNANSWERED_MIN  # a full listen queue makes connections fail
     is_broken = new.failed >= FAILED_MIN and 2 * new.failed > new.total and not is_swamped
     return f"returned 5xx or a broken response for {new.failed:,} of {new.total:,} requests" if is_broken else ""
+
+
+def may_be_flooded(new: Sample, was_overloaded: bool) -> bool:
+    """Return whether a replica's bad requests may all be due to the backlog with which it joined an overloaded service."""
+    return was_overloaded and new.unanswered > 0 and new.failed < FINAL_MIN
 
 
 def is_doubtful(new: Sample, old: Sample) -> bool:
