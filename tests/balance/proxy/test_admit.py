@@ -116,6 +116,19 @@ async def test_event_streams_and_websockets_do_not_use_up_the_limit(rig, fields,
     await waiting(rig, 0)
 
 
+@with_proxy(buffers_uploads=False)
+async def test_an_upload_that_has_waited_continues_on_an_idle_connection(rig):
+    route(rig, await rig.replica(), concurrency=1)
+    await rig.client(get())
+    replica = await rig.accept()
+    body = bytes(1 << 20)
+    await rig.client(b"POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    await async_wait_for(lambda: any(not each.transport.is_reading() for each in rig.proxy.connections))
+    replica.send(OK)
+    await replica.until()
+    await replica.expect(body)
+
+
 @with_proxy()
 async def test_the_queue_follows_the_listing(rig):
     replica, _ = await one_waits(rig)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from loggos.balance.middleware.header import parse_report
 from loggos.balance.proxy.heads import LOAD_FIELD, Response
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from loggos.balance.proxy.admission.gate import Page
     from loggos.balance.proxy.exchange import Exchange
     from loggos.balance.proxy.upstream import Upstream, UpstreamConnection
+
+_NO_REPLICA: Final = "the service has no ready replica"
 
 
 class Sender:
@@ -79,7 +81,7 @@ class Sender:
                 return
         replica = self.choose(now_s, self._tried + spared)
         if replica is None:
-            exchange.fail(503, "the service has no ready replica")
+            exchange.fail(503, _NO_REPLICA)
         elif self.page is None and exchange.IS_LIMITED and service.admission.is_on:
             service.admission.admit(exchange, replica, now_s)
         else:
@@ -88,12 +90,13 @@ class Sender:
     def continue_after_queue(self, now_s: float, avoided: tuple[str, ...]) -> None:
         """Send a request that has waited to a replica other than the `avoided` ones."""
         self.is_queued = False
-        self._exchange.client.extend_deadline()
+        exchange = self._exchange
         replica = self.choose(now_s, avoided)
         if replica is None:
-            self._exchange.fail(503, "the service has no ready replica")
-        else:
-            self.send_to(replica, now_s)
+            exchange.fail(503, _NO_REPLICA)
+            return
+        self.send_to(replica, now_s)
+        exchange.client.advance()  # with the rest of the body, and with a deadline for the replica
 
     def candidates(self, chosen: Upstream) -> tuple[str, ...]:
         """Return the addresses at which the request may wait, given its first choice, or () if any will do."""

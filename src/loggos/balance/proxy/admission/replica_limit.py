@@ -25,7 +25,8 @@ CAUTIOUS_S: Final = 2.0
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
 EXPLAINED_SHARE: Final = 1 / 4
 CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
-PINGS_MAX: Final = 4  # at a time. A further ping may find a free process of a server that has a queue in each.
+PINGS_MAX: Final = 16  # at a time. A further ping may find a free process of the server, or a network that works again.
+IGNORED_PINGS: Final = 4
 TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
 IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
 
@@ -95,7 +96,7 @@ class ReplicaLimit:
         if is_answered:
             if sent_s > self._begun_s:
                 self._begun_s = sent_s
-            if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) == PINGS_MAX:
+            if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) >= IGNORED_PINGS:
                 self.closes_pings = False
                 self._set(self._found)
         elif not self._fixed and self.limit < inf:
