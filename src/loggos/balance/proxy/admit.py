@@ -141,7 +141,7 @@ class Admission:
         return [each for each in reachable if each.address in addresses] or reachable
 
     def _has_place(self, addresses: tuple[str, ...]) -> bool:
-        """Return whether a lane's request can go on. Without any replica, it goes on to its error."""
+        """Return whether a lane's request can leave the queue. Without any replica, it leaves with an error."""
         candidates = self._candidates(addresses)
         return not candidates or not all(each.limit.is_full for each in candidates)
 

@@ -69,7 +69,7 @@ class Exchange:
     # --- admit ------------------------------------------------------------------------------------------------------------------
 
     def begin(self, now_s: float) -> None:
-        """Count the request for its service, and let it go on to a replica."""
+        """Count the request for its service, and pass it to the next stage."""
         self.started_s = now_s
         self.service.meter.began(now_s)
         self.sender.send(now_s)

@@ -112,6 +112,12 @@ def script(dice, sending_s, **servers):
     return before + [Visit(5 + dice.uniform(0, sending_s), 0.1, b"/", "script", uses_pool=uses_pool) for _ in range(400)], servers
 
 
+def polls_after_a_burst(dice):
+    burst = [Visit(at_s, 0.1, b"/shop", uses_pool=True) for at_s in arrivals(dice, 200, 2, 3)]
+    polls = [Visit(at_s, 8, b"/shop/poll") for at_s in arrivals(dice, 60, 12, 16)]
+    return burst + polls + [Visit(at_s, 0.02) for at_s in arrivals(dice, 10, 0, 25)], {"pool": 3}
+
+
 def stall(dice):
     visits, servers = changing(dice, 14, lambda _: 0.1, workers=2)
     visits[100].work_s = visits[101].work_s = 4
@@ -136,6 +142,7 @@ HEALTHY = {
     "a patient script": lambda dice: script(dice, 0.05, workers=2),
     "a patient script that is slow to send": lambda dice: script(dice, 1.5, workers=2),
     "a patient script and a pool": lambda dice: script(dice, 1, pool=2),
+    "long polls after a burst at a pool": polls_after_a_burst,
     "a cold cache": lambda dice: changing(dice, 100, lambda at_s: 0.01 + 0.8**at_s),
     "a cold cache, threads": lambda dice: changing(dice, 20, lambda at_s: 0.01 + 0.5**at_s, workers=8),
     "a dependency that slows at once": lambda dice: changing(dice, 100, ramp(0.02, 2, 0.01)),

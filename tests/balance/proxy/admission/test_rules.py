@@ -6,7 +6,7 @@ import pytest
 
 from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue
 from loggos.balance.proxy.admission.gate import PAGES_MAX, Gate, Lane
-from loggos.balance.proxy.admission.replica_limit import INITIAL, ReplicaLimit
+from loggos.balance.proxy.admission.replica_limit import INITIAL, SPARE_MIN, ReplicaLimit
 
 
 def order(requests, newest_first):
@@ -59,7 +59,7 @@ def test_a_prompt_ping_raises_the_limit_and_a_late_one_lowers_it():
     for request in range(INITIAL - 1):
         limit.ended(request, is_answered=True)
     limit.ping_returned(ping, 2, 2)
-    assert limit.limit == 2
+    assert limit.limit == 1 + SPARE_MIN
 
 
 def test_a_request_whose_visitor_has_left_keeps_its_place_until_a_worker_has_taken_it():

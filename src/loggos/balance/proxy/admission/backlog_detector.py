@@ -30,6 +30,7 @@ ANSWERED_SHARE_MIN: Final = 0.6  # of the requests that the front has passed dur
 SURGE: Final = 1.25  # of the usual rate of requests
 SURGE_DEVIATIONS: Final = 3.5  # beyond that, since the rate is compared again and again
 RISE_S_MAX: Final = 8.0  # which is a queue however slowly it came
+EXPECTED_S: Final = 20.0
 LEAVERS_MIN: Final = 5
 GAVE_UP_S: Final = 0.5
 LATENCY_S_MIN: Final = 0.05  # for which a limit is made after visitors have left
@@ -99,11 +100,17 @@ class BacklogDetector:
         self._answers = _UsualRate(now_s)
         self._requests = requests
         self._rise = _Rise(inf, inf, now_s)
+        self._expected_until_s = -inf
         self._leavers = 0  # since the front has moved
 
     def excuse(self) -> None:
         """End the present rise, which has a known cause."""
         self._rise.step_s = inf
+
+    def expect_return(self, now_s: float) -> None:
+        """Note that a queue has ended. The usual rate includes its cause, so for a while no surge is needed to find it again."""
+        self.excuse()
+        self._expected_until_s = now_s + EXPECTED_S
 
     def sent_after(self, time_s: float) -> int:
         """Return the number of unanswered requests that were sent after a time."""
@@ -161,7 +168,7 @@ class BacklogDetector:
         usual = rise.usual_per_s * elapsed_s
         is_surge = self.arrivals.count - rise.arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
         found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s)
-        needed = IN_A_SURGE if is_surge else AT_THE_USUAL_RATE
+        needed = IN_A_SURGE if is_surge or now_s < self._expected_until_s else AT_THE_USUAL_RATE
         is_queue = found.rise_s >= RISE_S_MAX or all(have >= need for have, need in zip(found, needed, strict=True))
         return served_per_s * min(latency_s, rise.from_s + 1) if is_queue else 0
 

@@ -30,7 +30,7 @@ CHANGE_MAX: Final = 3.0
 PARKED_LATENCIES: Final = 4.0  # an overtaken request that has taken this many times as long as others waits for something else
 PARKED_S_MIN: Final = 1.0
 BACKLOG_S: Final = 4.0  # by which a request of the backlog may be older than that
-UNNEEDED_S: Final = 8.0
+UNNEEDED_S: Final = 1.5  # after which a limit ends. Long polls could otherwise fill the limit that a burst has left behind.
 
 
 @dataclass(slots=True)
@@ -52,6 +52,7 @@ class LatencyLimit:
         self._is_low = False
         self._settled_s = 0.0  # from when the latency shows the present phase
         self._needed_s = 0.0  # when the whole limit last held a request back
+        self._ends_s = 0.0
         self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
         self._low_samples, self._high_samples = _Mean(), _Mean()
 
@@ -107,6 +108,7 @@ class LatencyLimit:
         self.is_limited = True
         self._is_low = False
         self._needed_s = now_s
+        self._ends_s = now_s + UNNEEDED_S
         self._set(limit)
 
     def _set(self, limit: float) -> None:
@@ -132,10 +134,12 @@ class LatencyLimit:
         self._forget_parked(now_s)
         if self.is_full and not self._is_low:
             self._needed_s = now_s
-        if now_s - self._needed_s > UNNEEDED_S + phase_s:
+        if self.is_full:
+            self._ends_s = now_s + UNNEEDED_S
+        if now_s > self._ends_s:
             self.is_limited = False
             self.limit = inf
-            self.detector.excuse()
+            self.detector.expect_return(now_s)
             return
         is_needed = now_s - self._needed_s < 1.5 * phase_s  # so in the last high phase
         is_low = is_needed and wall_s % (2 * phase_s) < phase_s

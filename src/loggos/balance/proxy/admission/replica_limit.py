@@ -2,7 +2,7 @@
 
 A *ping* is a connection on which the proxy sends nothing but its FIN. It passes through the server's own queues as a request
 does, and the worker that gets it closes it without running the application. So its delay is the wait for a worker, whatever the
-requests cost and whoever sent them, and all requests that were sent before it have begun once it returns.
+requests cost and whichever proxy sent them, and all requests that were sent before it have begun once it returns.
 
 The limit is the requests that have begun, plus as many as the replica begins within TARGET_S. It falls only after a late ping. A
 request that the proxy holds then would have waited in the replica anyway, so the limit costs a healthy service next to nothing.
@@ -21,6 +21,7 @@ INITIAL: Final = 8
 GROWTH_MAX: Final = 4.0  # with each ping
 SLOW_S: Final = 3 * TARGET_S  # a delay which shows that slow requests have all the workers
 CAUTIOUS_SPARE: Final = 2.0
+SPARE_MIN: Final = 2  # without an overload, so that the proxies which share a replica get about equal parts of it
 CAUTIOUS_S: Final = 2.0
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
 EXPLAINED_SHARE: Final = 1 / 4
@@ -33,7 +34,7 @@ IGNORED_S: Final = 2.0  # a server that answers a request which was sent this lo
 
 @dataclass(eq=False, slots=True)
 class Ping:
-    """One ping, which had to wait behind at most `ahead` of this proxy's requests."""
+    """One ping, whose delay shows how long the replica takes to begin `ahead` of this proxy's requests."""
 
     sent_s: float
     ahead: int
@@ -129,7 +130,7 @@ class ReplicaLimit:
                 return None
         elif not (self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s))):
             return None
-        ping = Ping(now_s, self._unconfirmed())
+        ping = Ping(now_s, 0 if self._pings else self._unconfirmed())  # a further one may be prompt just because a pause ends
         self._pings.append(ping)
         return ping
 
@@ -167,7 +168,7 @@ class ReplicaLimit:
             self._cautious_until_s = now_s + CAUTIOUS_S
         if now_s < self._cautious_until_s:
             self._spare = min(self._spare, CAUTIOUS_SPARE)
-        found = working + int(self._spare)
+        found = working + int(self._spare if is_overloaded else max(self._spare, SPARE_MIN))
         self._set(found if delay_s > TARGET_S else max(found, self._found))
 
     def forget(self, ping: Ping) -> None:
