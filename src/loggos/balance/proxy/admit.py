@@ -51,11 +51,11 @@ class Admission:
     def update(self) -> None:
         """Take up a change of the service's replicas or of `concurrency`."""
         replicas = self._service.replicas.values()
-        closes_pings = any(each.limit.closes_pings for each in replicas)
+        known = next((each.limit for each in replicas if each.limit.closes_pings), None)
         for replica in replicas:
             replica.limit.configure(self.concurrency if self.is_on else inf)
-            if closes_pings and replica.limit.closes_pings is None:  # other proxies may keep it busy from its first moment
-                replica.limit.closes_pings = True
+            if known is not None and replica.limit.closes_pings is None:
+                replica.limit.begin_like(known)
         self.gate.finds_limits = not self.concurrency
         count = len(self._service.usable)
         if count > self._replica_count > 0:

@@ -81,6 +81,16 @@ def test_a_server_that_has_never_closed_a_ping_gets_no_limit_until_it_does():
     assert limit.limit < 2 * INITIAL
 
 
+def test_an_added_replica_gets_no_more_at_first_than_a_full_one():
+    full, ping = filled(closes_pings=True)
+    for request in range(INITIAL):
+        full.ended(request, is_answered=True)
+    full.ping_returned(ping, 2, 2, is_overloaded=True)
+    added = ReplicaLimit()
+    added.begin_like(full)
+    assert added.closes_pings and added.limit == full.limit == 1
+
+
 def test_a_limit_by_hand_needs_no_pings():
     limit, ping = filled(fixed=3)
     assert (limit.limit, ping) == (3, None)

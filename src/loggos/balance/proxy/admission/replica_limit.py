@@ -72,6 +72,13 @@ class ReplicaLimit:
         self._fixed = fixed
         self._set(self._found)
 
+    def begin_like(self, other: ReplicaLimit) -> None:
+        """Take over what is known of another replica, since in an overload all proxies fill this one in its first moment."""
+        self.closes_pings = other.closes_pings
+        self._spare = min(self._spare, other._spare)
+        self._cautious_until_s = other._cautious_until_s
+        self._set(min(self._found, other._found))
+
     def _set(self, found: int) -> None:
         self._found = found
         self._lost_s = [sent_s for sent_s in self._lost_s if sent_s > self._begun_s]
