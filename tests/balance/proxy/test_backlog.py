@@ -320,7 +320,9 @@ async def test_a_stop_waits_for_a_buffered_response(rig):
 
 @slow
 @pytest.mark.parametrize("seed", range(5))
-def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed):
+def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed, monkeypatch):
+    monkeypatch.setattr(backlog, "POSTPONED_S_MAX", 0.001 * seed)
+
     async def pass_through(shared):
         dice, moved = random.Random(seed), asyncio.Event()
         queue, added, taken = Backlog(shared, moved.set), 0, bytearray()
@@ -348,6 +350,20 @@ def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed):
         assert (shared.memory_bytes, shared.disk_bytes, shared.files) == (0, 0, 0)
 
     asyncio.run(run())
+
+
+@buffering()
+async def test_a_client_that_has_just_taken_a_piece_postpones_the_use_of_the_disk(rig, monkeypatch):
+    now_s = 0.0
+    monkeypatch.setattr(backlog, "monotonic", lambda: now_s)
+    queue = Backlog(rig.proxy.backlogs, lambda: None)
+    queue.add(bytes(READ_BYTES))
+    assert queue.take()
+    queue.add(bytes(MEMORY_BYTES_MAX))
+    assert not (rig.proxy.backlogs.files or queue.ask_for_space())
+    now_s = 1.0
+    await async_wait_for(queue.ask_for_space)
+    queue.close()
 
 
 def test_responses_stay_below_the_disk_limit_at_which_the_proxy_is_killed():

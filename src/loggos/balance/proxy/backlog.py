@@ -4,6 +4,9 @@ A backlog is a queue of bytes. Its older part may be in a file of its own, and i
 it has `MEMORY_BYTES_MAX`, or all backlogs together have half of their memory. When there is space in neither, it is *full*, and
 the replica is read only as fast as the client reads.
 
+A fast client frees its replica soon anyway, and the file would triple the cost of its download. So each piece that a client takes
+postpones the use of the file by the time that it would take at `FAST_BYTES_PER_S`.
+
 The file has no name. Space that has been read is written again, so the replica of a response above its bound keeps sending.
 One thread does all the I/O, in order, because the kernel makes a writer wait when its cgroup's page cache is full.
 """
@@ -35,6 +38,8 @@ MEMORY_SHARE: Final = 1 / 8  # of the clients' memory, for all backlogs
 FILE_SHARE: Final = 1 / 8  # of the disk space for responses, for one backlog
 FREE_SHARE: Final = 1 / 10  # of the file system, which is left to its other users, besides the space for uploads
 FREE_BYTES_MAX: Final = 4 << 30  # since a tenth of a large disk is more than they need
+FAST_BYTES_PER_S: Final = 50e6
+POSTPONED_S_MAX: Final = 0.05  # for which a fast client may pause
 WARNING_S: Final = 60.0  # between two messages in the log
 
 
@@ -184,6 +189,8 @@ class Backlog:
         self._is_writing = False
         self._has_write_failed = False
         self._reading: asyncio.Future[bytes] | None = None  # the oldest bytes
+        self._postponed_until_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
 
     def proceed(self) -> None:
         """Let the owner take pieces and add further ones."""
@@ -219,6 +226,10 @@ class Backlog:
         is_due = self._file is not None or is_memory_scarce
         if not (is_due and self._newest) or self._is_writing or self._has_write_failed:
             return
+        postponed_s = self._postponed_until_s - monotonic()
+        if postponed_s > 0:
+            self._timer = self._timer or asyncio.get_running_loop().call_later(postponed_s, self._store_late)
+            return
         file = self._file or _File(shared.directory)
         if file.free:
             offset, size_bytes = file.free.take(len(self._newest))
@@ -235,6 +246,10 @@ class Backlog:
         self._is_writing = True
         writing = asyncio.get_running_loop().run_in_executor(shared.thread, file.write, offset, data)
         writing.add_done_callback(partial(self._written, offset, data))
+
+    def _store_late(self) -> None:
+        self._timer = None
+        self.store()
 
     def _written(self, offset: int, data: bytearray, writing: asyncio.Future[None]) -> None:
         error = writing.exception()
@@ -272,6 +287,9 @@ class Backlog:
             del self._newest[:PIECE_BYTES]
         self.size_bytes -= len(piece)
         self._count_memory(-len(piece))
+        now_s = monotonic()
+        until_s = max(self._postponed_until_s, now_s) + len(piece) / FAST_BYTES_PER_S
+        self._postponed_until_s = min(until_s, now_s + POSTPONED_S_MAX)
         return piece
 
     def _begin_reading(self, file: _File) -> None:
@@ -295,6 +313,8 @@ class Backlog:
         self._shared.waiting.pop(self, None)
         self._count_memory(-self.memory_bytes)
         self._newest.clear()
+        if self._timer is not None:
+            self._timer.cancel()
         if self._reading is not None:
             self._reading.cancel()
         self._close_file()
