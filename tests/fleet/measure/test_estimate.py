@@ -105,6 +105,12 @@ def test_a_service_whose_excess_is_shed_has_the_capacity_that_it_served(patience
     assert "waiting in the proxy" in found.evidence and "answers none" not in found.evidence
 
 
+def test_a_sample_during_which_replicas_were_added_does_not_show_what_they_serve():
+    service = Service(fixed(0.1)).run(26, 45)
+    found = headroom(changed(service, count=6).run(14, 45))
+    assert not found.is_saturated and found.shared_per_s is None and "1 replica served only" in found.evidence
+
+
 def test_the_assets_of_a_page_wait_in_the_queue_without_saturating_the_service():
     service = Service(fixed(0.02))
     for _ in range(3):

@@ -15,6 +15,7 @@ docs/decisions/capacity.md says how many simulated histories each of them decide
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from math import sqrt
 from statistics import median, pvariance
 from typing import Final
@@ -63,7 +64,10 @@ def saturated_runs(steps: Sequence[Step], windows: Sequence[Step], earlier: Sequ
 
 
 def _with_signs(steps: Sequence[Step], windows: Sequence[Step], cpu_limit: float) -> set[Step]:
-    found = {one for one in windows if _has_standing_queue(one) or cpu_bound(one, cpu_limit)}
+    # A sample has the replicas that were ready at its end, so those that were added have served for only a part of it.
+    grown = {later for earlier, later in pairwise(windows) if round(later.replicas - earlier.replicas) > 0}
+    found = {one for one in windows if one not in grown and _has_standing_queue(one)}
+    found.update(one for one in windows if cpu_bound(one, cpu_limit))
     found.update(_with_listen_queue(windows))
     found.update(slower_than_at_first(steps, windows))
     unshed = [one for one in windows if not one.refused]
