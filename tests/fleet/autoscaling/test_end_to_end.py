@@ -6,6 +6,7 @@ import pytest
 
 from tests.fleet.history.test_end_to_end import requests_in_flight, scalings
 from tests.fleet.running import running_fleet
+from tests.operations.problems.test_cluster import get
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -45,5 +46,7 @@ def test_a_saturated_service_is_recognised_and_scaled_by_its_objective(tmp_path)
             fleet.ready("web", 2)
             wait_for(lambda: fleet.call("service.headroom", name="web")["is_saturated"], "the saturation")
             wait_for(lambda: "cannot help" in fleet.cli("fleet", "why", "web", check=False).stdout, "the limit")
+            assert 'loggos_fleet_requests_delayed_total{workload="web"}' in get(fleet, "/metrics")
+            assert fleet.call("objectives.standing", names=["web"])["services"][0]["last_5m"]["delayed"] > 0
             shown = fleet.cli("fleet", "show", "web").stdout
         assert "aiming at its objective" in shown and "signal objective" in " ".join(shown.split()) and "headroom" in shown

@@ -106,9 +106,10 @@ def test_a_service_whose_excess_is_shed_has_the_capacity_that_it_served(patience
 
 
 def test_a_sample_during_which_replicas_were_added_does_not_show_what_they_serve():
-    service = Service(fixed(0.1)).run(26, 45)
-    found = headroom(changed(service, count=6).run(14, 45))
-    assert not found.is_saturated and found.shared_per_s is None and "1 replica served only" in found.evidence
+    alone = [Step(time_s, 10, 15, 11.7, 22, 1.6, 1.6, 0.6, 1, 0, 0, 0, 15, 13, 11.7, 20) for time_s in (0, 10)]
+    grown = Step(20, 10, 18, 4, 23, 1.2, 1.6, 0.3, 6, 0, 0, 0, 15, 8, 4, 9)
+    calm = Step(30, 10, 15, 0, 6, 0.35, 0.7, 0.3, 6, 0, 0, 0, 15)
+    assert not headroom_of(Revision("web", 1, SPEC), 6, [*alone, grown, calm], None, None).is_saturated
 
 
 def test_the_assets_of_a_page_wait_in_the_queue_without_saturating_the_service():

@@ -72,7 +72,7 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
     def summary(self) -> str:
         """Return the headroom as a phrase, such as "2.4 × the load (measured)"."""
         if self.is_saturated:
-            return f"saturated at {rate(self.load_per_s)}"
+            return f"saturated at a load of {rate(self.load_per_s)}"
         if (capacity := self.capacity_per_s) is None:
             return "unknown"
         amount = f"{figure(capacity / self.load_per_s)} × the load" if self.load_per_s else rate(capacity)

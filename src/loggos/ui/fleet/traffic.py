@@ -14,7 +14,6 @@ from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom import read_headroom
-from loggos.protocols.service_watch import DELAYED_S
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Limit, Mark, Plot, read_charts
 from loggos.ui.request import Request
@@ -103,8 +102,9 @@ def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[
     misses = ("errors", "slow", "abandoned", "hanging") if goal.latency_s else ("errors",)
     unanswered = ("left", "abandoned", "hanging") if counts_misses else ()
     others = {metric: "no response" for metric in unanswered if metric not in misses}
-    plots = [
-        Plot("Traffic", {"requests": "requests", "errors": "failed"}, failures=("errors",)),
+    queue = {"delayed": "waited", "refused": "refused"} if has_queue else {}
+    return [
+        Plot("Traffic", {"requests": "requests", "errors": "failed", **queue}, dashed=tuple(queue), failures=("errors",)),
         Plot(
             "Errors",
             dict.fromkeys(misses, "failed or too slow" if goal.latency_s else "failed") | others,
@@ -118,10 +118,6 @@ def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[
             limits=_limits(("objective", goal.latency_s and 1000 * goal.latency_s)),
         ),
     ]
-    if has_queue:
-        labels = {"delayed": f"waited over {1000 * DELAYED_S:g} ms", "refused": "refused"}
-        plots.append(Plot("Queue in the proxy", labels, failures=("refused",), share_of=("requests",)))
-    return plots
 
 
 def _use_plots(spec: WorkloadSpec, *, has_queue: bool = False) -> list[Plot]:
