@@ -28,7 +28,7 @@ from loggos.fleet.postgres.programs import DatabaseError
 
 PROGRAM: Final = "python -m bench.overload"
 CONTENDERS: Final = ("loggos", "haproxy", "released")
-HEALTHY_AT_ONCE: Final = 8  # services; each runs twice, with and without a limit
+HEALTHY_AT_ONCE: Final = 4  # services, each with and without a limit; together they need about one core
 LAG_S_MAX: Final = 0.25  # of the generator; beyond it the machine was too busy
 
 
