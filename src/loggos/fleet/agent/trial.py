@@ -19,12 +19,12 @@ from loggos.fleet.agent.patience import PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Probe, checks_of, is_timeout
 from loggos.fleet.agent.tally import Tally, reports_of
 from loggos.fleet.rules.trials import (
+    FINAL_MIN,
     can_fail_release,
     healthy_ms,
     is_doubtful,
     is_strict,
     lone_failure,
-    may_be_flooded,
     pace_failure,
     traffic_failure,
 )
@@ -94,6 +94,7 @@ class Trial:
         self._page = self._front_page if self._is_compared else None
         self._page_failures_s: list[float] = []
         self._old_page_works = False
+        self._has_page_timed_out = False
 
     async def run(self) -> str:
         """Return how the replica has failed, as the end of a sentence about it, or "" once it has passed."""
@@ -124,7 +125,9 @@ class Trial:
 
         Under overload, all proxies fill a new replica at once, before they know how many requests it can take.
         """
-        if self._front_page is None or not may_be_flooded(self._tally.new, self._tally.was_overloaded):
+        new = self._tally.new
+        was_only_late = (new.unanswered > 0 or self._has_page_timed_out) and new.failed < FINAL_MIN
+        if self._front_page is None or not (self._tally.was_overloaded and was_only_late):
             return False
         with suppress(TimeoutError):
             async with asyncio.timeout(PATIENCE_S_MIN):
@@ -154,6 +157,7 @@ class Trial:
         if self._page is None:
             return ""
         problem = await self._probe.problem(self._task.port, self._page)
+        self._has_page_timed_out |= is_timeout(problem)
         visitors_wait = not self._tally.new.is_prompt and not self._tally.old.is_prompt
         if is_timeout(problem) and visitors_wait:
             problem = ""  # on both revisions, so it depends on chance which of them has a free worker

@@ -172,11 +172,6 @@ def lone_failure(new: Sample) -> str:
     return f"returned 5xx or a broken response for {new.failed:,} of {new.total:,} requests" if is_broken else ""
 
 
-def may_be_flooded(new: Sample, was_overloaded: bool) -> bool:
-    """Return whether a replica's bad requests may all be due to the backlog with which it joined an overloaded service."""
-    return was_overloaded and new.unanswered > 0 and new.failed < FINAL_MIN
-
-
 def is_doubtful(new: Sample, old: Sample) -> bool:
     """Return whether a replica looks worse than the old ones, so that its trial should wait for more evidence."""
     if new.unanswered >= UNANSWERED_MIN and _is_clearly_more(new.unanswered, new.total, old.unanswered, old.total, CHANCE_MAX):
