@@ -17,7 +17,7 @@ from loggos.base.task_identity import PROFILE_FILE, own_task
 from loggos.cli.connection import fleet_client
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MEBIBYTES, SECONDS, Size, as_typed, listen_option
-from loggos.client.fleet.api import ProxyClient
+from loggos.client.fleet.api import FleetClient, ProxyClient
 from loggos.protocols.proxy_certificates import (
     HTTPS_PORT_VARIABLE,
     SHARED_VARIABLE,
@@ -114,12 +114,14 @@ def proxy(
         shares_ports=bool(os.environ.get(SHARED_VARIABLE)),
         zone=zone,
     )
-    if route:
-        run_proxy(listener, settings, fixed_services(route, policy))
-    elif own_task(cluster.hosts) and os.environ.get("LOGGOS_WORKLOAD") == "proxy":
-        run_proxy(listener, settings, ProxyClient(cluster.hosts, Path(os.environ["LOGGOS_SECRETS"], PROFILE_FILE)))
-    else:
-        run_proxy(listener, settings, fleet_client(cluster))
+    run_proxy(listener, settings, fixed_services(route, policy) if route else _followed_fleet(cluster))
+
+
+def _followed_fleet(cluster: ClusterOption) -> FleetClient:
+    """Return the client for the fleet's listings. The built-in proxy signs in as its own task."""
+    if own_task(cluster.hosts) and os.environ.get("LOGGOS_WORKLOAD") == "proxy":
+        return ProxyClient(cluster.hosts, Path(os.environ["LOGGOS_SECRETS"], PROFILE_FILE))
+    return fleet_client(cluster)
 
 
 def fixed_services(routes: list[str], policy: str) -> list[ServiceListing]:
