@@ -118,6 +118,16 @@ def polls_after_a_burst(dice):
     return burst + polls + [Visit(at_s, 0.02) for at_s in arrivals(dice, 10, 0, 25)], {"pool": 3}
 
 
+def early_step(dice, per_s, workers):
+    times = [0, *arrivals(dice, per_s, 6, 25)]
+    return [Visit(at_s, (0.02 if at_s < 9 else 0.5) * dice.uniform(0.5, 1.5)) for at_s in times], {"workers": workers}
+
+
+def spike(dice):
+    times = [*arrivals(dice, 10, 0, 30), *arrivals(dice, 80, 15, 22)]
+    return [Visit(at_s, dice.uniform(0.25, 0.75)) for at_s in times], {}
+
+
 def stall(dice):
     visits, servers = changing(dice, 14, lambda _: 0.1, workers=2)
     visits[100].work_s = visits[101].work_s = 4
@@ -146,11 +156,14 @@ HEALTHY = {
     "a cold cache": lambda dice: changing(dice, 100, lambda at_s: 0.01 + 0.8**at_s),
     "a cold cache, threads": lambda dice: changing(dice, 20, lambda at_s: 0.01 + 0.5**at_s, workers=8),
     "a dependency that slows at once": lambda dice: changing(dice, 100, ramp(0.02, 2, 0.01)),
+    "a dependency that slows at once, soon after the traffic began": lambda dice: early_step(dice, 100, inf),
+    "a dependency that slows at once, soon after the traffic began, threads": lambda dice: early_step(dice, 40, 32),
     "a dependency that slows in 5 s": lambda dice: changing(dice, 100, ramp(0.02, 1, 5)),
     "a dependency that slows to 4 s": lambda dice: changing(dice, 60, ramp(0.05, 4, 4)),
     "both workers stall once": stall,
     "a dependency that slows in 20 s": lambda dice: changing(dice, 30, ramp(0.05, 2, 20)),
     "a dependency that slows, threads": lambda dice: changing(dice, 20, ramp(0.02, 0.5, 3), workers=16),
+    "a spike that the service can take": spike,
     "varying latencies": lambda dice: changing(dice, 20, lambda _: dice.lognormvariate(-1, 1)),
     "busy workers": lambda dice: changing(dice, 16, lambda _: dice.expovariate(10), workers=2),
     "one request a minute": lambda dice: ([Visit(60 * minute, dice.uniform(0, 5)) for minute in range(30)], {"workers": 2}),

@@ -6,7 +6,7 @@ Latency alone does not reveal a queue, since a page may be slow, or its dependen
 - Their latency rises in several steps, and the backlog promises a still longer wait.
 
 A dependency that is slowing down shows the same pattern for a while. So the evidence must be much stronger unless the rate of
-requests has surged. Visitors who give up are always evidence.
+requests has surged while that of responses has held: a full replica serves at least what it served before. Visitors who give up are always evidence.
 
 The *front* is the latest request that has been answered, and the *backlog* are the unanswered ones after it.
 """
@@ -29,6 +29,10 @@ ANSWERS_MIN: Final = 4
 ANSWERED_SHARE_MIN: Final = 0.6  # of the requests that the front has passed during the rise
 SURGE: Final = 1.25  # of the usual rate of requests
 SURGE_DEVIATIONS: Final = 3.5  # beyond that, since the rate is compared again and again
+EXCESS_DEVIATIONS: Final = 3.5  # by which the requests must outnumber the responses, unless there are STEPS_BEYOND_CHANCE
+STEPS_BEYOND_CHANCE: Final = 6
+FIRST_WAIT_S: Final = 0.3  # of the rise so far, for which the first limit is made
+KEPT_SHARE: Final = 0.95  # of the rate of responses before the rise
 RISE_S_MAX: Final = 8.0  # which is a queue however slowly it came
 EXPECTED_S: Final = 20.0
 LEAVERS_MIN: Final = 5
@@ -60,6 +64,8 @@ class _Rise:
     front_s: float = 0.0
     arrived: int = 0
     usual_per_s: float = 0.0
+    responded: int = 0
+    responded_per_s: float = 0.0
     answers: int = 0
     judged_s: float = 0.0
 
@@ -73,12 +79,14 @@ class _UsualRate:
     read_count: int = 0
     faded_count: float = 0.0
     faded_s: float = 0.0
+    last_per_s: float = 0.0
 
     def read(self, now_s: float) -> None:
         elapsed_s = now_s - self.read_s
         kept = MEMORY**elapsed_s
         self.faded_count = kept * self.faded_count + self.count - self.read_count
         self.faded_s = kept * self.faded_s + elapsed_s
+        self.last_per_s = (self.count - self.read_count) / elapsed_s if elapsed_s else self.last_per_s
         self.read_count = self.count
         self.read_s = now_s
 
@@ -96,12 +104,20 @@ class BacklogDetector:
     def __init__(self, requests: dict[Hashable, float], now_s: float) -> None:
         self.front_s = -inf  # when the front was sent
         self.latency_s = 0.0  # of the front
-        self.arrivals = _UsualRate(now_s)  # the caller counts them, and reads the count each second
+        # The caller counts these, also for the requests that it leaves out, and calls `read_rates`.
+        self.arrivals = _UsualRate(now_s)
+        self.responses = _UsualRate(now_s)
         self._answers = _UsualRate(now_s)
         self._requests = requests
         self._rise = _Rise(inf, inf, now_s)
         self._expected_until_s = -inf
         self._leavers = 0  # since the front has moved
+
+    def read_rates(self, now_s: float) -> None:
+        """Take `arrivals` and `responses` into their usual rates, unless that was done within the last second."""
+        if now_s >= self.arrivals.read_s + 1:
+            self.arrivals.read(now_s)
+            self.responses.read(now_s)
 
     def excuse(self) -> None:
         """End the present rise, which has a known cause."""
@@ -151,6 +167,8 @@ class BacklogDetector:
             rise.front_s = self.front_s
             rise.arrived = self.arrivals.count
             rise.usual_per_s = self.arrivals.per_s
+            rise.responded = self.responses.count
+            rise.responded_per_s = max(self.responses.per_s, self.responses.last_per_s)
             rise.answers = 0
 
     def _judge(self, now_s: float) -> float:
@@ -165,12 +183,20 @@ class BacklogDetector:
             return 0
         served_per_s = passed / elapsed_s
         expected_s = backlog / served_per_s
-        usual = rise.usual_per_s * elapsed_s
-        is_surge = self.arrivals.count - rise.arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual)
         found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s)
-        needed = IN_A_SURGE if is_surge or now_s < self._expected_until_s else AT_THE_USUAL_RATE
+        needed = IN_A_SURGE if self._is_surge(elapsed_s, now_s) else AT_THE_USUAL_RATE
         is_queue = found.rise_s >= RISE_S_MAX or all(have >= need for have, need in zip(found, needed, strict=True))
-        return served_per_s * min(latency_s, rise.from_s + 1) if is_queue else 0
+        # Twice what the replicas have served, so that a limit which was set by mistake is hardly ever reached.
+        return 2 * served_per_s * min(latency_s, rise.from_s + FIRST_WAIT_S) if is_queue else 0
+
+    def _is_surge(self, elapsed_s: float, now_s: float) -> bool:
+        rise = self._rise
+        usual = rise.usual_per_s * elapsed_s
+        arrived, responded = self.arrivals.count - rise.arrived, self.responses.count - rise.responded
+        are_more = arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual) or now_s < self._expected_until_s
+        has_held = responded >= KEPT_SHARE * rise.responded_per_s * elapsed_s
+        is_no_chance = rise.steps >= STEPS_BEYOND_CHANCE or arrived - responded >= EXCESS_DEVIATIONS * sqrt(arrived + responded)
+        return are_more and has_held and is_no_chance
 
     def dropped(self, sent_s: float, now_s: float) -> float:
         """Take the end of a request that got no answer. Without a rise, half of all visitors must have given up."""

@@ -7,7 +7,7 @@ them would cost the most CPU.
 The caller's duties:
 
 1. It sends a request at once if `is_open` and its replica is not full, and otherwise calls `hold`.
-2. It calls `sent`, and later `answered` or `dropped`, for each request. `leave` removes one that is waiting.
+2. It calls `sent`, and later `answered_quickly` or `dropped`, for each request. `leave` removes one that is waiting.
 3. Whenever a place may have become free, it sends what `take` returns, until that is None. So no waiting request could be sent,
    and one that finds a place on arrival passes nobody who could have had it.
 4. It calls `tick` many times a second while `needs_ticks`, and refuses the requests that this returns.
@@ -58,6 +58,7 @@ class Gate(Generic[Request]):
         self._length_max = length_max
         self._whole = LatencyLimit(now_s)
         self._arrivals = self._whole.detector.arrivals
+        self._responses = self._whole.detector.responses
         self._pages: dict[bytes, Page] = {}
         self._other_pages = Page(now_s)
         self._swept_s = now_s
@@ -70,8 +71,8 @@ class Gate(Generic[Request]):
         page = self._pages.get(found[0]) or self._add_page(found[0], now_s)
         arrivals = page.detector.arrivals
         if now_s >= arrivals.read_s + 1:
-            arrivals.read(now_s)
-            self._arrivals.read(now_s)
+            page.detector.read_rates(now_s)
+            self._whole.detector.read_rates(now_s)
         arrivals.count += 1
         self._arrivals.count += 1
         return page
@@ -123,7 +124,9 @@ class Gate(Generic[Request]):
             self._whole.join(page, now_s)
 
     def answered_quickly(self, request: Request, page: Page, latency_s: float, now_s: float) -> bool:
-        """Take the answer of a quick page and return True, unless the caller must pass it to `answered`."""
+        """Count any response. Return True if it is that of a quick page, and otherwise the caller must pass it to `answered`."""
+        page.detector.responses.count += 1
+        self._responses.count += 1
         if page.is_quick and latency_s < QUICK_S and request not in page.requests:
             self.overload.answered(latency_s, now_s)
             return True

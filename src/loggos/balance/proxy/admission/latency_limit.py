@@ -51,7 +51,7 @@ class LatencyLimit:
         self._high = 0.0
         self._is_low = False
         self._settled_s = 0.0  # from when the latency shows the present phase
-        self._needed_s = 0.0  # when the whole limit last held a request back
+        self._needed_s = -inf  # when the whole limit last held a request back
         self._ends_s = 0.0
         self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
         self._low_samples, self._high_samples = _Mean(), _Mean()
@@ -107,7 +107,6 @@ class LatencyLimit:
     def _begin(self, limit: float, now_s: float) -> None:
         self.is_limited = True
         self._is_low = False
-        self._needed_s = now_s
         self._ends_s = now_s + UNNEEDED_S
         self._set(limit)
 

@@ -4,7 +4,7 @@
 |-------------------------------------------------------|--------------|--------------------------------|
 | is being worked off, or the replicas have paused      | oldest first | wait                           |
 | has grown for two intervals, or its visitors give up  | newest first | wait                           |
-| has grown for four intervals                          | newest first | are refused                    |
+| has grown for four, or for two while many give up     | newest first | are refused                    |
 
 A queue counts as growing only while the replicas answer, and only if it grows by more than chance explains.
 Either state lasts until no request has been lost for CALM_S.
@@ -18,13 +18,14 @@ from math import inf, sqrt
 from typing import Final, NamedTuple
 
 SAMPLE_S: Final = 0.25
-INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, and for slight overloads
+INTERVALS_S: Final = (1, 2, 3, 6)  # the longer ones are for few or slow requests, and for slight overloads
 INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
 WAIT_S_MIN: Final = 1.0  # of the oldest request
 GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
 LEAVERS_MIN: Final = 3
+MANY_LEAVERS: Final = 10
 CALM_S: Final = 3.0
 FADING_S: Final = 15.0  # after which earlier latencies count half
 
@@ -92,6 +93,8 @@ class Overload:
             return
         intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
         self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
+        if self._leavers >= MANY_LEAVERS:
+            self.refuses |= any(self._has_grown(each, INTERVALS_TO_REORDER) for each in INTERVALS_S)
         if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
             self.serves_newest = True
             self._lost_s = now_s
