@@ -6,7 +6,8 @@ Latency alone does not reveal a queue, since a page may be slow, or its dependen
 - Their latency rises in several steps, and the backlog promises a still longer wait.
 
 A dependency that is slowing down shows the same pattern for a while. So the evidence must be much stronger unless the rate of
-requests has surged while that of responses has held: a full replica serves at least what it served before. Visitors who give up are always evidence.
+requests has surged while that of responses has held: a full replica serves at least what it served before.
+Visitors who give up are always evidence.
 
 The *front* is the latest request that has been answered, and the *backlog* are the unanswered ones after it.
 """

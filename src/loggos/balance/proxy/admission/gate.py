@@ -24,7 +24,6 @@ from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue, Request
 from loggos.balance.proxy.admission.latency_limit import LatencyLimit
 from loggos.balance.proxy.admission.overload import Overload
 
-REFUSED_AFTER_S: Final = 1.5  # in an overload
 QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
 QUICK_AFTER_S: Final = 1.0
 PAGES_MAX: Final = 64  # further ones count as one page
@@ -188,7 +187,7 @@ class Gate(Generic[Request]):
         self.overload.tick(now_s, now_s - oldest.since_s if oldest else 0.0)
         if not self.overload.refuses:
             return []
-        refused = list(self.queue.since(min(now_s - REFUSED_AFTER_S, self._latest_passed_s)))
+        refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))
         for entry in refused:
             self.queue.remove(entry)
             self.overload.refused(now_s)

@@ -18,7 +18,7 @@ from math import inf, sqrt
 from typing import Final, NamedTuple
 
 SAMPLE_S: Final = 0.25
-INTERVALS_S: Final = (1, 2, 3, 6)  # the longer ones are for few or slow requests, and for slight overloads
+INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, and for slight overloads
 INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
@@ -26,6 +26,8 @@ WAIT_S_MIN: Final = 1.0  # of the oldest request
 GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
 LEAVERS_MIN: Final = 3
 MANY_LEAVERS: Final = 10
+PATIENCE_S_MIN: Final = 1.5
+PATIENCE_S_MAX: Final = 3.0
 CALM_S: Final = 3.0
 FADING_S: Final = 15.0  # after which earlier latencies count half
 
@@ -73,6 +75,11 @@ class Overload:
             self._leavers += 1
             self._lost_s = now_s
             self.serves_newest |= self._leavers >= LEAVERS_MIN
+
+    @property
+    def patience_s(self) -> float:
+        """The wait after which a request that was passed over is refused. Slow requests free their places less often."""
+        return min(max(self._pause_s(), PATIENCE_S_MIN), PATIENCE_S_MAX)
 
     def refused(self, now_s: float) -> None:
         """Note that requests were refused."""
