@@ -27,6 +27,7 @@ PAUSE_S: Final = 0.2  # between pings while the limit is not reached
 EXPLAINED_SHARE: Final = 1 / 4
 CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
 PINGS_MAX: Final = 16  # at a time. A further ping may find a free process of the server, or a network that works again.
+FURTHER_PING_S: Final = 0.5  # times the open pings. They must not fill the listen queue of a server that accepts slowly.
 IGNORED_PINGS: Final = 4
 TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
 IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
@@ -49,8 +50,8 @@ class ReplicaLimit:
     """
 
     __slots__ = (
-        "_begun_s", "_cautious_until_s", "_check_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s", "_pings", "_spare",
-        "closes_pings", "limit", "requests",
+        "_answered_s", "_begun_s", "_cautious_until_s", "_check_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s",
+        "_pings", "_spare", "closes_pings", "limit", "requests",
     )  # fmt: skip
 
     def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
@@ -64,7 +65,9 @@ class ReplicaLimit:
         self._check_s = -inf
         self._delay_s = 0.0  # of the last ping
         self._cautious_until_s = -inf
-        self._begun_s = -inf  # the requests that were sent until then have reached a worker
+        # A request on an open connection can overtake one that must be accepted, so only a ping proves that requests have begun.
+        self._begun_s = -inf  # when the last ping that has returned was sent
+        self._answered_s = -inf  # the same for a ping or a request
         self.configure(fixed)
 
     def configure(self, fixed: float) -> None:
@@ -102,8 +105,8 @@ class ReplicaLimit:
         if sent_s is None:
             return
         if is_answered:
-            if sent_s > self._begun_s:
-                self._begun_s = sent_s
+            if sent_s > self._answered_s:
+                self._answered_s = sent_s
             if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) >= IGNORED_PINGS:
                 self.closes_pings = False
                 self._set(self._found)
@@ -111,11 +114,10 @@ class ReplicaLimit:
             self._lost_s.append(sent_s)
             self._set(self._found)
 
-    def _unconfirmed(self) -> int:
-        """Return the number of requests that may still be waiting for a worker."""
+    def _sent_after(self, time_s: float) -> int:
         count = 0
         for sent_s in reversed(self.requests.values()):
-            if sent_s <= self._begun_s:
+            if sent_s <= time_s:
                 break
             count += 1
         return count
@@ -137,14 +139,14 @@ class ReplicaLimit:
                 return None
         elif not (self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s))):
             return None
-        ping = Ping(now_s, 0 if self._pings else self._unconfirmed())  # a further one may be prompt just because a pause ends
+        ping = Ping(now_s, 0 if self._pings else self._sent_after(self._answered_s))  # a further one may just meet a pause's end
         self._pings.append(ping)
         return ping
 
     def _is_in_doubt(self, now_s: float) -> bool:
         if not self.closes_pings:
             return True
-        return len(self.requests) > 1 and now_s - self._begun_s > TARGET_S and self._unconfirmed() > 1
+        return len(self.requests) > 1 and now_s - self._answered_s > TARGET_S and self._sent_after(self._answered_s) > 1
 
     def _check_late(self, now_s: float) -> bool:
         """Stop the growth if the first ping is late, and return whether a further ping is due."""
@@ -154,7 +156,7 @@ class ReplicaLimit:
             self.closes_pings = bool(self.closes_pings)
             self._set(max(min(self._found, len(self.requests) + len(self._lost_s)), 1))
         has_space = bool(self.closes_pings) and len(self._pings) < PINGS_MAX
-        return has_space and now_s - self._pings[-1].sent_s > PAUSE_S * len(self._pings)
+        return has_space and now_s - self._pings[-1].sent_s > FURTHER_PING_S * len(self._pings)
 
     def ping_returned(self, ping: Ping, now_s: float, delay_s: float, *, is_overloaded: bool = False) -> None:
         """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips.
@@ -167,7 +169,8 @@ class ReplicaLimit:
         self.closes_pings = self.closes_pings or delay_s < TIMEOUT_S_MIN
         self._ping_due_s = now_s + PAUSE_S
         self._begun_s = max(self._begun_s, ping.sent_s)
-        working = len(self.requests) - self._unconfirmed()
+        self._answered_s = max(self._answered_s, ping.sent_s)
+        working = len(self.requests) - self._sent_after(ping.sent_s)
         growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
         self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
         self._delay_s = delay_s
