@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -24,6 +24,10 @@ from loggos.protocols.proxy_certificates import (
 )
 from loggos.protocols.routes import parse_route
 from loggos.protocols.service_watch import Replica, ServiceListing
+
+if TYPE_CHECKING:
+    from loggos.balance.proxy.forwarding import Networks
+    from loggos.local.proxy_process import Listener
 
 DEFAULT_PORT: Final = 8000
 BASE_MIB: Final = 52  # of the process without clients
@@ -85,16 +89,11 @@ def proxy(
 
     Example: loggos proxy --route '*=127.0.0.1:8001,127.0.0.1:8002'
     """
-    from loggos.balance.proxy.forwarding import EVERYONE
     from loggos.balance.proxy.settings import Settings
-    from loggos.fleet.fleet_file.values import parse_network
-    from loggos.local.proxy_process import Listener, run_proxy, tls_context, with_https
+    from loggos.local.proxy_process import run_proxy
 
-    if policy and not route:
-        raise ConfigError("--policy applies only to --route: set a service's policy in its fleet file")
-    listener = Listener("" if all_interfaces else host, port, tls_context(cert, key), partial(_print_urls, as_json))
-    if HTTPS_PORT_VARIABLE in os.environ:
-        listener = with_https(listener)
+    _check_policy(policy, route)
+    listener = _listener("" if all_interfaces else host, port, cert, key, as_json)
     settings = Settings(
         connections_max=connections,
         memory_bytes_max=max(memory - BASE_MIB, BUFFERS_MIB_MIN) << 20,
@@ -102,7 +101,7 @@ def proxy(
         stop_s=stop_timeout,
         head_s=header_timeout,
         idle_s=idle_timeout,
-        trusted=EVERYONE if trust_forwarded else tuple(map(parse_network, trusted_proxy or ())),
+        trusted=_trusted_networks(trusted_proxy or [], trusts_everyone=trust_forwarded),
         body_bytes_max=max_body or 0,
         concurrency=_concurrency_limit(concurrency),
         buffers_uploads=buffer_uploads,
@@ -115,6 +114,25 @@ def proxy(
         zone=zone,
     )
     run_proxy(listener, settings, fixed_services(route, policy) if route else _followed_fleet(cluster))
+
+
+def _check_policy(policy: str, routes: list[str] | None) -> None:
+    if policy and not routes:
+        raise ConfigError("--policy applies only to --route: set a service's policy in its fleet file")
+
+
+def _listener(host: str, port: int, cert: Path | None, key: Path | None, as_json: bool) -> Listener:
+    from loggos.local.proxy_process import Listener, tls_context, with_https
+
+    listener = Listener(host, port, tls_context(cert, key), partial(_print_urls, as_json))
+    return with_https(listener) if HTTPS_PORT_VARIABLE in os.environ else listener
+
+
+def _trusted_networks(networks: list[str], *, trusts_everyone: bool) -> Networks:
+    from loggos.balance.proxy.forwarding import EVERYONE
+    from loggos.fleet.fleet_file.values import parse_network
+
+    return EVERYONE if trusts_everyone else tuple(map(parse_network, networks))
 
 
 def _followed_fleet(cluster: ClusterOption) -> FleetClient:

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import functools
 import os
 import random
 import shutil
@@ -12,8 +13,7 @@ import zlib
 
 import pytest
 
-from loggos.balance.proxy import backlog
-from loggos.balance.proxy.backlog import MEMORY_BYTES_MAX, READ_BYTES, Backlog, Backlogs
+from loggos.balance.proxy.backlog import MEMORY_BYTES_MAX, READ_BYTES, Backlog, Backlogs, Machine
 from loggos.balance.proxy.bodies import ChunkedBody, as_chunks
 from loggos.balance.proxy.http2.frames import ErrorCode
 from loggos.balance.proxy.settings import Settings
@@ -36,13 +36,20 @@ def sized(*lines):
 
 def buffering(**settings):
     """Like `with_proxy`. Uploads have no space set aside, so that a machine with a small disk fails no test."""
-    return with_proxy(**{"spool_bytes_max": 0} | settings)
+
+    def decorate(test):
+        @functools.wraps(test)
+        async def on_any_disk(rig, **arguments):
+            rig.proxy.backlogs.machine = any_disk()
+            await test(rig, **arguments)
+
+        return with_proxy(**{"spool_bytes_max": 0} | settings)(on_any_disk)
+
+    return decorate
 
 
-@pytest.fixture(autouse=True)
-def any_disk(monkeypatch):
-    monkeypatch.setattr(backlog, "FREE_BYTES_MAX", 0)
-    monkeypatch.setattr(backlog, "_is_on_disk", lambda directory: True)
+def any_disk(**more):
+    return Machine(is_on_disk=lambda directory: True, free_bytes_max=0, **more)
 
 
 async def stalled(rig, request=GET, **options):
@@ -199,7 +206,7 @@ def fail(*arguments):
 @slow
 @pytest.mark.parametrize("cause", ["is in memory", "nearly full", "too many open files", "Input/output error", "are in use"])
 @buffering(descriptors_max=1000)
-async def test_without_a_disk_the_replica_waits_for_the_client_and_the_log_says_why(rig, cause, caplog, monkeypatch):
+async def test_without_a_disk_the_replica_waits_for_the_client_and_the_log_says_why(rig, cause, caplog):
     shared = rig.proxy.backlogs
     await rig.serve()
     client, replica = await stalled(rig)
@@ -211,7 +218,7 @@ async def test_without_a_disk_the_replica_waits_for_the_client_and_the_log_says_
         case "too many open files":
             shared.files = 1000
         case "Input/output error":
-            monkeypatch.setattr(os, "pwrite", fail)
+            shared.machine.write = fail
         case "are in use":
             shared.disk_bytes = Settings().response_disk_bytes_max
     replica.send(sized())
@@ -255,7 +262,7 @@ async def test_a_stalled_disk_holds_up_only_the_responses_that_need_it(rig):
 @slow
 @pytest.mark.parametrize("end", ["client leaves", "client stalls", "replica dies", "disk fails", "proxy closes"])
 @buffering()
-async def test_a_response_that_breaks_off_is_reset_and_frees_everything(rig, end, monkeypatch):
+async def test_a_response_that_breaks_off_is_reset_and_frees_everything(rig, end):
     await rig.serve()
     client, replica = await stalled(rig)
     (connection,) = rig.proxy.connections
@@ -272,7 +279,7 @@ async def test_a_response_that_breaks_off_is_reset_and_frees_everything(rig, end
             await until_free(rig)
         case "disk fails":
             await until_free(rig)
-            monkeypatch.setattr(os, "pread", fail)
+            rig.proxy.backlogs.machine.read = fail
         case "proxy closes":
             rig.proxy.close()
     assert len(await client.rest()) < len(BODY)
@@ -320,9 +327,7 @@ async def test_a_stop_waits_for_a_buffered_response(rig):
 
 @slow
 @pytest.mark.parametrize("seed", range(5))
-def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed, monkeypatch):
-    monkeypatch.setattr(backlog, "POSTPONED_S_MAX", 0.001 * seed)
-
+def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed):
     async def pass_through(shared):
         dice, moved = random.Random(seed), asyncio.Event()
         queue, added, taken = Backlog(shared, moved.set), 0, bytearray()
@@ -344,6 +349,7 @@ def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed, monkeypatc
     async def run():
         settings = Settings(memory_bytes_max=(8 + 8 * seed) << 20, response_disk_bytes_max=4 << 20, spool_bytes_max=0)
         shared = Backlogs(settings, lambda: 0, lambda: True)
+        shared.machine = any_disk(postponed_s_max=0.001 * seed)
         async with asyncio.timeout(60):
             await asyncio.gather(*(pass_through(shared) for _ in range(10)))
         shared.close()
@@ -353,9 +359,9 @@ def test_backlogs_keep_their_bytes_in_order_within_their_bounds(seed, monkeypatc
 
 
 @buffering()
-async def test_a_client_that_has_just_taken_a_piece_postpones_the_use_of_the_disk(rig, monkeypatch):
+async def test_a_client_that_has_just_taken_a_piece_postpones_the_use_of_the_disk(rig):
     now_s = 0.0
-    monkeypatch.setattr(backlog, "monotonic", lambda: now_s)
+    rig.proxy.backlogs.machine.now_s = lambda: now_s
     queue = Backlog(rig.proxy.backlogs, lambda: None)
     queue.add(bytes(READ_BYTES))
     assert queue.take()

@@ -21,6 +21,7 @@ import tempfile
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -43,6 +44,24 @@ POSTPONED_S_MAX: Final = 0.05  # for which a fast client may pause
 WARNING_S: Final = 60.0  # between two messages in the log
 
 
+def _is_on_disk(directory: str) -> bool:
+    from loggos.host.disk_probe import MEMORY_FILE_SYSTEMS, file_system  # psutil takes memory that most proxies do not need
+
+    return file_system(Path(directory)) not in MEMORY_FILE_SYSTEMS
+
+
+@dataclass(slots=True)
+class Machine:
+    """What backlogs use of the machine, and what they leave to others."""
+
+    now_s: Callable[[], float] = monotonic
+    write: Callable[[int, bytearray, int], int] = os.pwrite
+    read: Callable[[int, int, int], bytes] = os.pread
+    is_on_disk: Callable[[str], bool] = _is_on_disk
+    free_bytes_max: int = FREE_BYTES_MAX
+    postponed_s_max: float = POSTPONED_S_MAX
+
+
 class Backlogs:
     """The memory, the disk space and the thread that all backlogs of a proxy share.
 
@@ -55,6 +74,7 @@ class Backlogs:
         self.disk_bytes = 0
         self.files = 0
         self.waiting: dict[Backlog, None] = {}  # the full ones, in the order of their turns
+        self.machine = Machine()
         self.directory = settings.spool_directory
         self.is_on_disk: bool | None = None  # unknown until the directory is needed
         self.thread = ThreadPoolExecutor(1, "loggos responses")
@@ -86,12 +106,12 @@ class Backlogs:
             directory = self.directory or tempfile.gettempdir()
             volume = os.statvfs(directory)
             if self.is_on_disk is None:
-                self.is_on_disk = _is_on_disk(directory)
+                self.is_on_disk = self.machine.is_on_disk(directory)
         except OSError as error:
             return f"{error}: set $TMPDIR to a directory that the proxy can write to"
         if not self.is_on_disk:  # its files would count as the proxy's memory, and could not be evicted
             return f"{directory} is in memory: set $TMPDIR to a directory on a disk"
-        spared_bytes = min(volume.f_blocks * volume.f_frsize * FREE_SHARE, FREE_BYTES_MAX)
+        spared_bytes = min(volume.f_blocks * volume.f_frsize * FREE_SHARE, self.machine.free_bytes_max)
         spared_bytes += self._settings.spool_bytes_max - self._upload_bytes()
         if volume.f_bavail * volume.f_frsize - size_bytes < spared_bytes:
             return f"the disk of {directory} is nearly full: free some space"
@@ -120,12 +140,6 @@ class Backlogs:
         self.thread.shutdown()
 
 
-def _is_on_disk(directory: str) -> bool:
-    from loggos.host.disk_probe import MEMORY_FILE_SYSTEMS, file_system  # psutil takes memory that most proxies do not need
-
-    return file_system(Path(directory)) not in MEMORY_FILE_SYSTEMS
-
-
 class _Ranges:
     """A queue of a file's ranges, each as its offset and its size."""
 
@@ -151,7 +165,8 @@ class _Ranges:
 class _File:
     """A backlog's file. Only the thread calls its methods, which raise OSError, and only the event loop uses its attributes."""
 
-    def __init__(self, directory: str | None) -> None:
+    def __init__(self, directory: str | None, machine: Machine) -> None:
+        self._machine = machine
         self.size_bytes = 0
         self.unread = _Ranges()
         self.free = _Ranges()
@@ -161,12 +176,12 @@ class _File:
     def write(self, offset: int, data: bytearray) -> None:
         if self._file is None:
             self._file = tempfile.TemporaryFile(buffering=0, prefix="loggos-response-", dir=self._directory)  # noqa: SIM115
-        if os.pwrite(self._file.fileno(), data, offset) < len(data):
+        if self._machine.write(self._file.fileno(), data, offset) < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         assert self._file is not None
-        data = os.pread(self._file.fileno(), size_bytes, offset)
+        data = self._machine.read(self._file.fileno(), size_bytes, offset)
         if len(data) < size_bytes:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         return data
@@ -226,11 +241,11 @@ class Backlog:
         is_due = self._file is not None or is_memory_scarce
         if not (is_due and self._newest) or self._is_writing or self._has_write_failed:
             return
-        postponed_s = self._postponed_until_s - monotonic()
+        postponed_s = self._postponed_until_s - self._shared.machine.now_s()
         if postponed_s > 0:
             self._timer = self._timer or asyncio.get_running_loop().call_later(postponed_s, self._store_late)
             return
-        file = self._file or _File(shared.directory)
+        file = self._file or _File(shared.directory, shared.machine)
         if file.free:
             offset, size_bytes = file.free.take(len(self._newest))
         else:
@@ -287,9 +302,9 @@ class Backlog:
             del self._newest[:PIECE_BYTES]
         self.size_bytes -= len(piece)
         self._count_memory(-len(piece))
-        now_s = monotonic()
+        now_s = self._shared.machine.now_s()
         until_s = max(self._postponed_until_s, now_s) + len(piece) / FAST_BYTES_PER_S
-        self._postponed_until_s = min(until_s, now_s + POSTPONED_S_MAX)
+        self._postponed_until_s = min(until_s, now_s + self._shared.machine.postponed_s_max)
         return piece
 
     def _begin_reading(self, file: _File) -> None:
