@@ -9,6 +9,7 @@ from ipaddress import ip_network
 import pytest
 import uvloop
 
+from loggos.balance.proxy.admission.fair_queue import QUANTUM
 from loggos.balance.proxy.pings import ping_delay_s
 from loggos.protocols.service_watch import NO_CONCURRENCY_LIMIT, Replica, ServiceListing, SitePages
 from tests.balance.proxy.http2_client import connect, fields_of
@@ -177,15 +178,15 @@ async def test_a_sticky_visitor_waits_for_its_replica_and_holds_up_no_other(rig)
 @with_proxy(trusted=(ip_network("127.0.0.0/8"),))
 async def test_clients_behind_a_trusted_proxy_take_turns(rig):
     replica, _ = await one_waits(rig)
-    for count, address in enumerate(["192.0.2.1", "192.0.2.1", "2001:db8::1", "2001:db8::2", "192.0.2.2"], 2):
+    for count, address in enumerate([*(f"2001:db8::{host}" for host in range(QUANTUM + 1)), "192.0.2.2"], 2):
         await rig.client(get(f"/{count}", f"X-Forwarded-For: {address}\r\n"))
         await waiting(rig, count)
     paths = []
-    for _ in range(6):
+    for _ in range(QUANTUM + 3):
         replica.send(LAST)
         replica = await rig.accept()
         paths.append(replica.received.split()[1])
-    assert paths == [b"/second", b"/2", b"/4", b"/6", b"/3", b"/5"]
+    assert paths == b"/second /2 /3 /4 /5 /6 /7 /9 /8".split()
 
 
 @pytest.mark.slow

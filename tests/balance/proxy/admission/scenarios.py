@@ -131,6 +131,8 @@ def spike(dice):
 def stall(dice):
     visits, servers = changing(dice, 14, lambda _: 0.1, workers=2)
     visits[100].work_s = visits[101].work_s = 4
+    for visit in visits:
+        visit.client = dice.randrange(1, 250)
     return visits, servers
 
 

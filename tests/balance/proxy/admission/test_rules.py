@@ -11,15 +11,15 @@ from loggos.balance.proxy.admission.replica_limit import INITIAL, SPARE_MIN, Rep
 
 def order(requests, newest_first):
     queue = FairQueue()
-    for number, request in enumerate(requests):
+    for number, request in enumerate(requests.split()):
         queue.add(Entry(request, request[0], "lane", number), newest_first=newest_first)
-    return [queue.take({"lane"}, newest_first=newest_first).request for _ in requests]
+    return " ".join(queue.take({"lane"}, newest_first=newest_first).request for _ in requests.split())
 
 
 def test_clients_take_turns():
-    requests = ["a1", "a2", "a3", "b1", "b2", "c1"]
-    assert order(requests, newest_first=False) == ["a1", "b1", "c1", "a2", "b2", "a3"]
-    assert order(requests, newest_first=True) == ["c1", "b2", "a3", "b1", "a2", "a1"]
+    requests = "a1 a2 a3 a4 a5 a6 a7 a8 b1 b2 b3 b4 b5 b6 b7 c1 c2"
+    assert order(requests, newest_first=False) == "a1 a2 a3 a4 a5 a6 b1 b2 b3 b4 b5 b6 c1 c2 a7 b7 a8"
+    assert order(requests, newest_first=True) == "c2 c1 b7 b6 b5 b4 b3 b2 a8 a7 a6 a5 a4 a3 b1 a2 a1"
 
 
 def test_a_full_queue_takes_its_place_from_the_client_that_adds_to_it():

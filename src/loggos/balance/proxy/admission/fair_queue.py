@@ -1,8 +1,8 @@
 """The waiting requests of one service, in which clients take turns.
 
-As in FQ-CoDel (RFC 8290), a client that has had no turn since it began to wait goes before those that have, and those go round
-robin. So a client with few requests passes any number of another's. The queue is first in, first out otherwise, or last in, first
-out when the caller asks for it (Maurer, "Fail at Scale", 2015).
+As in FQ-CoDel (RFC 8290), a client that has begun to wait is *sparse* until it has had a quantum of turns. Sparse clients go
+first, and the others go round robin. So a client with few requests passes any number of another's. The queue is first in, first
+out otherwise, or last in, first out when the caller asks for it (Maurer, "Fail at Scale", 2015).
 
 A request waits in a *lane*, with those that need the same things, so that it does not hold up requests that need others.
 """
@@ -13,7 +13,9 @@ from collections import OrderedDict
 from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
+
+QUANTUM: Final = 6  # the requests that a browser sends at once over HTTP/1.1
 
 Request = TypeVar("Request", bound=Hashable)
 Lane = TypeVar("Lane", bound=Hashable)
@@ -36,8 +38,8 @@ class FairQueue(Generic[Request, Lane]):
         self.entries: OrderedDict[Request, Entry[Request, Lane]] = OrderedDict()
         self.lanes: dict[Lane, int] = {}
         self._by_client: dict[Hashable, dict[Lane, OrderedDict[Entry[Request, Lane], None]]] = {}
-        self._unserved: OrderedDict[Hashable, None] = OrderedDict()
-        self._served: OrderedDict[Hashable, None] = OrderedDict()
+        self._sparse: OrderedDict[Hashable, int] = OrderedDict()  # with the turns that each has left
+        self._others: OrderedDict[Hashable, None] = OrderedDict()
 
     def add(self, entry: Entry[Request, Lane], *, newest_first: bool) -> None:
         """Add a request that has just arrived."""
@@ -45,9 +47,9 @@ class FairQueue(Generic[Request, Lane]):
         self.lanes[entry.lane] = self.lanes.get(entry.lane, 0) + 1
         if entry.client not in self._by_client:
             self._by_client[entry.client] = {}
-            self._unserved[entry.client] = None
-        elif newest_first and entry.client in self._unserved:
-            self._unserved.move_to_end(entry.client)
+            self._sparse[entry.client] = QUANTUM
+        elif newest_first and entry.client in self._sparse:
+            self._sparse.move_to_end(entry.client)
         self._by_client[entry.client].setdefault(entry.lane, OrderedDict())[entry] = None
 
     def remove(self, entry: Entry[Request, Lane]) -> None:
@@ -62,21 +64,24 @@ class FairQueue(Generic[Request, Lane]):
             del lanes[entry.lane]
         if not lanes:
             del self._by_client[entry.client]
-            self._unserved.pop(entry.client, None)
-            self._served.pop(entry.client, None)
+            self._sparse.pop(entry.client, None)
+            self._others.pop(entry.client, None)
 
     def take(self, lanes: Collection[Lane], *, newest_first: bool) -> Entry[Request, Lane]:
         """Remove and return the request whose turn it is in `lanes`, which must all have requests."""
-        clients = chain(reversed(self._unserved) if newest_first else self._unserved, self._served)
+        clients = chain(reversed(self._sparse) if newest_first else self._sparse, self._others)
         client = next(each for each in clients if any(lane in lanes for lane in self._by_client[each]))
         waiting = [entries for lane, entries in self._by_client[client].items() if lane in lanes]
         if newest_first:
             entry = max((next(reversed(entries)) for entries in waiting), key=_since_s)
         else:
             entry = min((next(iter(entries)) for entries in waiting), key=_since_s)
-        self._unserved.pop(client, None)
-        self._served[client] = None
-        self._served.move_to_end(client)
+        if self._sparse.get(client, 0) > 1:
+            self._sparse[client] -= 1
+        else:
+            self._sparse.pop(client, None)
+            self._others[client] = None
+            self._others.move_to_end(client)
         self.remove(entry)
         return entry
 
