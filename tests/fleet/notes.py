@@ -53,10 +53,10 @@ def _status(proxy):
 
 
 @contextmanager
-def steady_load(proxies, *, request=_status, per_s=REQUESTS_PER_S):
+def steady_load(proxies, *, request=_status, per_s=REQUESTS_PER_S, open_max=OPEN_MAX):
     """Send requests at a fixed rate. Yield a Counter, which has their outcomes after the block."""
     outcomes, sent, done = Counter(), [], threading.Event()
-    slots = threading.Semaphore(OPEN_MAX)
+    slots = threading.Semaphore(open_max)
 
     def send():
         began = time.monotonic()
@@ -65,7 +65,7 @@ def steady_load(proxies, *, request=_status, per_s=REQUESTS_PER_S):
             sent.append(pool.submit(request, proxies[len(sent) % len(proxies)]))
             sent[-1].add_done_callback(lambda _: slots.release())
 
-    with ThreadPoolExecutor(OPEN_MAX + 1) as pool:  # one thread sends
+    with ThreadPoolExecutor(open_max + 1) as pool:  # one thread sends
         sender = pool.submit(send)
         try:
             yield outcomes

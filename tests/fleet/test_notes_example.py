@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
+from loggos.balance.proxy.admission.overload import LENGTH_MIN
 from tests.fleet import databases
 from tests.fleet.notes import HOST, NOTES, PASSWORD, steady_load, submit, wheels
 from tests.fleet.running import DEADLINE_S, running_fleet
@@ -69,7 +70,8 @@ class NotesApp:
         submit(self.http, "/", text=name)
         wait_for(lambda: f"{name} <small>counting" in self.http.get("/").text, "the start of the job")
         began = time.monotonic()
-        with steady_load(self.fleet.proxies) as outcomes:
+        # On a busy machine the fixed rate is an overload. With more open requests, the proxy would rightly refuse some.
+        with steady_load(self.fleet.proxies, open_max=LENGTH_MIN - 2) as outcomes:
             yield outcomes
         print(f"{name}: {dict(outcomes)} in {time.monotonic() - began:.0f} s")
         self.job_gate.touch()

@@ -61,6 +61,11 @@ def test_a_pool_whose_database_slows_down_serves_what_it_can(seed):
     assert sum(each.outcome == "served" for each in visits if 40 <= each.at_s < 80) >= 0.85 * 20 * 40
 
 
+def test_a_few_dozen_patient_requests_are_served_however_steadily_they_pile_up(seed):
+    visits = simulate([Visit(number / 15, 0.1) for number in range(130)], seed, workers=1)
+    assert {each.outcome for each in visits} == {"served"}
+
+
 def test_clients_that_each_keep_many_requests_waiting_get_equal_shares(seed):
     visits = [Visit(0, 0.1, client=client) for client, count in (("large", 300), ("small", 100)) for _ in range(count)]
     simulate(visits, seed, workers=2)

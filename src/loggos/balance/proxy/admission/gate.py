@@ -184,7 +184,7 @@ class Gate(Generic[Request]):
         for limit in self._limits():
             limit.tick(now_s, wall_s)
         oldest = next(iter(self.queue.entries.values()), None)
-        self.overload.tick(now_s, now_s - oldest.since_s if oldest else 0.0)
+        self.overload.tick(now_s, len(self.queue.entries), now_s - oldest.since_s if oldest else 0.0)
         if not self.overload.refuses:
             return []
         refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))

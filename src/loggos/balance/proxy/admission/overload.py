@@ -23,6 +23,7 @@ INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
 WAIT_S_MIN: Final = 1.0  # of the oldest request
+LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
 GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
 LEAVERS_MIN: Final = 3
 MANY_LEAVERS: Final = 10
@@ -85,7 +86,7 @@ class Overload:
         """Note that requests were refused."""
         self._lost_s = now_s
 
-    def tick(self, now_s: float, oldest_wait_s: float) -> None:
+    def tick(self, now_s: float, length: int, oldest_wait_s: float) -> None:
         """Update the state."""
         if now_s - self._lost_s > CALM_S:
             self.serves_newest = self.refuses = False
@@ -99,7 +100,8 @@ class Overload:
         if self.refuses or oldest_wait_s < WAIT_S_MIN:
             return
         intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
-        self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
+        if length >= LENGTH_MIN or self._leavers >= LEAVERS_MIN:
+            self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
         if self._leavers >= MANY_LEAVERS:
             self.refuses |= any(self._has_grown(each, INTERVALS_TO_REORDER) for each in INTERVALS_S)
         if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
