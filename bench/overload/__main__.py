@@ -1,6 +1,6 @@
 """What visitors get from an overloaded service, and what the proxy's limit costs a healthy one.
 
-Without --servers and --healthy, both parts run in full. With one of them, only that part runs.
+Without --servers, --healthy and --readers, all three parts run in full. Otherwise only the named parts run.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from bench.overload import healthy, overloaded
+from bench.overload import healthy, overloaded, readers
 from bench.overload.overloaded import Cell
 from bench.overload.systems import DIRECT, Record, Testbed, Trial
-from bench.overload.traffic import OK, PATIENCE_S
+from bench.overload.traffic import OK, PATIENCE_S, Result
 from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import ClusterError
@@ -86,6 +86,14 @@ def _measure_healthy(testbed: Testbed, report: Report, options: argparse.Namespa
     healthy.add_results(report, dict(zip(options.healthy, pairs, strict=True)))
 
 
+def _measure_readers(testbed: Testbed, report: Report, options: argparse.Namespace) -> None:
+    runs: dict[str, Sequence[Result]] = {}
+    for arrival in readers.SPREADS:
+        (record,) = _run(testbed, report, f"slow readers {arrival}", [readers.trial(arrival, options.seconds, options.seed)])
+        runs[arrival] = record.results
+    readers.add_results(report, runs)
+
+
 def run(options: argparse.Namespace) -> Report:
     """Measure the selected cells and healthy services. Raises ConfigError, ClusterError or DatabaseError."""
     if options.seconds <= 0:
@@ -105,6 +113,8 @@ def run(options: argparse.Namespace) -> Report:
             _measure_overloaded(testbed, report, options)
         if options.healthy:
             _measure_healthy(testbed, report, options)
+        if options.readers:
+            _measure_readers(testbed, report, options)
     return report
 
 
@@ -116,15 +126,17 @@ def _parse_options() -> argparse.Namespace:
     add("--proxies", nargs="+", type=int, choices=(1, 3), default=(1, 3), help="HAProxy runs only as one [default: both]")
     add("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS[:2], help="[default: loggos haproxy]")
     add("--healthy", nargs="*", choices=healthy.SERVICES, metavar="SERVICE", help="%(choices)s [default: all]")
+    add("--readers", action="store_true", help="slow readers of large responses, which need 4 GiB of disk in $TMPDIR")
     add("--against", default="a7fb2078", metavar="COMMIT", help="`released`, which has no limit [default: %(default)s]")
     add("--seconds", type=float, default=20, help="of an overload, or of a healthy service's traffic [default: %(default)s]")
     add("--seed", type=int, default=1, help="of the traffic [default: %(default)s]")
     add("--record", type=Path, metavar="FILE", help="replace this command's section in a results file")
     options = parser.parse_args()
-    runs_both = options.servers is None and options.healthy is None
-    if runs_both or options.servers == []:
+    runs_all = options.servers is None and options.healthy is None and not options.readers
+    options.readers |= runs_all
+    if runs_all or options.servers == []:
         options.servers = list(overloaded.SERVICES)
-    if runs_both or options.healthy == []:
+    if runs_all or options.healthy == []:
         options.healthy = list(healthy.SERVICES)
     return options
 

@@ -16,6 +16,8 @@ from urllib.parse import parse_qsl
 BODY: Final = b"done\n"
 EVENT: Final = b"data: tick\n\n"
 EVENT_INTERVAL_S: Final = 1.0
+DOWNLOAD_BYTES: Final = 20 << 20
+PIECE_BYTES: Final = 64 << 10
 POOL_SIZE: Final = int(os.environ.get("POOL_SIZE", "0"))
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -43,11 +45,14 @@ def _events(seconds: float) -> Iterator[bytes]:
 
 
 def wsgi(environ: dict[str, Any], start_response: Callable[..., object]) -> Iterator[bytes]:
-    """Send an event stream, or sleep and then respond."""
+    """Send an event stream or a download, or sleep and then respond."""
     number, kind, seconds = _parse(environ["QUERY_STRING"])
     if kind == "events":
         start_response("200 OK", [("Content-Type", "text/event-stream")])
         return _events(seconds)
+    if kind == "download":
+        start_response("200 OK", [("Content-Length", str(DOWNLOAD_BYTES))])
+        return (bytes(PIECE_BYTES) for _ in range(DOWNLOAD_BYTES // PIECE_BYTES))
     time.sleep(seconds)
     _log(number)
     start_response("200 OK", [("Content-Length", str(len(BODY)))])

@@ -22,7 +22,8 @@ OTHER_CLIENT: Final = "127.0.3.1"
 OK: Final = "ok"
 REFUSED: Final = "503"
 LEFT: Final = "left"
-STREAMS: Final = ("events", "websocket")
+DOWNLOAD: Final = "download"  # as a kind: the visitor reads only the headers, and stays for `work_s`
+STREAMS: Final = ("events", "websocket", DOWNLOAD)
 UPGRADE: Final = (
     "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="
 )
@@ -84,7 +85,10 @@ async def _request(number: int, visit: Visit, port: int) -> tuple[str, float]:
         headers_s = time.monotonic()
         if status not in ("200", "101"):
             return status, headers_s
-        await reader.readuntil(BODY)
+        if visit.kind == DOWNLOAD:
+            await asyncio.sleep(visit.work_s)
+        else:
+            await reader.readuntil(BODY)
         return OK, headers_s
 
 

@@ -4,8 +4,8 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from bench.overload import healthy, overloaded, systems
-from bench.overload.traffic import LEFT, OK, ONE_CLIENT, REFUSED, Result, Visit
+from bench.overload import healthy, overloaded, readers, systems
+from bench.overload.traffic import DOWNLOAD, LEFT, OK, ONE_CLIENT, REFUSED, Result, Visit
 
 from loggos.bench.report import Report
 
@@ -48,6 +48,14 @@ def test_a_healthy_service_may_neither_fail_nor_slow_down(outcome, latency_s, un
     assert len(report.problems) == problems
 
 
+@pytest.mark.parametrize(("outcome", "latency_s", "problems"), [(OK, 0.9, 0), (OK, 1.1, 1), (REFUSED, 0.9, 1)])
+def test_slow_readers_may_wait_but_neither_fail_nor_delay_others(outcome, latency_s, problems):
+    report = Report("")
+    reader = Result(0, Visit(0, ONE_CLIENT, 20, DOWNLOAD), outcome, 10, 0)
+    readers.add_results(report, {"at once": [reader, result(1), result(2, latency_s=latency_s)]})
+    assert len(report.problems) == problems
+
+
 @pytest.mark.process
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 def test_the_servers_answer_every_kind_of_visit_through_the_proxy(tmp_path):
@@ -55,7 +63,7 @@ def test_the_servers_answer_every_kind_of_visit_through_the_proxy(tmp_path):
         visits = [Visit(0, ONE_CLIENT, 0.001, kind, patience_s=60) for kind in kinds]
         return systems.Trial(systems.Server(program), "loggos", 1, visits)
 
-    trials = [trial("sync", "sleep", "events"), trial("uvicorn", "sleep", "compute", "events", "websocket")]
+    trials = [trial("sync", "sleep", "events", "download"), trial("uvicorn", "sleep", "compute", "events", "websocket")]
     with ExitStack() as stack:
         records = systems.Testbed(stack, tmp_path, "").run(trials)
     assert {each.outcome for record in records for each in record.results} == {OK}

@@ -14,6 +14,7 @@ from loggos.balance.proxy.pings import ping_delay_s
 from loggos.protocols.service_watch import NO_CONCURRENCY_LIMIT, Replica, ServiceListing, SitePages
 from tests.balance.proxy.http2_client import connect, fields_of
 from tests.balance.proxy.rig import OK, with_proxy
+from tests.balance.proxy.test_backlog import buffering, sized, stalled
 from tests.waiting import async_wait_for
 
 LAST = OK.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
@@ -115,6 +116,17 @@ async def test_event_streams_and_websockets_do_not_use_up_the_limit(rig, fields,
     for _ in range(3):
         (await rig.accept()).send(head)
     await waiting(rig, 0)
+
+
+@buffering()
+async def test_a_visitor_passes_the_requests_for_a_page_of_slow_downloads(rig):
+    route(rig, await rig.replica(), concurrency=1)
+    _, replica = await stalled(rig, get("/files/1"))
+    for count, path in enumerate(["/files/2", "/shop"], 1):
+        await rig.client(get(path))
+        await waiting(rig, count)
+    replica.send(sized(b"Connection: close\r\n"))
+    assert b"/shop" in (await rig.accept()).received
 
 
 @with_proxy(buffers_uploads=False)

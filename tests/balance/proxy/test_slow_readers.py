@@ -52,7 +52,7 @@ def test_200_readers_of_20_mib_occupy_no_worker_within_the_default_memory(tmp_pa
     command = [sys.executable, "-m", "loggos", "proxy", f"--port={port}", f"--route=*=127.0.0.1:{replica_port}", "--timeout=1h"]
     with (
         running([*gunicorn, "site_app"], replica_port, HOME=str(tmp_path)) as replica,
-        running([*command, "--concurrency=off"], port) as proxy,  # on a slow machine, the queue might refuse a reader
+        running(command, port) as proxy,
         ExitStack() as stack,
     ):
         stack.callback(lambda: [worker.kill() for worker in replica.process.children()])

@@ -120,7 +120,7 @@ class Admission:
             asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        while entry := self.gate.take(self._has_place):
+        while entry := self.gate.take(self._has_place, monotonic()):
             free = [each.address for each in self._candidates(entry.lane.replicas) if not each.limit.is_full]
             self._release(entry.request, tuple(address for address in self._service.usable if address not in free))
         self._is_scheduled = False

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from httptools import HttpResponseParser
 
-from loggos.balance.proxy.backlog import PIECE_BYTES, Backlog
+from loggos.balance.proxy.backlog import MEMORY_BYTES_MAX, PIECE_BYTES, Backlog
 from loggos.balance.proxy.bodies import LAST_CHUNK, BadMessageError, as_chunks
 from loggos.balance.proxy.compression import INLINE_BYTES_MAX
 from loggos.balance.proxy.heads import CHUNKED, CLOSE, KEEP_ALIVE, UPGRADE, Response, check_start, find_head_end
@@ -219,6 +219,8 @@ class Responder:
         exchange = self._exchange
         assert self._backlog is not None and exchange.response is not None and exchange.upstream is not None
         self._backlog.add(content)
+        if self._backlog.size_bytes >= MEMORY_BYTES_MAX and exchange.sender.page is not None:
+            exchange.sender.page.downloaded_s = monotonic()
         if is_done:
             self._encoder = None
             exchange.upstream.transport.resume_reading()  # for its next request

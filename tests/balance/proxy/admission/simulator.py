@@ -176,7 +176,7 @@ class Proxy:
         visit.outcome, visit.ended_s = outcome, self.clock.now_s
 
     def dispatch(self):
-        while self.gate.queue.entries and (entry := self.gate.take(self.has_place)):
+        while self.gate.queue.entries and (entry := self.gate.take(self.has_place, self.clock.now_s)):
             self.send(entry.request, entry.lane.page)
         if self.gate.queue.entries:
             for server, limit in self.limits:

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue
-from loggos.balance.proxy.admission.gate import PAGES_MAX, Gate, Lane
+from loggos.balance.proxy.admission.gate import PAGES_MAX, YIELD_S, Gate, Lane
 from loggos.balance.proxy.admission.replica_limit import INITIAL, SPARE_MIN, ReplicaLimit
 
 
@@ -27,6 +27,18 @@ def test_a_full_queue_takes_its_place_from_the_client_that_adds_to_it():
     lane = Lane(gate.page(b"/", 0), ())
     displaced = [gate.hold(request, request[0], lane, now_s) for now_s, request in enumerate(["a1", "b1", "b2", "b3", "c1"])]
     assert displaced == [None, None, None, "b1", "a1"]
+
+
+def test_a_page_of_slow_downloads_goes_last_for_a_while_and_takes_the_places_that_no_other_needs():
+    gate = Gate(9, 0)
+    for since_s, target in enumerate([b"/files/1", b"/files/2", b"/shop/1", b"/shop/2"]):
+        gate.hold(target, target, Lane(gate.page(target, 0), ()), since_s)
+    files = gate.page(b"/files", 0)
+    taken = []
+    for age_s in (0, YIELD_S + 0.1, 0, 0):
+        files.downloaded_s = 10 - age_s
+        taken.append(gate.take(lambda _: True, 10).request)
+    assert taken == [b"/shop/1", b"/files/1", b"/shop/2", b"/files/2"]
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ QUICK_S: Final = 0.03  # within which a quick page has given all its responses f
 QUICK_AFTER_S: Final = 1.0
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
+YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.
 _PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
 
 
@@ -38,6 +39,7 @@ class Page(LatencyLimit):
         super().__init__(now_s)
         self.is_quick = False
         self.slow_s = -inf  # when a response last was not
+        self.downloaded_s = -inf  # when a response last was far ahead of its client. The caller sets this.
 
 
 class Lane(NamedTuple):
@@ -157,14 +159,16 @@ class Gate(Generic[Request]):
             self.queue.remove(self.queue.entries[request])
         self.overload.left(waited_s, now_s)
 
-    def take(self, has_place: Callable[[tuple[str, ...]], bool]) -> Entry[Request, Lane] | None:
+    def take(self, has_place: Callable[[tuple[str, ...]], bool], now_s: float) -> Entry[Request, Lane] | None:
         """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.
 
+        A page of slow downloads goes last, since its clients wait for their own networks anyway.
         In an overload, the slowest page goes last while it has most of the requests at the replicas, so that others get places.
         """
         lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
         if not lanes:
             return None
+        lanes = {lane: None for lane in lanes if now_s > lane.page.downloaded_s + YIELD_S} or lanes
         slowest = max((lane.page for lane in lanes), key=lambda page: page.detector.latency_s)
         has_most = not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests)
         if has_most and self.overload.serves_newest:
