@@ -143,7 +143,8 @@ class Balancer:
 
     def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
         """Return the endpoint for a request, or None if none is eligible. Those in `avoid` are used only as a last resort."""
-        among = self._candidates(now_s)
+        splits = self._splits if now_s < self._stale_at_s else self.splits(now_s)
+        among = splits[0].endpoints if len(splits) == 1 else self._draw_group(splits)
         chosen = self._policy.pick(now_s, among, key)
         if chosen is None or chosen.name not in avoid:
             return chosen
@@ -210,10 +211,7 @@ class Balancer:
         """Return whether a second copy of a slow request may be sent, and if so charge the hedging budget."""
         return self._hedging is not None and self.may_send(now_s, deadline) is None and self._hedging.take(now_s)
 
-    def _candidates(self, now_s: float) -> tuple[Endpoint, ...]:
-        splits = self._splits if now_s < self._stale_at_s else self.splits(now_s)
-        if len(splits) == 1:
-            return splits[0].endpoints
+    def _draw_group(self, splits: tuple[ZoneSplit, ...]) -> tuple[Endpoint, ...]:
         point = self._rng.random()
         for split in splits:
             point -= split.share

@@ -1,11 +1,12 @@
 """What the proxy forwards, rewrites and rejects (RFC 9110 and RFC 9112)."""
 
 import random
+import tracemalloc
 
 import pytest
 
 from loggos.balance.proxy.bodies import BadMessageError, ChunkedBody
-from loggos.balance.proxy.heads import Request
+from loggos.balance.proxy.heads import Request, Response
 from tests.balance.proxy.rig import GET, OK, POST, with_proxy, without_marks
 from tests.waiting import async_wait_for
 
@@ -102,6 +103,23 @@ def test_a_damaged_head_is_rejected_or_rebuilt_to_an_equivalent_one():
         assert rebuilt.count(b"\r") == rebuilt.count(b"\n") == rebuilt.count(b"\r\n")
         again = Request(rebuilt)
         assert (again.method, again.host, again.body is None) == (request.method, request.host, request.body is None)
+
+
+@pytest.mark.parametrize("line", [b"A: b\nC: d", b"A: b\rC: d", b"A: \0", b"A: \x7f", b"A : b", b"A: b\r\n c: d", b"A", b": b"])
+def test_a_response_with_an_invalid_field_is_rejected(line):
+    with pytest.raises(BadMessageError, match="a field is not"):
+        Response(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % line, Request(GET))
+
+
+@pytest.mark.parametrize(("count", "size_bytes"), [(3_000, 190), (100, 20_000)])
+def test_lines_that_never_recur_take_bounded_memory(count, size_bytes):
+    tracemalloc.start()
+    try:
+        for number in range(count):
+            Request(GET[:-2] + b"A: %0*d\r\n\r\n" % (size_bytes, number))
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize("step", [1, 2, 7, 100])

@@ -197,8 +197,9 @@ class LeastRequest(Policy):
         least = min(costs)
         ties = costs.count(least)
         index = costs.index(least)
-        for _ in range(int(self._rng.random() * ties) if ties > 1 else 0):
-            index = costs.index(least, index + 1)
+        if ties > 1:
+            for _ in range(int(self._rng.random() * ties)):
+                index = costs.index(least, index + 1)
         return index
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:

@@ -12,7 +12,7 @@ from math import inf
 from time import monotonic, time
 from typing import TYPE_CHECKING, Final
 
-from loggos.balance.proxy.admission.gate import Gate, Lane
+from loggos.balance.proxy.admission.gate import Gate, Lane, Page
 from loggos.balance.proxy.admission.replica_limit import PAUSE_S, Ping
 from loggos.balance.proxy.pings import ping_delay_s
 from loggos.balance.proxy.rate_limit import client_of
@@ -157,30 +157,26 @@ class Admission:
 
     # --- attempts ---------------------------------------------------------------------------------------------------------------
 
-    def attempt_began(self, exchange: Exchange, replica: Upstream, now_s: float) -> None:
+    def attempt_began(self, exchange: Exchange, replica: Upstream, page: Page, now_s: float) -> None:
         """Count an attempt of an admitted request."""
         if replica.limit.sent(exchange, now_s):
             self._ping_if_due(replica, now_s)
-        page = exchange.sender.page
-        if page is not None and not page.is_quick and exchange.body is None:  # the latency of an upload depends on its client
+        if not page.is_quick and exchange.body is None:  # the latency of an upload depends on its client
             self.gate.sent(exchange, page, now_s)
 
-    def response_began(self, exchange: Exchange, replica: Upstream, *, is_stream: bool) -> None:
-        """Note the head of an attempt's response. A WebSocket or an event stream gives its place up."""
-        now_s, sender = monotonic(), exchange.sender
-        assert sender.page is not None
-        latency_s = now_s - sender.attempt_s
-        if not self.gate.answered_quickly(exchange, sender.page, latency_s, now_s):
-            self.gate.answered(exchange, sender.page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
-        if is_stream:
-            replica.limit.ended(exchange, is_answered=True)
-        if self.gate.queue.entries:
-            self._schedule()
+    def answered_slowly(self, exchange: Exchange, replica: Upstream, page: Page, now_s: float) -> None:
+        """Note the head of a response for which the gate's `answered_quickly` has returned False."""
+        latency_s = now_s - exchange.sender.attempt_s
+        self.gate.answered(exchange, page, latency_s, now_s, replica.limit.explains(latency_s, now_s))
+        self._schedule()
 
-    def attempt_ended(self, exchange: Exchange, replica: Upstream, now_s: float) -> None:
+    def stream_began(self, exchange: Exchange, replica: Upstream) -> None:
+        """Free the place of a WebSocket or an event stream."""
+        replica.limit.ended(exchange, is_answered=True)
+        self._schedule()
+
+    def attempt_ended(self, exchange: Exchange, replica: Upstream, page: Page, now_s: float) -> None:
         """Free the place of an attempt."""
-        page = exchange.sender.page
-        assert page is not None
         replica.limit.ended(exchange, is_answered=exchange.response is not None)
         if exchange.response is None:
             self.gate.dropped(exchange, page, now_s - exchange.sender.attempt_s, now_s)

@@ -1,8 +1,8 @@
 """Parses the heads of requests and responses, and builds the ones that the proxy sends in their place, without I/O.
 
-httptools (llhttp, in strict mode) checks the syntax. It is given one head at a time and never a body, so that it cannot run ahead
-into a pipelined request. Fields that concern only one connection are dropped (RFC 9110, section 7.6.1), and the fields that route
-or frame a message are written from their parsed values.
+A request must also pass httptools (llhttp, in strict mode). That is given one head at a time and never a body, so that it cannot
+run ahead into a pipelined request. Fields that concern only one connection are dropped (RFC 9110, section 7.6.1), and the fields
+that route or frame a message are written from their parsed values.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ UPGRADE: Final = b"Connection: upgrade\r\nUpgrade: websocket\r\n"
 _IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))  # RFC 9110, section 9.2.2
 _STANDARD_METHODS: Final = _IDEMPOTENT | {b"POST", b"PATCH", b"CONNECT"}
 _METHOD: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]{1,64}")  # a token (RFC 9110, section 9.1)
+_NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_VALUE_BYTES: Final = bytes((ord("\t"), *range(0x20, 0x7F), *range(0x80, 0x100)))  # RFC 9110, section 5.5
 _HOP_BY_HOP: Final = (b"connection", b"keep-alive", b"proxy-connection", b"te", b"trailer", b"transfer-encoding", b"upgrade")
 _FORWARDED: Final = (
     *(b"x-forwarded-" + name for name in b"for host port prefix proto protocol scheme server ssl".split()),
@@ -58,6 +60,8 @@ SIZE_DIGITS_MAX: Final = 18  # so that a size fits into the 64 bits of any repli
 _CHECKED_EARLY_BYTES: Final = 1 << 10  # of an incomplete head, which is checked again whenever it grows
 _LINE_BYTES: Final = 48  # the memory of a field's line beyond its text
 _CACHED_MAX: Final = 64  # parsed host names and status lines, of which a site has few
+_KEPT_LINES_MAX: Final = 1024
+_KEPT_LINE_BYTES_MAX: Final = 200  # so that the parsed lines take at most 1 MiB
 
 Parser = type[HttpRequestParser | HttpResponseParser]
 
@@ -94,6 +98,25 @@ def _with_standard_method(head: bytes) -> bytes:
     return b"GET" + head[found.end() :] if found and found[0].upper() not in _STANDARD_METHODS else head
 
 
+_parsed_lines: dict[bytes, tuple[bytes, bytes, bytes]] = {}
+
+
+def _parse_line(line: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the lower-case name and the value of a field, and the line to forward. Raises BadMessageError.
+
+    Most lines of a site's messages recur, so the result is kept in `_parsed_lines`.
+    """
+    name, colon, value = line.partition(b":")
+    if not (colon and _NAME.fullmatch(name)) or value.translate(None, delete=_VALUE_BYTES):
+        raise BadMessageError("the head is not HTTP/1.1 (a field is not NAME: VALUE, or has a control character)")
+    parsed = name.lower(), value.strip(), b"%b: %b\r\n" % (name, value.lstrip())
+    if len(line) <= _KEPT_LINE_BYTES_MAX:
+        if len(_parsed_lines) >= _KEPT_LINES_MAX:
+            _parsed_lines.clear()
+        _parsed_lines[line] = parsed
+    return parsed
+
+
 class Fields:
     """The fields of a request or a response. Raises BadMessageError.
 
@@ -101,26 +124,33 @@ class Fields:
     `size_bytes` is the Content-Length, or None.
     """
 
-    __slots__ = ("_held_names", "head_bytes", "held", "is_chunked", "keeps_alive", "lines", "names_websocket", "size_bytes")
+    __slots__ = ("head_bytes", "held", "is_chunked", "keeps_alive", "lines", "names_websocket", "size_bytes")
 
-    def __init__(self, head: bytes, parser: Parser, held_names: frozenset[bytes], is_http11: bool) -> None:
-        self._held_names = held_names
-        self.head_bytes = len(head)
-        self.lines: list[bytes] = []
-        self.held: dict[bytes, bytes] = {}
-        try:
-            parser(self).feed_data(head)
-        except HttpParserUpgrade:
-            pass
-        except HttpParserError as error:
-            raise BadMessageError(f"the head is not HTTP/1.1 ({error})") from None
-        if len(self.lines) + len(self.held) > FIELDS_MAX:
+    def __init__(self, head: bytes, held_names: frozenset[bytes], is_http11: bool) -> None:
+        received = head.split(b"\r\n")[1:-2]
+        if len(received) > FIELDS_MAX:
             raise BadMessageError(f"the head has more than {FIELDS_MAX} fields")
-        held = self.held
+        lines: list[bytes] = []
+        held: dict[bytes, bytes] = {}
+        for line in received:
+            name, value, forwarded = _parsed_lines.get(line) or _parse_line(line)
+            if name not in held_names:
+                lines.append(forwarded)
+            elif name in held:
+                held[name] += b"," + value
+            else:
+                held[name] = value
+        self.head_bytes = len(head)
+        self.lines = lines
+        self.held = held
         self.keeps_alive = is_http11
         self.names_websocket = False
         if b"connection" in held:
-            self._apply_options(held[b"connection"].lower())
+            connection = held[b"connection"].lower()
+            if connection == b"keep-alive":  # as in most messages
+                self.keeps_alive = True
+            else:
+                self._apply_options(connection)
         self.size_bytes: int | None = None
         if b"content-length" in held:
             digits = held[b"content-length"]
@@ -143,20 +173,7 @@ class Fields:
         self.held.clear()
         self.head_bytes = 0
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """Called by httptools for each field."""
-        key = name.lower()
-        if key not in self._held_names:
-            self.lines.append(name + b": " + value + b"\r\n")
-        elif key in self.held:
-            self.held[key] += b"," + value.strip()
-        else:
-            self.held[key] = value.strip()
-
     def _apply_options(self, connection: bytes) -> None:
-        if connection == b"keep-alive":  # as browsers send with every request
-            self.keeps_alive = True
-            return
         options = {option.strip() for option in connection.split(b",")}
         self.keeps_alive = b"close" not in options and (self.keeps_alive or b"keep-alive" in options)
         self.names_websocket = b"upgrade" in options and self.held.get(b"upgrade", b"").lower() == b"websocket"
@@ -180,18 +197,24 @@ class Request:
         if len(words) != 3 or not words[1] or words[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
             raise BadMessageError("the request line is not METHOD TARGET HTTP/1.1")
         self.method, self.target, version = words
-        self.is_http11 = version == b"HTTP/1.1"
-        self.version = b"1.1" if self.is_http11 else b"1.0"
+        self.is_http11 = is_http11 = version == b"HTTP/1.1"
+        self.version = b"1.1" if is_http11 else b"1.0"
         if self.method not in _STANDARD_METHODS:
             head = _with_standard_method(head)
-        self.fields = fields = Fields(head, HttpRequestParser, _HELD_IN_REQUESTS, self.is_http11)
+        try:
+            HttpRequestParser(None).feed_data(head)
+        except HttpParserUpgrade:
+            pass
+        except HttpParserError as error:
+            raise BadMessageError(f"the head is not HTTP/1.1 ({error})") from None
+        self.fields = fields = Fields(head, _HELD_IN_REQUESTS, is_http11)
         self.tag_codings = restore_tags(fields.lines) if head.find(MARK) > 0 else None
         self.keeps_alive = fields.keeps_alive
         self.id = choose_id(fields.held)
         self.waited_s = 0.0
-        if self.is_http11 and b"host" not in fields.held:
-            raise BadMessageError("the request has no Host field")
         self.authority = fields.held.get(b"host", b"")
+        if not self.authority and is_http11 and b"host" not in fields.held:
+            raise BadMessageError("the request has no Host field")
         if self.target[0] != _SLASH or self.method == b"CONNECT":
             self._resolve_target()
         self.host = _host_name(self.authority)
@@ -257,7 +280,7 @@ class Response:
     def __init__(self, head: bytes, request: Request) -> None:
         is_http11, status, self._status_line = _parse_status_line(head.partition(b"\r\n")[0])
         self.status = status
-        self.fields = fields = Fields(head, HttpResponseParser, _HELD_IN_RESPONSES, is_http11)
+        self.fields = fields = Fields(head, _HELD_IN_RESPONSES, is_http11)
         self.is_sized = True
         self.body: Body
         if status == 101:

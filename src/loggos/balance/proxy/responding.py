@@ -160,7 +160,7 @@ class Responder:
         client, request, service, replica = exchange.client, exchange.request, exchange.service, exchange.sender.replica
         assert replica is not None
         exchange.response = response
-        exchange.sender.head_received(response)
+        exchange.sender.head_received(response, monotonic())
         exchange.kept = None
         if service.keeps_assets and _DOT in request.target:
             copy = client.proxy.router.assets.take_response(service.name, request, response, replica.address)

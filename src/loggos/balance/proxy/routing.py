@@ -188,6 +188,7 @@ class Router:
         self._services: dict[tuple[str, str], Service] = {}  # by name and policy, so a changed policy leaves requests in place
         self._meters: dict[str, Meter] = {}
         self._sites: dict[bytes, Site] = {}
+        self._has_wildcards = False
         self._fallback: Site = {}
         self._buckets: dict[tuple[bytes, bytes], Service] = {}  # by host and name
 
@@ -199,7 +200,9 @@ class Router:
         host = host.rstrip(b".")
         if self._buckets and (bucket := self._buckets.get((host, first_segment(target)))):
             return bucket
-        site = self._sites.get(host) or self._sites.get(b"*." + host.partition(b".")[2], self._fallback)
+        site = self._sites.get(host)
+        if site is None:
+            site = self._sites.get(b"*." + host.partition(b".")[2], self._fallback) if self._has_wildcards else self._fallback
         has_paths = len(site) > (b"" in site)
         path = longest_prefix(target, site) if has_paths else b""
         service = site.get(path)
@@ -250,6 +253,7 @@ class Router:
         if by_port.keys() != self.by_port.keys():
             self.ports_changed.set()
         self.by_port = by_port
+        self._has_wildcards = any(host.startswith(b"*.") for host in self._sites)
         self._fallback = self._sites.get(ANY_HOST.encode(), {})
         has_applications = any(each.application and (each.routes or each.reserved) for each in listings)
         if len(routed) == 1 and not has_applications and not self._fallback:

@@ -141,12 +141,13 @@ class Sender:
             self._exchange.send_on(connection)
 
     def _begin_attempt(self, replica: Upstream, now_s: float) -> None:
-        self._exchange.service.balancer.started(replica.address, now_s)
+        exchange = self._exchange
+        exchange.service.balancer.started(replica.address, now_s)
         self.attempt_s = now_s
         self.replica = replica
-        replica.exchanges[self._exchange] = None
+        replica.exchanges[exchange] = None
         if self.page is not None:
-            self._exchange.service.admission.attempt_began(self._exchange, replica, now_s)
+            exchange.service.admission.attempt_began(exchange, replica, self.page, now_s)
 
     async def _connect(self, replica: Upstream) -> None:
         exchange = self._exchange
@@ -178,14 +179,18 @@ class Sender:
             exchange.responder.client_blocked()
         exchange.client.advance()
 
-    def head_received(self, response: Response) -> None:
+    def head_received(self, response: Response, now_s: float) -> None:
         """Take the head of the attempt's final response, before the client gets it. Raises AssetMissingError."""
-        assert self.replica is not None
-        if self.page is not None:
-            is_stream = response.status == 101 or (not response.is_sized and response.is_live)
-            self._exchange.service.admission.response_began(self._exchange, self.replica, is_stream=is_stream)
+        exchange, replica, page = self._exchange, self.replica, self.page
+        assert replica is not None
+        if page is not None:
+            admission = exchange.service.admission
+            if not admission.gate.answered_quickly(exchange, page, now_s - self.attempt_s, now_s):
+                admission.answered_slowly(exchange, replica, page, now_s)
+            if response.status == 101 or (not response.is_sized and response.is_live):
+                admission.stream_began(exchange, replica)
         if self._visit is not None:
-            self._visit.take_response(response, self.replica.revision, monotonic(), self._tried)
+            self._visit.take_response(response, replica.revision, now_s, self._tried)
 
     def count_tunnel(self, now_s: float) -> None:
         """Count the handshake as the attempt's latency, and the tunnel as load on its replica for as long as it is open."""
@@ -225,7 +230,7 @@ class Sender:
             return
         del replica.exchanges[exchange]
         if self.page is not None:
-            exchange.service.admission.attempt_ended(exchange, replica, now_s)
+            exchange.service.admission.attempt_ended(exchange, replica, self.page, now_s)
         if self._suspect is not None:
             replica.repeats.discard(exchange)
         if not exchange.started_s:
