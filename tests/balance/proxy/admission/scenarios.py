@@ -128,6 +128,11 @@ def spike(dice):
     return [Visit(at_s, dice.uniform(0.25, 0.75)) for at_s in times], {}
 
 
+def slower_spike(dice, usual_s, spike_s):
+    usual = [Visit(at_s, usual_s * dice.uniform(0.5, 1.5)) for at_s in arrivals(dice, 10, 0, 10)]
+    return usual + [Visit(at_s, spike_s * dice.uniform(0.5, 1.5)) for at_s in arrivals(dice, 100, 10, 25)], {}
+
+
 def stall(dice):
     visits, servers = changing(dice, 14, lambda _: 0.1, workers=2)
     visits[100].work_s = visits[101].work_s = 4
@@ -166,6 +171,8 @@ HEALTHY = {
     "a dependency that slows in 20 s": lambda dice: changing(dice, 30, ramp(0.05, 2, 20)),
     "a dependency that slows, threads": lambda dice: changing(dice, 20, ramp(0.02, 0.5, 3), workers=16),
     "a spike that the service can take": spike,
+    "a spike that is a little slower": lambda dice: slower_spike(dice, 0.1, 0.2),
+    "a spike after quick requests": lambda dice: slower_spike(dice, 0.01, 0.3),
     "varying latencies": lambda dice: changing(dice, 20, lambda _: dice.lognormvariate(-1, 1)),
     "busy workers": lambda dice: changing(dice, 16, lambda _: dice.expovariate(10), workers=2),
     "one request a minute": lambda dice: ([Visit(60 * minute, dice.uniform(0, 5)) for minute in range(30)], {"workers": 2}),
@@ -173,11 +180,11 @@ HEALTHY = {
 }
 
 
-def healthy(name, proxies, seed):
+def healthy(scenario, proxies, seed):
     """Return the number of refusals, and the p99 of each page as a multiple of what it is without a limit."""
     p99s = []
     for concurrency in (inf, 0):
-        visits, servers = HEALTHY[name](random.Random(seed))
+        visits, servers = scenario(random.Random(seed))
         simulate(visits, seed, proxies=proxies, concurrency=concurrency, **servers)
         paths = sorted({each.path for each in visits})
         p99s.append([quantile((each.latency_s for each in visits if each.path == path), 0.99) for path in paths])

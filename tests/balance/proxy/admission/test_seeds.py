@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.balance.proxy.admission.scenarios import HEALTHY, SITES, healthy, overload
+from tests.balance.proxy.admission.scenarios import HEALTHY, SITES, healthy, overload, slower_spike
 from tests.balance.proxy.admission.simulator import Visit, arrivals, quantile, simulate
 from tests.scale import SCALE
 
@@ -32,9 +32,25 @@ def test_a_crowd_of_single_visitors_gets_fresh_responses(name, seed):
 @pytest.mark.parametrize("proxies", [1, 3])
 @pytest.mark.parametrize("name", HEALTHY)
 def test_a_healthy_service_refuses_nothing_and_is_hardly_slower(name, proxies, seed):
-    refused, p99_factor = healthy(name, proxies, seed)
+    refused, p99_factor = healthy(HEALTHY[name], proxies, seed)
     assert refused == 0
     assert p99_factor <= 1.1
+
+
+@pytest.mark.parametrize("proxies", [1, 3])
+@pytest.mark.parametrize("draw", range(4))
+def test_a_spike_with_a_cold_cache_is_taken_for_a_flood_only_for_a_moment(draw, proxies, seed):
+    refused, p99_factor = healthy(lambda dice: slower_spike(dice, 0.05, 0.5), proxies, 4 * seed + draw)
+    assert refused == 0
+    assert p99_factor <= 2
+
+
+def test_a_sudden_flood_leaves_no_backlog_in_a_pool_that_outlasts_the_visitors_patience(seed):
+    dice = random.Random(seed)
+    times = [*arrivals(dice, 15, 0, 10), *arrivals(dice, 300, 10, 15)]
+    visits = [Visit(at_s, 0.1 * dice.uniform(0.5, 1.5), patience_s=5, uses_pool=True) for at_s in times]
+    simulate(visits, seed, pool=3, proxies=3)
+    assert not [each for each in visits if each.outcome == "left" and each.sent_s < 11]
 
 
 def test_a_slow_page_that_many_visitors_ask_for_leaves_workers_for_the_others(seed):

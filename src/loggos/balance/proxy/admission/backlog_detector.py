@@ -19,6 +19,8 @@ from dataclasses import dataclass
 from math import inf, sqrt
 from typing import Final, NamedTuple
 
+from loggos.balance.proxy.admission.flood_watch import OVERDUE_MIN, FloodWatch
+
 STEP: Final = 1.15  # a factor by which the latency rises, besides STEP_S
 STEP_S: Final = 0.01
 STEPS_MIN: Final = 2
@@ -32,7 +34,7 @@ SURGE: Final = 1.25  # of the usual rate of requests
 SURGE_DEVIATIONS: Final = 3.5  # beyond that, since the rate is compared again and again
 EXCESS_DEVIATIONS: Final = 3.5  # by which the requests must outnumber the responses, unless there are STEPS_BEYOND_CHANCE
 STEPS_BEYOND_CHANCE: Final = 6
-FIRST_WAIT_S: Final = 0.3  # of the rise so far, for which the first limit is made
+FIRST_WAIT_S: Final = 0.15  # of the rise so far, for which the first limit is made
 KEPT_SHARE: Final = 0.95  # of the rate of responses before the rise
 RISE_S_MAX: Final = 8.0  # which is a queue however slowly it came
 EXPECTED_S: Final = 20.0
@@ -63,6 +65,7 @@ class _Rise:
     steps: int = 0
     began_s: float = 0.0
     front_s: float = 0.0
+    backlog: int = 0
     arrived: int = 0
     usual_per_s: float = 0.0
     responded: int = 0
@@ -108,6 +111,8 @@ class BacklogDetector:
         # The caller counts these, also for the requests that it leaves out, and calls `read_rates`.
         self.arrivals = _UsualRate(now_s)
         self.responses = _UsualRate(now_s)
+        self.flood = FloodWatch()
+        self._watched_s = -inf
         self._answers = _UsualRate(now_s)
         self._requests = requests
         self._rise = _Rise(inf, inf, now_s)
@@ -119,6 +124,7 @@ class BacklogDetector:
         if now_s >= self.arrivals.read_s + 1:
             self.arrivals.read(now_s)
             self.responses.read(now_s)
+            self.flood.read()
 
     def excuse(self) -> None:
         """End the present rise, which has a known cause."""
@@ -138,10 +144,25 @@ class BacklogDetector:
             count += 1
         return count
 
+    def overtaken(self) -> int:
+        """Return the number of unanswered requests that were sent shortly before the front."""
+        return self.sent_after(self.front_s - self.latency_s) - self.sent_after(self.front_s)
+
+    def begins_to_suspect(self, now_s: float) -> bool:
+        """Return whether the requests that have been sent so far look like a flood."""
+        if len(self._requests) < OVERDUE_MIN or now_s < self._watched_s + JUDGING_PAUSE_S or not self.flood.may_suspect(now_s):
+            return False
+        self._watched_s = now_s
+        backlog = self.sent_after(self.front_s)
+        overdue = backlog - self.sent_after(now_s - max(self.flood.overdue_s, self.latency_s))
+        usual = max(self.arrivals.per_s, self.arrivals.last_per_s) * (now_s - self.front_s)
+        return self.flood.judge(backlog, overdue, usual, now_s)
+
     def answered(self, sent_s: float, now_s: float) -> float:
         """Take an answer."""
         rise = self._rise
         self._answers.count += 1
+        self.flood.answered(now_s - sent_s, now_s)
         rise.answers += sent_s > rise.front_s
         if sent_s < self.front_s:
             return 0
@@ -166,10 +187,12 @@ class BacklogDetector:
         if rise.steps == 1:
             rise.began_s = now_s
             rise.front_s = self.front_s
+            rise.backlog = self.sent_after(self.front_s)
             rise.arrived = self.arrivals.count
             rise.usual_per_s = self.arrivals.per_s
             rise.responded = self.responses.count
-            rise.responded_per_s = max(self.responses.per_s, self.responses.last_per_s)
+            last_per_s = self.responses.last_per_s  # less its deviation, since one second may exceed the capacity by chance
+            rise.responded_per_s = max(self.responses.per_s, last_per_s - sqrt(last_per_s))
             rise.answers = 0
 
     def _judge(self, now_s: float) -> float:
@@ -180,6 +203,8 @@ class BacklogDetector:
         rise.judged_s = now_s
         backlog = self.sent_after(self.front_s)
         passed = rise.answers + self.sent_after(rise.front_s) - backlog
+        if self.flood.suspects(now_s):  # the requests that the proxy holds belong to the backlog
+            backlog = max(backlog, rise.backlog + self.arrivals.count - rise.arrived - self.responses.count + rise.responded)
         if backlog < BACKLOG_MIN or rise.answers < ANSWERED_SHARE_MIN * passed:
             return 0
         served_per_s = passed / elapsed_s
@@ -197,7 +222,7 @@ class BacklogDetector:
         are_more = arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual) or now_s < self._expected_until_s
         has_held = responded >= KEPT_SHARE * rise.responded_per_s * elapsed_s
         is_no_chance = rise.steps >= STEPS_BEYOND_CHANCE or arrived - responded >= EXCESS_DEVIATIONS * sqrt(arrived + responded)
-        return are_more and has_held and is_no_chance
+        return has_held and ((are_more and is_no_chance) or self.flood.suspects(now_s))
 
     def dropped(self, sent_s: float, now_s: float) -> float:
         """Take the end of a request that got no answer. Without a rise, half of all visitors must have given up."""

@@ -118,10 +118,10 @@ class Gate(Generic[Request]):
         if latency_s >= QUICK_S:
             page.slow_s = now_s
         page.is_quick = now_s - page.slow_s > QUICK_AFTER_S and not page.is_limited
-        was_limited = page.is_limited
+        was_proven = page.is_proven
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
-        if page.is_limited and not was_limited:
+        if page.is_proven and not was_proven:
             self._whole.join(page, now_s)
 
     def answered_quickly(self, request: Request, page: Page, latency_s: float, now_s: float) -> bool:
@@ -188,7 +188,8 @@ class Gate(Generic[Request]):
         for limit in self._limits():
             limit.tick(now_s, wall_s)
         oldest = next(iter(self.queue.entries.values()), None)
-        self.overload.tick(now_s, len(self.queue.entries), now_s - oldest.since_s if oldest else 0.0)
+        has_bottleneck = any(limit.is_proven for limit in self._limits())
+        self.overload.tick(now_s, len(self.queue.entries), now_s - oldest.since_s if oldest else 0.0, has_bottleneck)
         if not self.overload.refuses:
             return []
         refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))

@@ -4,6 +4,8 @@ There is no limit until backlog_detector.py finds a queue. The limit is then tes
 alternates between its value and half of that. If the latency halves too, the requests only wait for each other, and the limit
 falls. If the latency stays, it rises. The phases follow the wall clock, so that all proxies make the test together. The limit
 ends when it has not been needed for a while.
+
+While a flood is only suspected, the limit is the requests that have been sent already. It ends with the suspicion.
 """
 
 from __future__ import annotations
@@ -30,6 +32,8 @@ CHANGE_MAX: Final = 3.0
 PARKED_LATENCIES: Final = 4.0  # an overtaken request that has taken this many times as long as others waits for something else
 PARKED_S_MIN: Final = 1.0
 BACKLOG_S: Final = 4.0  # by which a request of the backlog may be older than that
+YOUNG_S: Final = 2.0  # for which a limit rests on few answers
+OVERTAKEN_FACTOR: Final = 4  # for a young limit. Overtaken requests are being worked on, and so are a few times as many others.
 UNNEEDED_S: Final = 1.5  # after which a limit ends. Long polls could otherwise fill the limit that a burst has left behind.
 
 
@@ -47,12 +51,14 @@ class LatencyLimit:
         self.detector = BacklogDetector(self.requests, now_s)
         self.limit = inf  # in the present phase
         self.is_limited = False
+        self.is_proven = False  # the limit rests on more than a suspicion
         self._slow_until_s = -inf  # quick answers are the exception until then
         self._high = 0.0
         self._is_low = False
         self._settled_s = 0.0  # from when the latency shows the present phase
         self._needed_s = -inf  # when the whole limit last held a request back
         self._ends_s = 0.0
+        self._young_until_s = 0.0
         self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
         self._low_samples, self._high_samples = _Mean(), _Mean()
 
@@ -64,6 +70,8 @@ class LatencyLimit:
     def sent(self, request: Hashable, now_s: float) -> None:
         """Count a request."""
         self.requests[request] = now_s
+        if not self.is_limited and self.detector.begins_to_suspect(now_s):
+            self._begin(len(self.requests), now_s, is_proven=False)
         if self.is_limited and self.is_full:
             if now_s >= self._settled_s:
                 self._tested[request] = self._low_samples if self._is_low else self._high_samples
@@ -84,7 +92,7 @@ class LatencyLimit:
             samples.count += 1
             samples.total_s += latency_s
         found = self.detector.answered(sent_s, now_s)
-        if found and not self.is_limited:
+        if found and not self.is_proven:
             self._begin(found, now_s)
 
     def dropped(self, request: Hashable, now_s: float) -> None:
@@ -95,20 +103,26 @@ class LatencyLimit:
             return
         self._slow_until_s = max(self._slow_until_s, now_s + min(now_s - sent_s, PARKED_S_MIN))
         found = self.detector.dropped(sent_s, now_s)
-        if found and not self.is_limited:
+        if found and not self.is_proven:
             self._begin(found, now_s)
 
     def join(self, part: LatencyLimit, now_s: float) -> None:
         """Begin a limit, too, if a part of these requests has just got one, and the others do not overtake that part."""
         backlog, part_backlog = (each.detector.sent_after(each.detector.front_s) for each in (self, part))
-        if not self.is_limited and backlog >= part_backlog > 0:
+        if not self.is_proven and backlog >= part_backlog > 0:
             self._begin(part._high * backlog / part_backlog, now_s)
 
-    def _begin(self, limit: float, now_s: float) -> None:
+    def _begin(self, limit: float, now_s: float, *, is_proven: bool = True) -> None:
         self.is_limited = True
+        self.is_proven = is_proven
         self._is_low = False
+        self._young_until_s = now_s + YOUNG_S
         self._ends_s = now_s + UNNEEDED_S
         self._set(limit)
+
+    def _end(self) -> None:
+        self.is_limited = self.is_proven = False
+        self.limit = inf
 
     def _set(self, limit: float) -> None:
         self._high = max(limit, LIMIT_MIN)
@@ -127,6 +141,12 @@ class LatencyLimit:
 
     def tick(self, now_s: float, wall_s: float) -> None:
         """Change the phase, and adapt or end the limit. Call it many times a second while `is_limited`."""
+        if now_s < self._young_until_s and (least := OVERTAKEN_FACTOR * self.detector.overtaken()) > self._high:
+            self._set(least)
+        if not self.is_proven:
+            if not self.detector.flood.suspects(now_s):
+                self._end()
+            return
         phase_s = PHASE_S
         while phase_s < PHASE_LATENCIES * self.detector.latency_s:
             phase_s *= PHASE_FACTOR
@@ -136,8 +156,7 @@ class LatencyLimit:
         if self.is_full:
             self._ends_s = now_s + UNNEEDED_S
         if now_s > self._ends_s:
-            self.is_limited = False
-            self.limit = inf
+            self._end()
             self.detector.expect_return(now_s)
             return
         is_needed = now_s - self._needed_s < 1.5 * phase_s  # so in the last high phase

@@ -4,6 +4,7 @@
 |-------------------------------------------------------|--------------|--------------------------------|
 | is being worked off, or the replicas have paused      | oldest first | wait                           |
 | has grown for two intervals, or its visitors give up  | newest first | wait                           |
+| grows before a bottleneck inside the replicas         | newest first | wait                           |
 | has grown for four, or for two while many give up     | newest first | are refused                    |
 
 A queue counts as growing only while the replicas answer, and only if it grows by more than chance explains.
@@ -23,6 +24,7 @@ INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
 WAIT_S_MIN: Final = 1.0  # of the oldest request
+BOTTLENECK_WAIT_S: Final = 0.7  # of the oldest request, after which it is passed over if it must also wait in the replica
 LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
 GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
 LEAVERS_MIN: Final = 3
@@ -86,8 +88,8 @@ class Overload:
         """Note that requests were refused."""
         self._lost_s = now_s
 
-    def tick(self, now_s: float, length: int, oldest_wait_s: float) -> None:
-        """Update the state."""
+    def tick(self, now_s: float, length: int, oldest_wait_s: float, has_bottleneck: bool) -> None:
+        """Update the state. A service `has_bottleneck` if a queue has grown inside its replicas."""
         if now_s - self._lost_s > CALM_S:
             self.serves_newest = self.refuses = False
             self._leavers = 0
@@ -97,6 +99,9 @@ class Overload:
         while now_s >= self._sampled_s + SAMPLE_S:
             self._sampled_s += SAMPLE_S
             self._samples.append(_Counts(self.arrived, self.passed, self._answered))
+        if has_bottleneck and oldest_wait_s > BOTTLENECK_WAIT_S and self._is_growing():
+            self.serves_newest = True
+            self._lost_s = now_s
         if self.refuses or oldest_wait_s < WAIT_S_MIN:
             return
         intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
@@ -107,6 +112,10 @@ class Overload:
         if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
             self.serves_newest = True
             self._lost_s = now_s
+
+    def _is_growing(self) -> bool:
+        """Return whether the queue has got more requests than it has passed on since the last sample but one."""
+        return len(self._samples) > 1 and self.arrived - self._samples[-2].arrived > self.passed - self._samples[-2].passed
 
     def _has_grown(self, interval_s: float, intervals: int) -> bool:
         """Return whether the queue has got more requests than it has passed on in each of the last intervals.

@@ -1,0 +1,62 @@
+"""Suspects a queue inside a replica before its answers can prove one.
+
+The proof takes several answers, and meanwhile a flood adds many seconds of work that no proxy can take back. A flood is suspected
+if requests suddenly come much faster, and several are overdue although the replica keeps answering. A suspicion is brief and
+rare, so it costs a healthy service little.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+RATE_FACTOR: Final = 3.0  # of the usual rate of requests
+OVERDUE_FACTOR: Final = 1.1  # of the highest usual latency
+OVERDUE_MIN: Final = 4
+SILENCE_FACTOR: Final = 4.0  # of that latency. A full replica keeps answering, and a longer silence means slower requests.
+SUSPICION_S: Final = 1.2
+PAUSE_S: Final = 20.0  # between two suspicions
+MEMORY: Final = 0.9  # of the highest latency, with each reading
+
+
+class FloodWatch:
+    """Follows the latencies of one page or service."""
+
+    def __init__(self) -> None:
+        self._highest_s = 0.0  # of the latencies before the last reading
+        self._recent_s = 0.0  # and since then
+        self._answered_s = -inf
+        self._began_s = -inf  # of the last suspicion
+        self._silence_s = 0.0  # which ends it
+
+    def answered(self, latency_s: float, now_s: float) -> None:
+        """Take an answer."""
+        self._answered_s = now_s
+        self._recent_s = max(self._recent_s, latency_s)
+
+    def read(self) -> None:
+        """Take the latencies since the last reading into the usual ones."""
+        if self._recent_s:
+            self._highest_s = max(MEMORY * self._highest_s, self._recent_s)
+            self._recent_s = 0.0
+
+    @property
+    def overdue_s(self) -> float:
+        """The age from which a request is overdue."""
+        return OVERDUE_FACTOR * self._highest_s
+
+    def may_suspect(self, now_s: float) -> bool:
+        """Return whether the replica is answering, and the last suspicion is long past."""
+        return now_s - self._answered_s < SILENCE_FACTOR * self._highest_s and now_s > self._began_s + PAUSE_S
+
+    def judge(self, backlog: int, overdue: int, usual: float, now_s: float) -> bool:
+        """Return whether a suspicion begins. `usual` is what the backlog would be at the usual rate of requests."""
+        if overdue < OVERDUE_MIN or backlog < RATE_FACTOR * usual + OVERDUE_MIN:
+            return False
+        self._began_s = now_s
+        self._silence_s = SILENCE_FACTOR * self._highest_s
+        return True
+
+    def suspects(self, now_s: float) -> bool:
+        """Return whether a suspicion lasts."""
+        return now_s < self._began_s + SUSPICION_S and now_s - self._answered_s < self._silence_s
