@@ -219,9 +219,9 @@ class Responder:
         exchange = self._exchange
         assert self._backlog is not None and exchange.response is not None and exchange.upstream is not None
         self._backlog.add(content)
-        if self._backlog.size_bytes >= MEMORY_BYTES_MAX and exchange.sender.page is not None:
-            exchange.sender.page.downloaded_s = monotonic()
         if is_done:
+            if self._backlog.size_bytes >= MEMORY_BYTES_MAX and exchange.sender.page is not None:
+                exchange.sender.page.downloaded_s = monotonic()
             self._encoder = None
             exchange.upstream.transport.resume_reading()  # for its next request
             exchange.response_read(monotonic(), exchange.response.status, is_reusable)

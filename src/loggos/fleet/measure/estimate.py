@@ -197,20 +197,19 @@ def _saturation(spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequ
     worst = max((one for run in runs for one in run), key=lambda one: one.in_flight)
     limit = cpu_bound(worst, spec.resources.cpu_limit_milli / 1000) or ("waiting" if 0 < worst.cpu < worst.replicas / 4 else "")
     served = f"{counted(round(worst.replicas), 'replica')} served only {rate(worst.served)}"
-    latency = f"a median latency of {figure(1000 * worst.p50_s)} ms"
     in_flight = f"{figure(worst.in_flight)} in flight"
     if worst.waiting >= 1:
         in_flight += f", {figure(worst.waiting)} of them waiting in the proxy"
-    failed = ""
-    if worst.refused >= FAILING * worst.requests > 0:
-        failed = f", and the proxy refused {100 * worst.refused / worst.requests:.0f} %"
+    outcome = f"at a median latency of {figure(1000 * worst.p50_s)} ms"
+    if worst.refused >= FAILING * worst.requests > 0:  # the latency would be that of the refusals
+        outcome = f"and the proxy refused {100 * worst.refused / worst.requests:.0f} %"
     elif worst.error_share >= FAILING:
-        failed = f", and {100 * worst.error_share:.0f} % failed"
+        outcome += f", and {100 * worst.error_share:.0f} % failed"
     lone_workers = (1 / one.p50_s for one in windows if one.p50_s and one.error_share < FAILING)
     per_s = _saturated_per_s(runs) or max(*(one.served / one.replicas for one in windows), 0, *lone_workers)
     saturated = {one for run in runs for one in run}
     per_s = max(per_s, quantile((one.served / one.replicas for one in windows if one not in saturated), 0.99) * 0.95)
-    return _Peak(per_s, limit, f"With {in_flight}, {served}, at {latency}{failed}.")
+    return _Peak(per_s, limit, f"With {in_flight}, {served}, {outcome}.")
 
 
 def _extrapolated(spec: WorkloadSpec, clean: Sequence[Step], calm: Step) -> _Peak:

@@ -24,6 +24,7 @@ class Visit:
     client: object = None  # None is an address of its own
     patience_s: float = inf
     uses_pool: bool = False
+    successor: "Visit | None" = None  # arrives its `at_s` after this one has ended
     outcome: str = ""  # "served", "refused" or "left"
     ended_s: float = inf
     sent_s: float = inf
@@ -174,6 +175,9 @@ class Proxy:
 
     def end(self, visit, outcome):
         visit.outcome, visit.ended_s = outcome, self.clock.now_s
+        if successor := visit.successor:
+            self.clock.after(successor.at_s, self.arrive, successor)
+            successor.at_s += self.clock.now_s
 
     def dispatch(self):
         while self.gate.queue.entries and (entry := self.gate.take(self.has_place, self.clock.now_s)):

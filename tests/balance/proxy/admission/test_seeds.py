@@ -1,6 +1,7 @@
 """The limits and the queue in simulated overloads, and in front of healthy services. A test's id names its seed."""
 
 import random
+from itertools import pairwise
 
 import pytest
 
@@ -80,6 +81,21 @@ def test_a_pool_whose_database_slows_down_serves_what_it_can(seed):
 def test_a_few_dozen_patient_requests_are_served_however_steadily_they_pile_up(seed):
     visits = simulate([Visit(number / 15, 0.1) for number in range(130)], seed, workers=1)
     assert {each.outcome for each in visits} == {"served"}
+
+
+@pytest.mark.parametrize("clients", [45, 200])
+def test_patient_clients_that_each_wait_for_their_response_are_not_passed_over_for_long(clients, seed):
+    dice = random.Random(seed)
+    rows = [[Visit(dice.uniform(0.01, 0.2), 0.2, client=each, uses_pool=True) for _ in range(20)] for each in range(clients)]
+    for row in rows:
+        row[0].at_s = 5 + dice.uniform(0, 2)
+        for visit, successor in pairwise(row):
+            visit.successor = successor
+    before = [Visit(at_s, 0.2, uses_pool=True) for at_s in arrivals(dice, 5, 0, 5)]
+    simulate(before + [row[0] for row in rows], seed, pool=4)
+    visits = [visit for row in rows for visit in row]
+    assert {each.outcome for each in visits} == {"served"}
+    assert max(each.latency_s for each in visits) < clients / 20 + 8  # the wait without a limit, and a few seconds
 
 
 def test_clients_that_each_keep_many_requests_waiting_get_equal_shares(seed):

@@ -30,12 +30,12 @@ class FloodWatch:
         self._silence_s = 0.0  # which ends it
 
     def answered(self, latency_s: float, now_s: float) -> None:
-        """Take an answer."""
+        """Record a response."""
         self._answered_s = now_s
         self._recent_s = max(self._recent_s, latency_s)
 
     def read(self) -> None:
-        """Take the latencies since the last reading into the usual ones."""
+        """Count the latencies since the last reading as usual."""
         if self._recent_s:
             self._highest_s = max(MEMORY * self._highest_s, self._recent_s)
             self._recent_s = 0.0

@@ -39,7 +39,7 @@ class Page(LatencyLimit):
         super().__init__(now_s)
         self.is_quick = False
         self.slow_s = -inf  # when a response last was not
-        self.downloaded_s = -inf  # when a response last was far ahead of its client. The caller sets this.
+        self.downloaded_s = -inf  # when a replica last ended a response that was far ahead of its client. The caller sets this.
 
 
 class Lane(NamedTuple):
@@ -189,7 +189,8 @@ class Gate(Generic[Request]):
             limit.tick(now_s, wall_s)
         oldest = next(iter(self.queue.entries.values()), None)
         has_bottleneck = any(limit.is_proven for limit in self._limits())
-        self.overload.tick(now_s, len(self.queue.entries), now_s - oldest.since_s if oldest else 0.0, has_bottleneck)
+        oldest_wait_s = now_s - oldest.since_s if oldest else 0.0
+        self.overload.tick(now_s, len(self.queue.entries), len(self._whole.requests), oldest_wait_s, has_bottleneck)
         if not self.overload.refuses:
             return []
         refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))

@@ -4,7 +4,7 @@
 |-------------------------------------------------------|--------------|--------------------------------|
 | is being worked off, or the replicas have paused      | oldest first | wait                           |
 | has grown for two intervals, or its visitors give up  | newest first | wait                           |
-| grows before a bottleneck inside the replicas         | newest first | wait                           |
+| has more than ever before a bottleneck in replicas    | newest first | wait                           |
 | has grown for four, or for two while many give up     | newest first | are refused                    |
 
 A queue counts as growing only while the replicas answer, and only if it grows by more than chance explains.
@@ -23,6 +23,7 @@ INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, 
 INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
+EVEN_SHARE: Final = 0.1  # of the largest growth in an interval, below which another interval's is mere chance
 WAIT_S_MIN: Final = 1.0  # of the oldest request
 BOTTLENECK_WAIT_S: Final = 0.7  # of the oldest request, after which it is passed over if it must also wait in the replica
 LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
@@ -39,6 +40,12 @@ class _Counts(NamedTuple):
     arrived: int
     passed: int
     answered: int
+    at_replicas: int
+
+
+def _growth(start: _Counts, end: _Counts) -> int:
+    """Return by how much the queue has grown, without the requests that wait in it instead of at the replicas."""
+    return (end.arrived - start.arrived) - (end.passed - start.passed) - max(start.at_replicas - end.at_replicas, 0)
 
 
 class Overload:
@@ -52,6 +59,7 @@ class Overload:
         self._samples: deque[_Counts] = deque(maxlen=int(INTERVALS_TO_REFUSE * max(INTERVALS_S) / SAMPLE_S) + 1)
         self._sampled_s = -inf
         self._leavers = 0
+        self._most = 0  # unanswered requests since a bottleneck was found. A pool of patient clients soon reaches its maximum.
         self._lost_s = -inf
         self._answered = 0
         self._latencies_s = 0.0  # their sum
@@ -88,7 +96,7 @@ class Overload:
         """Note that requests were refused."""
         self._lost_s = now_s
 
-    def tick(self, now_s: float, length: int, oldest_wait_s: float, has_bottleneck: bool) -> None:
+    def tick(self, now_s: float, length: int, at_replicas: int, oldest_wait_s: float, has_bottleneck: bool) -> None:
         """Update the state. A service `has_bottleneck` if a queue has grown inside its replicas."""
         if now_s - self._lost_s > CALM_S:
             self.serves_newest = self.refuses = False
@@ -98,10 +106,11 @@ class Overload:
             self._sampled_s = now_s - SAMPLE_S
         while now_s >= self._sampled_s + SAMPLE_S:
             self._sampled_s += SAMPLE_S
-            self._samples.append(_Counts(self.arrived, self.passed, self._answered))
-        if has_bottleneck and oldest_wait_s > BOTTLENECK_WAIT_S and self._is_growing():
+            self._samples.append(_Counts(self.arrived, self.passed, self._answered, at_replicas))
+        if has_bottleneck and oldest_wait_s > BOTTLENECK_WAIT_S and length + at_replicas > self._most:
             self.serves_newest = True
             self._lost_s = now_s
+        self._most = max(self._most, length + at_replicas) if has_bottleneck else 0
         if self.refuses or oldest_wait_s < WAIT_S_MIN:
             return
         intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
@@ -112,10 +121,6 @@ class Overload:
         if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
             self.serves_newest = True
             self._lost_s = now_s
-
-    def _is_growing(self) -> bool:
-        """Return whether the queue has got more requests than it has passed on since the last sample but one."""
-        return len(self._samples) > 1 and self.arrived - self._samples[-2].arrived > self.passed - self._samples[-2].passed
 
     def _has_grown(self, interval_s: float, intervals: int) -> bool:
         """Return whether the queue has got more requests than it has passed on in each of the last intervals.
@@ -128,7 +133,7 @@ class Overload:
         has_paused = any(end.answered == start.answered for end, start in zip(samples, samples[stride // 2 :], strict=False))
         if len(ends) <= intervals or has_paused:
             return False
-        if any(end.arrived - start.arrived <= end.passed - start.passed for end, start in pairwise(ends)):
+        growths = [_growth(start, end) for end, start in pairwise(ends)]
+        if min(growths) <= max(EVEN_SHARE * max(growths), 0):
             return False
-        passed = ends[0].passed - ends[-1].passed
-        return ends[0].arrived - ends[-1].arrived - passed >= DEVIATIONS * sqrt(passed + 1)
+        return _growth(ends[-1], ends[0]) >= DEVIATIONS * sqrt(ends[0].passed - ends[-1].passed + 1)
