@@ -175,6 +175,13 @@ class Admission:
         replica.limit.ended(exchange, is_answered=True)
         self._schedule()
 
+    def download_buffered(self, exchange: Exchange, now_s: float) -> None:
+        """Note that a replica has ended a response that is far ahead of its client."""
+        sender = exchange.sender
+        if self.gate.queue.entries and sender.page is not None and sender.replica is not None:
+            sender.page.downloaded_s = now_s
+            sender.replica.limit.expect_slow_requests(now_s)
+
     def attempt_ended(self, exchange: Exchange, replica: Upstream, page: Page, now_s: float) -> None:
         """Free the place of an attempt."""
         replica.limit.ended(exchange, is_answered=exchange.response is not None)

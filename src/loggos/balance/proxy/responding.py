@@ -220,8 +220,8 @@ class Responder:
         assert self._backlog is not None and exchange.response is not None and exchange.upstream is not None
         self._backlog.add(content)
         if is_done:
-            if self._backlog.size_bytes >= MEMORY_BYTES_MAX and exchange.sender.page is not None:
-                exchange.sender.page.downloaded_s = monotonic()
+            if self._backlog.size_bytes >= MEMORY_BYTES_MAX:
+                exchange.service.admission.download_buffered(exchange, monotonic())
             self._encoder = None
             exchange.upstream.transport.resume_reading()  # for its next request
             exchange.response_read(monotonic(), exchange.response.status, is_reusable)

@@ -74,6 +74,13 @@ def test_a_prompt_ping_raises_the_limit_and_a_late_one_lowers_it():
     assert limit.limit == 1 + SPARE_MIN
 
 
+def test_a_prompt_ping_adds_few_places_while_slow_requests_are_expected():
+    limit, ping = filled(closes_pings=True)
+    limit.expect_slow_requests(0)
+    limit.ping_returned(ping, 0.001, 0.001)
+    assert limit.limit == INITIAL + SPARE_MIN
+
+
 def test_a_request_whose_visitor_has_left_keeps_its_place_until_a_worker_has_taken_it():
     limit, ping = filled(closes_pings=True)
     for request in range(INITIAL):

@@ -82,6 +82,10 @@ class ReplicaLimit:
         self._cautious_until_s = other._cautious_until_s
         self._set(min(self._found, other._found))
 
+    def expect_slow_requests(self, now_s: float) -> None:
+        """Keep a few quick requests from raising the limit for a while, since slow ones would take the places."""
+        self._cautious_until_s = now_s + CAUTIOUS_S
+
     def _set(self, found: int) -> None:
         self._found = found
         self._lost_s = [sent_s for sent_s in self._lost_s if sent_s > self._begun_s]
@@ -159,10 +163,7 @@ class ReplicaLimit:
         return has_space and now_s - self._pings[-1].sent_s > FURTHER_PING_S * len(self._pings)
 
     def ping_returned(self, ping: Ping, now_s: float, delay_s: float, *, is_overloaded: bool = False) -> None:
-        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips.
-
-        In an overload with slow requests, a few quick ones must not raise the limit, since slow ones would take the places.
-        """
+        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
         if ping not in self._pings:  # a later one has returned
             return
         del self._pings[: self._pings.index(ping) + 1]
@@ -175,7 +176,7 @@ class ReplicaLimit:
         self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
         self._delay_s = delay_s
         if is_overloaded and delay_s > SLOW_S:
-            self._cautious_until_s = now_s + CAUTIOUS_S
+            self.expect_slow_requests(now_s)
         if now_s < self._cautious_until_s:
             self._spare = min(self._spare, CAUTIOUS_SPARE)
         found = working + int(self._spare if is_overloaded else max(self._spare, SPARE_MIN))
