@@ -184,23 +184,19 @@ class LeastRequest(Policy):
             costs = [load.in_flight for load in loads]
         else:
             costs = [(load.in_flight + 1) / divisor for load, divisor in zip(loads, divisors, strict=True)]
-        return among[self._least(costs)]
+        least = min(costs)
+        index = costs.index(least)
+        ties = costs.count(least)
+        if ties > 1:  # each is equally likely
+            for _ in range(int(self._rng.random() * ties)):
+                index = costs.index(least, index + 1)
+        return among[index]
 
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name)
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
         self._loads.finished(name)
-
-    def _least(self, costs: list[float]) -> int:
-        """Return the index of the lowest cost, chosen uniformly among ties."""
-        least = min(costs)
-        ties = costs.count(least)
-        index = costs.index(least)
-        if ties > 1:
-            for _ in range(int(self._rng.random() * ties)):
-                index = costs.index(least, index + 1)
-        return index
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:
         """Return the load counter of each endpoint in `among`, and the divisors that turn the loads into weighted costs.

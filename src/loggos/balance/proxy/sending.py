@@ -204,7 +204,8 @@ class Sender:
         exchange = self._exchange
         response, connection = exchange.response, exchange.upstream
         assert response is not None and connection is not None
-        if is_reusable and response.fields.keeps_alive and connection.replica.is_published and not exchange.is_sending():
+        is_sent = exchange.body is None and not connection.transport.get_write_buffer_size()
+        if is_reusable and is_sent and response.fields.keeps_alive and connection.replica.is_published:
             exchange.upstream = None
             connection.replica.keep_idle(connection, now_s)
             if exchange.client.is_blocked:

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from loggos.balance.proxy.admission.fair_queue import Entry, FairQueue
-from loggos.balance.proxy.admission.gate import PAGES_MAX, YIELD_S, Gate, Lane
+from loggos.balance.proxy.admission.gate import PAGES_MAX, QUICK_AFTER_RESPONSES, YIELD_S, Gate, Lane, Page
 from loggos.balance.proxy.admission.replica_limit import INITIAL, SPARE_MIN, ReplicaLimit
 
 
@@ -48,6 +48,15 @@ def test_a_page_of_slow_downloads_goes_last_for_a_while_and_takes_the_places_tha
 def test_a_page_is_the_first_segment_of_a_path(target, alike, other):
     gate = Gate(1, 0)
     assert gate.page(alike, 0) is gate.page(target, 0) is not gate.page(other, 0)
+
+
+def test_a_page_is_quick_again_after_a_second_or_after_many_quick_responses():
+    for count, now_s, is_quick in (1, 0.5, False), (1, 1.5, True), (QUICK_AFTER_RESPONSES, 0.5, True):
+        page = Page(0)
+        page.note_latency(0.1, 0)
+        for _ in range(count):
+            page.note_latency(0.001, now_s)
+        assert page.is_quick == is_quick
 
 
 def test_pages_are_bounded_and_unused_ones_make_space():

@@ -46,6 +46,13 @@ def test_a_spike_with_a_cold_cache_is_taken_for_a_flood_only_for_a_moment(draw, 
     assert p99_factor <= 2
 
 
+def test_a_steep_overload_gets_fresh_responses_within_two_seconds(seed):
+    dice = random.Random(seed)
+    visits = [Visit(at_s, 0.1, patience_s=5) for at_s in (*arrivals(dice, 10, 0, 5), *arrivals(dice, 200, 5, 10))]
+    simulate(visits, seed, workers=2, proxies=3)
+    assert min(each.sent_s for each in visits if each.at_s > 6) < 7
+
+
 def test_a_sudden_flood_leaves_no_backlog_in_a_pool_that_outlasts_the_visitors_patience(seed):
     dice = random.Random(seed)
     times = [*arrivals(dice, 15, 0, 10), *arrivals(dice, 300, 10, 15)]

@@ -26,6 +26,7 @@ from loggos.balance.proxy.admission.overload import Overload
 
 QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
 QUICK_AFTER_S: Final = 1.0
+QUICK_AFTER_RESPONSES: Final = 250  # or so many in a row, so that a busy proxy's own short pauses cost little
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
 YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.
@@ -38,8 +39,18 @@ class Page(LatencyLimit):
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
         self.is_quick = False
-        self.slow_s = -inf  # when a response last was not
+        self._slow_s = -inf  # when a response last was not
+        self._quick_responses = 0  # since then
         self.downloaded_s = -inf  # when a replica last ended a response that was far ahead of its client. The caller sets this.
+
+    def note_latency(self, latency_s: float, now_s: float) -> None:
+        """Update `is_quick`."""
+        self._quick_responses += 1
+        if latency_s >= QUICK_S:
+            self._slow_s = now_s
+            self._quick_responses = 0
+        has_been_quick = now_s - self._slow_s > QUICK_AFTER_S or self._quick_responses >= QUICK_AFTER_RESPONSES
+        self.is_quick = has_been_quick and not self.is_limited
 
 
 class Lane(NamedTuple):
@@ -115,9 +126,7 @@ class Gate(Generic[Request]):
             page.detector.excuse()
             self._whole.detector.excuse()
         self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
-        if latency_s >= QUICK_S:
-            page.slow_s = now_s
-        page.is_quick = now_s - page.slow_s > QUICK_AFTER_S and not page.is_limited
+        page.note_latency(latency_s, now_s)
         was_proven = page.is_proven
         page.answered(request, now_s)
         self._whole.answered(request, now_s)
@@ -136,8 +145,7 @@ class Gate(Generic[Request]):
     def dropped(self, request: Request, page: Page, waited_s: float, now_s: float) -> None:
         """Note that a request has ended without a response."""
         if waited_s >= QUICK_S:
-            page.slow_s = now_s
-            page.is_quick = False
+            page.note_latency(waited_s, now_s)
         page.dropped(request, now_s)
         self._whole.dropped(request, now_s)
 

@@ -4,6 +4,7 @@
 |-------------------------------------------------------|--------------|--------------------------------|
 | is being worked off, or the replicas have paused      | oldest first | wait                           |
 | has grown for two intervals, or its visitors give up  | newest first | wait                           |
+| has grown steeply for a second                        | newest first | wait                           |
 | has more than ever before a bottleneck in replicas    | newest first | wait                           |
 | has grown for four, or for two while many give up     | newest first | are refused                    |
 
@@ -24,6 +25,8 @@ INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
 DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
 EVEN_SHARE: Final = 0.1  # of the largest growth in an interval, below which another interval's is mere chance
+STEEP: Final = 4  # times the requests that were passed on. One second of such growth suffices for reordering.
+STEEP_GROWTH_MIN: Final = 45
 WAIT_S_MIN: Final = 1.0  # of the oldest request
 BOTTLENECK_WAIT_S: Final = 0.7  # of the oldest request, after which it is passed over if it must also wait in the replica
 LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
@@ -118,9 +121,17 @@ class Overload:
             self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
         if self._leavers >= MANY_LEAVERS:
             self.refuses |= any(self._has_grown(each, INTERVALS_TO_REORDER) for each in INTERVALS_S)
-        if self.refuses or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
+        if self.refuses or self._is_steep() or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
             self.serves_newest = True
             self._lost_s = now_s
+
+    def _is_steep(self) -> bool:
+        """Return whether, throughout the last second, the queue has got several times the requests that it has passed on."""
+        samples = list(self._samples)[-int(1 / SAMPLE_S) - 1 :]
+        first, last = samples[0], samples[-1]
+        growths = [_growth(start, end) for start, end in pairwise(samples)]
+        is_large = sum(growths) >= max(STEEP * (last.passed - first.passed), STEEP_GROWTH_MIN)
+        return is_large and last.answered > first.answered and min(growths) > EVEN_SHARE * max(growths)
 
     def _has_grown(self, interval_s: float, intervals: int) -> bool:
         """Return whether the queue has got more requests than it has passed on in each of the last intervals.
