@@ -140,7 +140,7 @@ async def test_a_client_that_leaves_cancels_its_request_and_leaves_no_garbage(ri
     assert not [each for each in gc.get_objects() if Client in type(each).__mro__ and each.proxy is rig.proxy]
 
 
-@with_proxy()
+@with_proxy(buffers_responses=False)  # test_backlog.py has the bounds of a buffered response
 async def test_a_stream_that_is_not_read_holds_little_delays_no_other_and_times_out(rig, tmp_path):
     client = await served(rig, tmp_path)
     client.stalled.add(stream := client.request())
