@@ -23,7 +23,7 @@ from tests.tiers import file_of
 
 ROOT = Path(__file__).parents[1]
 TABLE = Path(__file__).with_name("areas.toml")
-GUESTS = "tests/guest/"  # CI runs them by themselves and outside the budget, whenever the change touches them
+GUESTS = "tests/guest/"  # CI runs them outside the budget, whenever the change touches them
 # The recorded seconds of CI's quick tests, gates and slow tests together. Three processes share them on two cores.
 BUDGET_S = 3_300
 QUICK_BUDGET_S = 500  # the part of it that the quick tests may take
