@@ -70,6 +70,10 @@ def test_a_range_of_a_topic(file_server):
         cluster.topic("numbers", dict).send_all({"n": number} for number in range(50))
     outcome(same, "out", ["topic://numbers?from=5&to=30", "topic://numbers?from=48"], format="jsonl", cluster=file_server.hosts)
     assert text("out").split() == [f'{{"n":{number}}}' for number in (*range(5, 30), 48, 49)]
+    Path("days/day=7").mkdir(parents=True)
+    Path("days/day=7/a.jsonl").write_text('{"n":0}\n')
+    outcome(same, "both", ["days", "topic://numbers?from=49"], format="jsonl", cluster=file_server.hosts)
+    assert text("both").split() == ['{"day":7,"n":0}', '{"n":49}']
 
 
 WAITING = """

@@ -170,7 +170,8 @@ def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn
 
     As in pyarrow and Spark, only directories below the job's input path count, or below the common parent of several inputs.
     """
-    root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in spec.inputs])
+    urls = [url for url in spec.inputs if not topics.is_topic(url)]
+    root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in urls])
     paths = [file.info["name"].replace(f"/.snapshot/{spec.id}", "").split("/") for file in files]
     return partition_columns(["/".join(path[len(root) :]) for path in paths])
 
