@@ -170,12 +170,19 @@ class _LoggosUp:
     def crash(self, port: int) -> None:
         """Kill the node that listens on this port. `loggos up --restart` restarts it."""
         nodes = psutil.Process(self._process.pid).children()
-        (node,) = [node for node in nodes if port in {socket.laddr.port for socket in node.net_connections("tcp")}]
+        (node,) = [node for node in nodes if port in _ports_of(node)]
         node.kill()
 
     def stop(self) -> None:
         self._process.terminate()
         self._process.communicate(timeout=START_TIMEOUT_S)
+
+
+def _ports_of(process: psutil.Process) -> set[int]:
+    try:
+        return {socket.laddr.port for socket in process.net_connections("tcp")}
+    except psutil.NoSuchProcess:  # the node that was killed before
+        return set()
 
 
 PROVIDERS: list[Provider] = [ApacheZooKeeper(), LoggosCluster()]
