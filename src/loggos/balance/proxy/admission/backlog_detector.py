@@ -20,6 +20,7 @@ from math import inf, sqrt
 from typing import Final, NamedTuple
 
 from loggos.balance.proxy.admission.flood_watch import OVERDUE_MIN, FloodWatch
+from loggos.balance.proxy.admission.in_flight import count_sent_after
 
 STEP: Final = 1.15  # a factor by which the latency rises, besides STEP_S
 STEP_S: Final = 0.01
@@ -137,12 +138,7 @@ class BacklogDetector:
 
     def sent_after(self, time_s: float) -> int:
         """Return the number of unanswered requests that were sent after a time."""
-        count = 0
-        for sent_s in reversed(self._requests.values()):
-            if sent_s <= time_s:
-                break
-            count += 1
-        return count
+        return count_sent_after(self._requests, time_s)
 
     def overtaken(self) -> int:
         """Return the number of unanswered requests that were sent shortly before the front."""

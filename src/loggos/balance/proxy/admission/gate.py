@@ -26,7 +26,7 @@ from loggos.balance.proxy.admission.overload import Overload
 
 QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
 QUICK_AFTER_S: Final = 1.0
-QUICK_AFTER_RESPONSES: Final = 250  # or so many in a row, so that a busy proxy's own short pauses cost little
+QUICK_AFTER_RESPONSES: Final = 250  # quick ones in a row also suffice, so that a busy proxy's own short pauses cost little
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
 YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from loggos.balance.proxy.admission.in_flight import count_sent_after
+
 TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy while the next request is on its way
 LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
 INITIAL: Final = 8
@@ -119,12 +121,7 @@ class ReplicaLimit:
             self._set(self._found)
 
     def _sent_after(self, time_s: float) -> int:
-        count = 0
-        for sent_s in reversed(self.requests.values()):
-            if sent_s <= time_s:
-                break
-            count += 1
-        return count
+        return count_sent_after(self.requests, time_s)
 
     # --- pings ------------------------------------------------------------------------------------------------------------------
 
