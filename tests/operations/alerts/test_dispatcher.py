@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import random
-from itertools import pairwise
+from itertools import cycle, islice, pairwise
 
 import msgspec
 import pytest
 
 from loggos.operations.alerts.dispatcher import RETRY_MAX_S, Dispatcher, Memory, Notice
 from loggos.operations.alerts.settings import matches
+from loggos.operations.alerts.turns import TAKEOVER_S, UNSETTLED_MAX_S
 from loggos.operations.problems.model import Problem, ProblemList, Severity
 
 STEP_S = 10
@@ -36,28 +37,34 @@ class DispatcherCluster:
         memory = msgspec.json.decode(msgspec.json.encode(self.nodes[node].memory), type=Memory)
         self.nodes[node] = Dispatcher(node, memory=memory if has_disk else None)
 
-    def run(self, seconds, *problems, leader=1, dead=(), offline=(), blind=(), unchecked=(), silence=""):
-        """Return the messages that arrive. Nodes learn of each other's messages a step later, and their clocks differ."""
+    def run(self, seconds, *problems, leader=1, dead=(), offline=(), blind=(), hung=(), unchecked=(), silence="", shares=True):
+        """Return the messages that arrive. Nodes learn of each other's messages a step later, and their clocks differ.
+
+        A `hung` node does not answer its monitor, which then knows no leader, members or problems.
+        """
         messages = []
         for _ in range(seconds // STEP_S):
             self.now_s += STEP_S
             shared = dict(self.shared)
-            for turn, node in enumerate(sorted(self.nodes, key=lambda each: each != leader)):
+            for node in sorted(self.nodes, key=lambda each: each != leader):
                 if node in dead:
                     continue
                 dispatcher = self.nodes[node]
                 wall_s = self.now_s - 200 * node
-                view = ProblemList(node=node, leader=leader, problems=() if node in blind else problems, unchecked=unchecked)
+                seen = () if node in blind else problems
+                view = ProblemList(node=node, leader=leader, members=(1, 2, 3), problems=seen, unchecked=unchecked)
+                if node in hung:
+                    view = ProblemList(node=node, leader=0)
                 dispatcher.merge(shared, self.now_s)
                 dispatcher.observe(view, lambda each: matches(silence, each), self.now_s, wall_s)
-                alerts = dispatcher.due(self.now_s, turn if leader else 0)
+                alerts = dispatcher.due(self.now_s)
                 if alerts and node in offline:
                     dispatcher.failed(self.now_s)
                     self.failed_at.append(self.now_s)
                 elif alerts:
                     dispatcher.delivered(alerts, self.now_s, wall_s)
                     messages.append(", ".join(f"{each.state} {each.problem.key}" for each in alerts))
-                if leader:
+                if view.leader and shares:
                     self.shared |= {key: max(each, self.shared.get(key, each)) for key, each in dispatcher.memory.log.items()}
         return messages
 
@@ -70,6 +77,42 @@ def test_problems_and_their_ends_are_one_message_each(fault):
     assert cluster.run(600, A, B, leader=2, **fault) == []
     assert cluster.run(600, **fault) == ["resolved a, resolved b"]
     assert not any(each.failures for each in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("fault", [{"leader": 0}, {"hung": [1, 2, 3]}])
+@pytest.mark.parametrize("fault_s", [10, 20, 40])
+@pytest.mark.parametrize("before_s", range(100, 170, STEP_S))
+def test_a_brief_loss_of_the_quorum_does_not_make_every_node_send(before_s, fault_s, fault):
+    cluster = DispatcherCluster()
+    messages = cluster.run(before_s, A, leader=2) + cluster.run(fault_s, A, **fault) + cluster.run(600, A, leader=3)
+    assert messages == ["firing a"]
+
+
+def test_a_new_leader_waits_for_what_the_previous_one_has_sent():
+    cluster = DispatcherCluster()
+    assert cluster.run(140, A, shares=False) == ["firing a"]
+    assert cluster.run(10, A, leader=2, shares=False) + cluster.run(10, A, leader=3, shares=False) == []
+    assert cluster.run(600, A, leader=3) == []
+
+
+@pytest.mark.parametrize("dead", [[], [1], [1, 2]])
+def test_leaders_that_keep_changing_delay_an_alert_by_a_bounded_time(dead):
+    cluster = DispatcherCluster()
+    messages = []
+    for leader in islice(cycle([1, 0, 2, 0, 3, 0]), (140 + UNSETTLED_MAX_S + 2 * TAKEOVER_S) // STEP_S):
+        messages += cluster.run(STEP_S, A, leader=leader, dead=dead)
+    assert messages + cluster.run(600, A) == messages == ["firing a"]
+
+
+def test_the_only_member_never_waits_for_a_quorum():
+    dispatcher = Dispatcher(1, after_s=60)
+    for now_s in range(0, 80, STEP_S):
+        dispatcher.observe(ProblemList(node=1, leader=now_s // 60, members=(1,), problems=(A,)), lambda _: False, now_s, now_s)
+    assert [each.problem for each in dispatcher.due(70)] == [A]
+
+
+def test_after_a_long_loss_of_the_quorum_no_node_waits_for_another():
+    assert DispatcherCluster().run(140, A, leader=0, dead=[1, 2]) == ["firing a"]
 
 
 def test_four_deployments_raise_no_alert_unless_the_waiting_time_is_replaced():

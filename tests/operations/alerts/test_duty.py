@@ -3,9 +3,9 @@
 import msgspec
 
 from loggos.operations.alerts.dispatcher import Notice
-from loggos.operations.alerts.duty import turn_of
 from loggos.operations.alerts.heartbeat import allows_heartbeat
 from loggos.operations.alerts.outbox import newest_notices
+from loggos.operations.alerts.turns import turn_of
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import ProblemList, Severity
 from loggos.operations.settings import VALUE_BYTES_MAX

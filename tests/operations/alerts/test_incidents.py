@@ -201,7 +201,7 @@ def test_a_problem_that_returns_after_an_end_that_may_have_arrived_fires_again()
 
     def due(now_s, *problems):
         dispatcher.observe(ProblemList(node=1, leader=1, problems=problems), lambda _: False, now_s, now_s)
-        return dispatcher.due(now_s, 0)
+        return dispatcher.due(now_s)
 
     dispatcher.delivered(due(10, A), 10, 10)
     dispatcher.failed(20, due(20))

@@ -25,10 +25,11 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 import msgspec
 
 from loggos.base.errors import ConfigError
-from loggos.operations.alerts.dispatcher import TAKEOVER_S, Alert
+from loggos.operations.alerts.dispatcher import Alert
 from loggos.operations.alerts.incidents import SERVICES, send_events
 from loggos.operations.alerts.message import BODY_CHARS_MAX, Message, break_mentions, escape_markdown
 from loggos.operations.alerts.settings import HEARTBEAT
+from loggos.operations.alerts.turns import TAKEOVER_S
 from loggos.operations.alerts.urls import WEBHOOK, describe_http, load_plugin, plugin_name
 
 TIMEOUT_S: Final = TAKEOVER_S - 5

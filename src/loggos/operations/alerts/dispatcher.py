@@ -17,13 +17,13 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from loggos.operations.alerts.turns import TAKEOVER_S, Turns
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import covered_keys, hidden_keys
 from loggos.operations.problems.model import Problem, ProblemList, Severity
 
 GROUP_WAIT_S: Final = 10  # for other problems with the same cause
 GROUP_INTERVAL_S: Final = 60  # between two messages
-TAKEOVER_S: Final = 30  # between the turns of two nodes; longer than a delivery may take
 RETRY_MIN_S: Final = 2
 RETRY_MAX_S: Final = 300
 REMIND_S: Final = {Severity.CRITICAL: 4 * 3600, Severity.WARNING: 24 * 3600}
@@ -138,6 +138,7 @@ class Dispatcher:
         self._node = node
         self._after_s = after_s
         self._has_incidents = has_incidents
+        self._turns = Turns(self._shortened(TAKEOVER_S))
         self._maybe_resolved: set[str] = set()
         self._episodes: dict[str, _Episodes] = {}
         self._absent_since_s: dict[str, float] = {}
@@ -158,6 +159,7 @@ class Dispatcher:
 
     def observe(self, view: ProblemList, is_silenced: Callable[[Problem], bool], now_s: float, wall_s: float) -> None:
         """Take in the current problems."""
+        self._turns.observe(view, now_s)
         self._time_episodes(view, now_s, wall_s)
         self._ended_elsewhere_s = {key: at_s for key, at_s in self._ended_elsewhere_s.items() if now_s - at_s < VIEW_LAG_S}
         if not self._has_incidents:
@@ -179,13 +181,13 @@ class Dispatcher:
             self.failures = 0
             self._retry_s = now_s
 
-    def due(self, now_s: float, turn: int) -> tuple[Alert, ...]:
-        """Return the alerts to send now, as one message. `turn` is the number of nodes that try before this one."""
+    def due(self, now_s: float) -> tuple[Alert, ...]:
+        """Return the alerts to send now, as one message."""
         if not self._alerts or now_s < self._retry_s:
             return ()
         grouped_s = min(self._due_since_s.values()) + self._shortened(GROUP_WAIT_S)
         paced_s = self._last_message_s + self._shortened(GROUP_INTERVAL_S)
-        return tuple(self._alerts.values()) if now_s >= max(grouped_s, paced_s) + turn * TAKEOVER_S else ()
+        return tuple(self._alerts.values()) if now_s >= self._turns.begins_s(max(grouped_s, paced_s)) else ()
 
     def delivered(self, alerts: Iterable[Alert], now_s: float, wall_s: float) -> None:
         """Record that the receiver has accepted a message."""

@@ -21,6 +21,7 @@ from loggos.operations.alerts.dispatcher import Memory
 from loggos.operations.alerts.heartbeat import HeartbeatSender, allows_heartbeat
 from loggos.operations.alerts.outbox import Outbox, start_delivery
 from loggos.operations.alerts.settings import HEARTBEAT, LOG, RECEIVER, SILENCE, TEST, TEST_TIMEOUT_S, matches
+from loggos.operations.alerts.turns import turn_of
 from loggos.operations.monitor.context import DutyContext, Setting
 from loggos.operations.problems import kinds
 from loggos.operations.problems.model import Problem, ProblemList
@@ -33,13 +34,6 @@ _REPORT_VALID_S: Final = 60
 _TEST_TURN_S: Final = 5
 
 log = logging.getLogger(__name__)
-
-
-def turn_of(view: ProblemList) -> int:
-    """Return how many nodes try to send before this one. Without a quorum, nothing would show that another node has sent."""
-    if view.leader in (0, view.node):
-        return 0
-    return 1 + sum(each < view.node and each != view.leader for each in view.members)
 
 
 def _has_expired(silence: Setting) -> bool:
@@ -72,22 +66,21 @@ class AlertDuty:
 
     def tick(self) -> None:
         """Check the problems once, and act on them."""
-        self._update_outboxes()
+        has_delivered = self._update_outboxes()
         self._save()
+        if has_delivered and self._context.leader:
+            self._share()  # On a starved node, the check may outlast what is left of this node's turn.
         view = self._check()
         patterns = [each.name for each in self._context.settings(SILENCE) if not _has_expired(each)]
-        turn = turn_of(view)
         for outbox in self._outboxes.values():
-            outbox.dispatch(view, lambda problem: any(matches(each, problem) for each in patterns), turn)
+            outbox.dispatch(view, lambda problem: any(matches(each, problem) for each in patterns))
         self._save()
         undeliverable = [problem for outbox in self._outboxes.values() for problem in outbox.problems()]
         self._heartbeat.tick(allows_heartbeat(view) and not undeliverable, self.poll_s())
         if view.leader:
-            with self._optional("share"):
-                for outbox in self._outboxes.values():
-                    outbox.share()
+            self._share()
         with self._optional("test"):
-            self._run_tests(turn)
+            self._run_tests(turn_of(view))
         self._report([*undeliverable, *self._heartbeat.problems()])
         if view.leader == view.node:
             with self._optional("expire"):
@@ -113,15 +106,23 @@ class AlertDuty:
         else:
             self._failing_steps.discard(step)
 
-    def _update_outboxes(self) -> None:
+    def _share(self) -> None:
+        with self._optional("share"):
+            for outbox in self._outboxes.values():
+                outbox.share()
+
+    def _update_outboxes(self) -> bool:
+        """Follow the settings, and collect the deliveries that have ended. Return whether any has succeeded."""
         outboxes = {}
+        has_delivered = False
         for setting in self._context.settings(RECEIVER):
             receiver = setting.value["id"]
             outbox = self._outboxes.get(receiver) or Outbox(self._context, setting, self._loaded.pop(receiver, None))
             outbox.setting = setting
-            outbox.collect()
+            has_delivered |= outbox.collect()
             outboxes[receiver] = outbox
         self._outboxes = outboxes
+        return has_delivered
 
     def _save(self) -> None:
         data = msgspec.json.encode({receiver: outbox.dispatcher.memory for receiver, outbox in self._outboxes.items()})

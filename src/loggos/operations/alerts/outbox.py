@@ -76,10 +76,10 @@ class Outbox:
         self._accepted: list[Alert] = []  # of the message in flight; read only when its result is done
         self._error = ""
 
-    def collect(self) -> None:
-        """Record the outcome of the message in flight, if it has one."""
+    def collect(self) -> bool:
+        """Record the outcome of the message in flight, if it has one. Return whether the receiver has accepted anything."""
         if self._sending is None or not self._sending[1].done():
-            return
+            return False
         alerts, result = self._sending
         self._sending = None
         self._error = result.result()
@@ -91,14 +91,15 @@ class Outbox:
         else:
             self.dispatcher.delivered(alerts, time.monotonic(), time.time())
             log.info("alert_delivered", {"receiver": self.setting.name, "alerts": len(alerts), "first": alerts[0].problem.key})
+        return not self._error or bool(self._accepted)
 
-    def dispatch(self, view: ProblemList, is_silenced: Callable[[Problem], bool], turn: int) -> None:
+    def dispatch(self, view: ProblemList, is_silenced: Callable[[Problem], bool]) -> None:
         """Start to send what is due. A receiver is not sent its own failure, which would end by being delivered."""
         own_key = f"{UNDELIVERABLE}:{self.setting.name}"
         now_s = time.monotonic()
         self._merge()
         self.dispatcher.observe(view, lambda each: each.key == own_key or is_silenced(each), now_s, time.time())
-        if self._sending is None and (alerts := self.dispatcher.due(now_s, turn)):
+        if self._sending is None and (alerts := self.dispatcher.due(now_s)):
             self._accepted = []
             result = start_delivery(self._context, self._receiver.service, self.setting, alerts, self._accepted.append)
             self._sending = alerts, result

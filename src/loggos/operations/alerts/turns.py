@@ -1,0 +1,55 @@
+"""Decides when it is a node's turn to send what is due. It does no I/O, and time is an argument.
+
+The leader has the first turn, and the other nodes follow by id. A node learns only through a quorum that another has sent. So the
+turns begin again, after a pause, whenever the leader changes or is lost: otherwise every node would find itself first at once.
+Those changes can delay an alert only by UNSETTLED_MAX_S, after which the order is by id alone.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.operations.problems.model import ProblemList
+
+TAKEOVER_S: Final = 30  # between the turns of two nodes; longer than a delivery may take
+UNSETTLED_MAX_S: Final = 120  # enough for several elections on a starved cluster
+
+
+def turn_of(view: ProblemList) -> int:
+    """Return how many nodes try to send before this one. Without a quorum, nothing would show that another node has sent."""
+    if view.leader in (0, view.node):
+        return 0
+    return 1 + sum(each < view.node and each != view.leader for each in view.members)
+
+
+class Turns:
+    """One node's place in the order of senders. `pause_s` is how long the first node waits after a change of the leader."""
+
+    def __init__(self, pause_s: float) -> None:
+        self._pause_s = pause_s
+        self._leader: int | None = None
+        self._changed_s = float("-inf")
+        self._turn = 0
+        self._rank = 0  # how many members have a lower id
+        self._is_alone = False
+
+    def observe(self, view: ProblemList, now_s: float) -> None:
+        """Take in the current leader. A node that does not answer its monitor gives a view without a leader or members."""
+        starts_with_leader = self._leader is None and view.leader != 0
+        if view.leader != self._leader and not starts_with_leader:
+            self._changed_s = now_s
+        self._leader = view.leader
+        self._turn = turn_of(view)
+        if view.members:
+            self._rank = sum(each < view.node for each in view.members)
+            self._is_alone = len(view.members) == 1
+
+    def begins_s(self, ready_s: float) -> float:
+        """Return when this node sends a message that the first node may send at `ready_s`."""
+        if self._is_alone:
+            return ready_s
+        place = self._turn if self._leader else self._rank
+        usual_s = ready_s + self._turn * TAKEOVER_S
+        settled_s = self._changed_s + self._pause_s + place * TAKEOVER_S
+        latest_s = ready_s + UNSETTLED_MAX_S + self._rank * TAKEOVER_S
+        return max(usual_s, min(settled_s, latest_s))
