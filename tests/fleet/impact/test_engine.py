@@ -172,7 +172,7 @@ def test_a_load_gets_replicas_and_machines():
 
 @pytest.mark.parametrize(("most", "fate"), [(8, "serves"), (3, "overloaded")])
 def test_autoscaling_ends_at_its_max(most, fate):
-    state = cluster((replace(WEB, autoscale=Autoscale(Signal.OBJECTIVE, 0, 2, most)), 1, 2), **measured())
+    state = cluster((replace(WEB, autoscale=Autoscale(Signal.OBJECTIVE, 0, 2, most)), 1, 2), **measured(held_per_s=150))
     assert fates(state, load=3)["web"] == fate and ("`max` is 3" in printed(state, load=3)) == (most == 3)
 
 

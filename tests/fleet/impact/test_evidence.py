@@ -20,8 +20,8 @@ BY_LAG = replace(WORKER, autoscale=Autoscale(Signal.LAG, 100, 1, 50, group="orde
 
 
 def shop(*placed, web=WEB, use=(), **headroom):
-    """Return a cluster in which the three replicas of web take 120 requests/s, and get 30."""
-    known = measured(replicas=3, load_per_s=30, **headroom)
+    """Return a cluster in which the three replicas of web take 120 requests/s, have served that, and get 30."""
+    known = measured(replicas=3, load_per_s=30, **{"held_per_s": 120, **headroom})
     return cluster((web, 1, 2, 3), *placed, headrooms=known["headrooms"], use={**known["use"], **dict(use)})
 
 
@@ -45,15 +45,49 @@ def test_fewer_workers_are_not_known_to_keep_up_unless_they_are_idle():
     ("headroom", "load", "fate"),
     [
         ({}, 3, "serves"),
-        ({"basis": "estimated", "is_lower_bound": True}, 1.2, "serves"),
-        ({"basis": "estimated", "is_lower_bound": True}, 3, "unknown"),
-        ({"basis": "estimated"}, 3, "unknown"),
+        ({"held_per_s": 32}, 3, "unknown"),
+        ({"held_per_s": None}, 3, "unknown"),
+        ({"held_per_s": 32, "replica_per_s": 90}, 3, "serves"),
+        ({"held_per_s": 32, "basis": "estimated", "is_lower_bound": True}, 1.2, "serves"),
+        ({"held_per_s": 32, "basis": "estimated", "is_lower_bound": True}, 3, "unknown"),
+        ({"held_per_s": 32, "basis": "estimated"}, 3, "unknown"),
     ],
 )
 def test_a_database_takes_more_only_if_its_users_have_tried_it(headroom, load, fate):
     state = shop((DB, 1, 2, 3), web=replace(WEB, uses=("db",)), use={"db": Use(100)}, **headroom)
     assert fates(state, load=load) == {"quorum": "serves", "db": fate, "web": fate}
     assert fates(state, 3)["db"] == "pauses", "a standby takes none of the load"
+
+
+def test_an_untried_load_names_the_measurement_that_would_try_it():
+    def said(**headroom):
+        return printed(shop((DB, 1, 2, 3), web=replace(WEB, uses=("db",)), use={"db": Use(100)}, **headroom), load=3)
+
+    assert "has not been tried: send web 90 requests/s for a minute from a load generator" in said(held_per_s=32)
+    assert "has not been tried: run `loggos plan measure web --path /`" in said(held_per_s=32, is_lower_bound=True)
+
+
+def test_replicas_may_share_a_backend_that_loggos_does_not_run():
+    state = shop(held_per_s=32)
+    assert [fates(state, load=load)["web"] for load in (1, 1.3, 3)] == ["serves", "serves", "unknown"]
+    assert fates(state, load=3, specs=(replace(WEB, count=9),))["web"] == "unknown", "more replicas are no evidence either"
+    assert "90 requests/s have not been tried" in printed(state, load=3)
+    assert "4 × the load (measured, tried up to 40 requests/s)" in printed(state, load=3)
+
+
+def test_two_users_of_a_backend_cannot_both_have_the_margin_that_each_was_tried_with():
+    api = replace(WEB, name="api", uses=("db",))
+    state = shop((api, 1, 2, 3), (DB, 1, 2, 3), web=replace(WEB, uses=("db",)), use={"db": Use(100), "api": Use(100)})
+    state = replace(state, headrooms={**state.headrooms, "api": replace(state.headrooms["web"], service="api")})
+    assert [fates(state, load=load)["db"] for load in (2.5, 3)] == ["serves", "unknown"]
+    assert "150 requests/s for a minute" in printed(state, load=3)
+
+
+def test_a_backend_with_a_route_of_its_own_needs_the_evidence_of_its_users_too():
+    api = replace(WEB, name="api")
+    state = shop((api, 1), web=replace(WEB, uses=("api",)), use={"api": Use(100)}, held_per_s=32)
+    hardly_visited = replace(state.headrooms["web"], service="api", replicas=1, load_per_s=1)
+    assert fates(replace(state, headrooms={**state.headrooms, "api": hardly_visited}), load=3)["api"] == "unknown"
 
 
 def test_the_primary_does_all_of_a_databases_work():

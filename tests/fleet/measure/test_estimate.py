@@ -252,6 +252,19 @@ def test_a_measurement_is_used_until_the_history_contradicts_it():
     assert all(one.basis == "estimated" and "is not used" in one.evidence for one in (slower, faster))
 
 
+def test_a_total_load_is_tried_only_once_it_was_served_for_a_while():
+    stored = Measurement("web", 1, 0, True, 15_000)
+    usual = Service(fixed(0.05), count=8).run(60, 15)
+    found = headroom(usual, measurement=stored)
+    assert found.capacity_per_s >= 120 and found.tried_per_s < 20 and "tried up to" in found.summary()
+    assert headroom(usual.run(10, 60).run(30, 15), measurement=stored).tried_per_s < 40, "a burst proves little"
+    assert 55 < headroom(usual.run(60, 60), measurement=stored).tried_per_s < 70
+
+
+def test_a_load_that_missed_the_objective_was_not_held():
+    assert headroom(Service(fixed(0.1)).run(60, 3).run(60, 30)).held_per_s < 10
+
+
 def test_a_measured_lower_bound_does_not_replace_a_higher_estimate():
     stored = Measurement("web", 1, 0, True, 18_000, is_lower_bound=True)
     found = headroom(Service(fixed(0.01), cpu_share=0.95).run(60, 5), measurement=stored)

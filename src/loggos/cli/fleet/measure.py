@@ -106,6 +106,11 @@ def _sentences(result: Measurement, headroom: Headroom) -> list[str]:
         is_more = headroom.capacity_per_s > 1.02 * headroom.replicas * result.requests_per_s
         why = ", because they share the bursts" * is_more
         sentences.append(f"Its {headroom.replicas} replicas take {at_least}{rate(headroom.capacity_per_s)}{why}.")
+    if headroom.is_extrapolated:
+        sentences.append(
+            f"Only {rate(headroom.tried_per_s)} have been tried in total, so a backend that the replicas share may saturate "
+            "first. To find out, send the service more from a load generator."
+        )
     if headroom.load_per_s:
         sentences.append(f"It gets {rate(headroom.load_per_s)} when it is busy. Headroom: {headroom.summary()}.")
     return sentences
@@ -126,5 +131,6 @@ def _as_dict(result: Measurement, headroom: Headroom, notes: list[str]) -> dict[
         "replicas": headroom.replicas,
         "load_per_s": headroom.load_per_s,
         "capacity_per_s": headroom.capacity_per_s,
+        "tried_per_s": headroom.tried_per_s,
         "notes": notes,
     }

@@ -1,7 +1,10 @@
 """Decides whether a service holds the load of a scenario.
 
 A service is *stressed* if each replica would get more work than it has at the busy load today. A stressed service keeps serving
-only on evidence: a routed one by its headroom, the proxy by its CPU, and another by the headroom of the services that use it.
+only on evidence: a routed one by its headroom, the proxy by its CPU, and another by the load that its users have tried.
+
+Replicas share backends, also some that Loggos does not know. So a total load that was never tried is unknown, however many
+replicas there are. A live measurement tries no higher total, because it only moves the present load to one replica.
 """
 
 from __future__ import annotations
@@ -45,7 +48,10 @@ def load_fate(
         return "failing" if miss.is_grave else "unknown", f"at present, {miss.summary}"
     if load > 1 and name not in state.use:
         return "unknown", "its use is not known until it has run for a minute"
-    lacking = _routed_lack(state, replicas, load) if spec.routes else _unrouted_lack(state, services, name, load)
+    if spec.routes:
+        lacking = _routed_lack(state, replicas, load) or _total_lack(headroom, load) or _backend_lack(state, services, name, load)
+    else:
+        lacking = _unrouted_lack(state, services, name, load)
     return ("unknown", lacking) if lacking else ("serves", "")
 
 
@@ -105,10 +111,9 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
         return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
     if managed_of(spec).serves_routes:
         return ""
+    if _routed_users(state, services, name):
+        return _backend_lack(state, services, name, load)
     more = f"a replica would get {figure(stress)} times its busy load"
-    if users := [user for user in _users(services, name) if user in state.headrooms]:
-        untried = [user for user in users if not _has_tried(state.headrooms[user], stress)]
-        return f"{more}, which has not been tried: run `loggos plan measure {untried[0]}`" if untried else ""
     if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:
         return f"{more}, unless there are partitions with lag for more consumers: try it with that load"
     can_share = not (replicas.has_one_worker or spec.is_exclusive or spec.is_on_every_node or spec.volumes)
@@ -116,15 +121,49 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     return f"{more}, and without a route Loggos cannot see whether it keeps up: try it with that load{even}"
 
 
-def _users(services: Mapping[str, Replicas], name: str) -> list[str]:
-    """Return the services that use a service, directly or through others."""
+def _total_lack(headroom: Headroom | None, load: float) -> str:
+    """Return the evidence that is lacking for all replicas of a routed service together, as a clause, or ""."""
+    if headroom is None or _untried_share(headroom, load) <= 1:
+        return ""
+    total_per_s = load * headroom.load_per_s
+    untried = f"{rate(total_per_s)} have not been tried, and a backend that its replicas share may saturate first"
+    return f"{untried}: {_how_to_try(headroom, total_per_s)}"
+
+
+def _backend_lack(state: ClusterState, services: Mapping[str, Replicas], name: str, load: float) -> str:
+    """Return the evidence that a service lacks for the requests of the routed services that use it, as a clause, or ""."""
+    stress = _stress(state, services[name], load)
+    users = _routed_users(state, services, name)
+    # Each user was tried while the others had their usual load, so they cannot all use the margin that they have shown.
+    if sum(_untried_share(user, stress) for user in users) <= 1:
+        return ""
+    least_tried = max(users, key=lambda user: _untried_share(user, stress))
+    needed_per_s = least_tried.load_per_s * (1 + len(users) * (stress - 1))
+    more = f"a replica would get {figure(stress)} times its busy load"
+    return f"{more}, which has not been tried: {_how_to_try(least_tried, needed_per_s)}"
+
+
+def _routed_users(state: ClusterState, services: Mapping[str, Replicas], name: str) -> list[Headroom]:
+    """Return the headrooms of the routed services that use a service, directly or through others."""
     names = [name]
     for used in names:
         names += [user for user, replicas in services.items() if used in replicas.spec.uses and user not in names]
-    return names[1:]
+    return [state.headrooms[user] for user in names[1:] if user in state.headrooms]
 
 
-def _has_tried(user: Headroom, stress: float) -> bool:
-    """Return whether what a service uses is known to take `stress` times its load. A measurement has watched that."""
-    is_watched = user.basis == "measured" and not user.is_lower_bound
-    return not user.is_outdated and (is_watched or stress * user.load_per_s <= (user.replica_per_s or 0))
+def _untried_share(user: Headroom, factor: float) -> float:
+    """Return the rise of a routed service's load by `factor`, as a share of the largest rise that was tried."""
+    added_per_s = (factor - 1) * user.load_per_s
+    if added_per_s <= 0:
+        return 0.0
+    margin_per_s = 0.0 if user.is_outdated else user.tried_per_s - user.load_per_s
+    return round(added_per_s / margin_per_s, 6) if margin_per_s > 0 else inf
+
+
+def _how_to_try(headroom: Headroom, total_per_s: float) -> str:
+    """Return the measurement that would show whether a routed service's backends take a total load."""
+    name = headroom.service
+    is_limit_known = headroom.basis == "measured" and not headroom.is_lower_bound and not headroom.is_outdated
+    if is_limit_known:  # `plan measure` would stop at that limit again
+        return f"send {name} {rate(total_per_s)} for a minute from a load generator"
+    return f"run `loggos plan measure {name} --path /`"

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from loggos.base.plurals import counted
 from loggos.fleet.measure.estimate_saturation import NEAR_TOP, cpu_bound, is_hanging, saturated_runs
-from loggos.fleet.measure.estimate_steps import FAILING, WINDOW_REQUESTS, Step, joined, quantile, windows_of
+from loggos.fleet.measure.estimate_steps import FAILING, WINDOW_REQUESTS, Step, joined, quantile, runs_of, windows_of
 from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom, figure, rate
@@ -27,6 +27,7 @@ from loggos.fleet.state.table_rows import Revision
 BUSY_QUANTILE: Final = 0.9
 HOUR_S: Final = 3_600
 LATEST_WINDOWS: Final = 12  # whose load counts by itself, so that a rise shows at once
+HELD_S: Final = 30  # for which a load must have been served; a shorter burst may only have filled a backend's queue
 UTILISATION: Final = (0.3, 0.9)  # the range within which the approximation is used
 KNEE: Final = 1.3  # the factor by which the latency must have grown with the load
 CONTRADICTED: Final = (0.75, 2.0)  # a measurement is not used if the history shows a rate outside this share of it
@@ -55,6 +56,7 @@ def headroom_of(
         stored = from_measurement(measurement, spec, measured, replicas)
         later = [one for one in own if stored.is_outdated or one.time_s * 1000 >= measurement.wall_ms]
         found = _reconciled(stored, found, 0 if runs else _held_per_s(later, goal_of(spec)), _saturated_per_s(runs))
+    found = replace(found, held_per_s=_held_in_total_per_s(own, goal_of(spec)))
     if found.is_saturated:
         found = replace(found, evidence=f"{found.evidence} Its visitors may want more than the load that was counted.")
     if is_hanging([one for one in steps if (one.time_s + one.seconds) * 1000 >= revision.wall_ms]):
@@ -268,11 +270,26 @@ def _utilisation(peak_per_s: float, calm: Step, goal: Goal) -> float:
     return min(max(1 - reserve_per_s / (peak_per_s or 1), UTILISATION[0]), UTILISATION[1])
 
 
+def _within_objective(windows: Sequence[Step], goal: Goal) -> list[Step]:
+    allowed_s = goal.latency_s or max(goal.planning_latency_s, KNEE * quantile((one.p99_s for one in windows), 0.25))
+    return [one for one in windows if one.served >= goal.availability * one.requests and one.p99_s <= allowed_s]
+
+
 def _held_per_s(windows: Sequence[Step], goal: Goal) -> float:
     """Return a high rate that each replica served within the objective, or 0."""
-    allowed_s = goal.latency_s or max(goal.planning_latency_s, KNEE * quantile((one.p99_s for one in windows), 0.25))
-    held = [one for one in windows if one.served >= goal.availability * one.requests and one.p99_s <= allowed_s]
-    return _busy([one.requests / one.replicas for one in held])
+    return _busy([one.requests / one.replicas for one in _within_objective(windows, goal)])
+
+
+def _held_in_total_per_s(windows: Sequence[Step], goal: Goal) -> float:
+    """Return the highest rate that all replicas together served within the objective for HELD_S, or 0."""
+    highest = 0.0
+    for run in runs_of(_within_objective(windows, goal)):
+        for start, first in enumerate(run):
+            last = bisect_left(run, first.time_s + HELD_S, lo=start, key=lambda one: one.time_s + one.seconds)
+            if last < len(run):
+                stretch = run[start : last + 1]
+                highest = max(highest, sum(one.finished for one in stretch) / sum(one.seconds for one in stretch))
+    return highest
 
 
 def _busy(rates: Sequence[float]) -> float:

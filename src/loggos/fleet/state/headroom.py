@@ -34,6 +34,20 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
     evidence: str = ""  # sentences that say where the figures come from, or why there are none
     is_outdated: bool = False  # it was measured on other code or resources
     reserve_per_s: float = 0.0  # what a lone replica leaves unused to absorb bursts, if the balancer lets replicas share that
+    held_per_s: float | None = None  # the most that all replicas together have served within the objective; None if not known
+
+    @property
+    def tried_per_s(self) -> float:
+        """The load that the replicas' shared backends are known to take, whether or not Loggos runs those.
+
+        What one replica takes includes its backends' work. That several replicas take a multiple of it is only a prediction.
+        """
+        return max(self.held_per_s or 0.0, self.replica_per_s or 0.0)
+
+    @property
+    def is_extrapolated(self) -> bool:
+        """Whether the history shows that the capacity is well above any load that was tried."""
+        return self.held_per_s is not None and PLANNED_SHARE * (self.capacity_per_s or 0.0) > self.tried_per_s
 
     @property
     def capacity_per_s(self) -> float | None:
@@ -76,7 +90,10 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
         if (capacity := self.capacity_per_s) is None:
             return "unknown"
         amount = f"{figure(capacity / self.load_per_s)} × the load" if self.load_per_s else rate(capacity)
-        return f"{'at least ' * self.is_lower_bound}{amount} ({self.basis}{' on an earlier revision' * self.is_outdated})"
+        basis = f"{self.basis} on an earlier revision" if self.is_outdated else self.basis
+        if self.is_extrapolated:
+            basis += f", tried up to {rate(self.tried_per_s)}"
+        return f"{'at least ' * self.is_lower_bound}{amount} ({basis})"
 
 
 def figure(value: float) -> str:
