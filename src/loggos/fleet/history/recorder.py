@@ -14,27 +14,35 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.agent.offer import disk_shortage
 from loggos.fleet.history.listeners import waiting_connections
+from loggos.fleet.history.pressure import IGNORE_VARIABLE, foreign_use, largest_users, read_pressure
+from loggos.fleet.history.recent import Recent, RecentSamples
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
 from loggos.fleet.history.series import Key, Page, Sample, Selection
 from loggos.fleet.history.store import HistoryError, HistoryStore
+from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.protocols.service_watch import Traffic
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.runner.client import RunnerClient
+    from loggos.fleet.runner.programs import Programs
 
 logger = logging.getLogger(__name__)
 
 FILE: Final = "history.sqlite"
 SAMPLE: Final = "history.sample"  # the names of the requests between agents
 READ: Final = "history.read"
+RECENT: Final = "history.recent"
 TRAFFIC: Final = "history.traffic"
 PROC: Final = Path("/proc")
 SOURCE_TIMEOUT_S: Final = 2.0  # for the runner and the machine's files; a source that takes longer is left out of the sample
@@ -71,7 +79,10 @@ class Recorder:
         self._calls = 0
         self._host: asyncio.Future[Reading] | None = None
         self._latest: tuple[float, Sample] | None = None
+        self._recent = RecentSamples(self._sample_s)
+        self._has_pressure = IGNORE_VARIABLE not in os.environ
         self._problem = ""
+        context.answer(RECENT, bool, self._answer_recent)
         context.answer(SAMPLE, bool, self._answer_sample)
         context.answer(READ, Selection, self._answer_read)
         context.answer(TRAFFIC, list[str], self._answer_traffic)
@@ -92,6 +103,10 @@ class Recorder:
             raise HistoryError("its agent has no recent sample")
         return self._latest[1]
 
+    async def _answer_recent(self, _: bool) -> Recent:
+        await self._answer_sample(True)  # raises if the window is stale
+        return self._recent.recent()
+
     async def _answer_read(self, selection: Selection) -> Page:
         return await self.with_store(lambda store: store.read(selection))
 
@@ -108,8 +123,9 @@ class Recorder:
             await sleep_until_sample(self._context)
             time_s = (round(env.clock.wall_ms() / 1000 / self._sample_s) - 1) * self._sample_s
             readings = await self._read()
-            self._latest = (readings.at_s, sampler.sample(readings))
-            env.spawner.spawn(self._record(time_s, self._latest[1]), "history write")
+            sample = sampler.sample(readings)
+            self._latest = (readings.at_s, sample)
+            env.spawner.spawn(self._record(time_s, sample), "history write")
 
     async def _read(self) -> Readings:
         context = self._context
@@ -117,7 +133,8 @@ class Recorder:
         if self._host is None or self._host.done():
             now_s = context.env.clock.monotonic()
             ports = {one.port: one.workload for one in context.machine.tasks_on(node) if context.machine.spec_of(one).routes}
-            self._host = context.env.loop.run_in_executor(None, read_host, node, self._directory, now_s, PROC, ports)
+            read = partial(read_host, node, self._directory, now_s, PROC, ports, with_pressure=self._has_pressure)
+            self._host = context.env.loop.run_in_executor(None, read)
         traffic = await self._traffic()  # just before the CPU, so that the rates of both are over the same time
         try:
             async with asyncio.timeout(SOURCE_TIMEOUT_S):
@@ -134,8 +151,21 @@ class Recorder:
         await asyncio.wait([self._host], timeout=SOURCE_TIMEOUT_S)
         return readings._replace(host=self._host.result()) if self._host.done() else readings
 
+    async def _read_programs(self, sample: Sample) -> Programs | None:
+        if not self._has_pressure:
+            return None
+        io_stall = sample.values.get(Key("node", str(self._context.config.id), "io_stall"), 0)
+        with_io = io_stall >= KINDS["io"].wait_min / 2  # which takes a further file of each process
+        with suppress(RunnerUnavailableError, TimeoutError):
+            async with asyncio.timeout(self._sample_s / 2):  # so that the samples stay in order
+                return await cast("RunnerClient", self._context.runner).programs(with_io=with_io)
+        return None
+
     async def _record(self, time_s: int, sample: Sample) -> None:
-        sample = replace(sample, values={**sample.values, **self._parts(sample)})
+        node = self._context.config.id
+        programs = await self._read_programs(sample)
+        sample = replace(sample, values={**sample.values, **self._parts(sample), **foreign_use(node, sample.values, programs)})
+        self._recent.add(time_s, sample.values, largest_users(node, sample.values, programs))
         try:
             await self.with_store(lambda store: store.add(time_s, sample))
             problem = "the history has reached its limit of series, and leaves out further ones" if self._store.left_out else ""
@@ -178,7 +208,9 @@ async def latest_samples(context: Agent) -> tuple[dict[int, Sample], dict[int, s
     return await ask_all(context, lambda node: context.ask(node, SAMPLE, True, Sample))
 
 
-def read_host(node: int, data: Path, now_s: float, proc: Path = PROC, ports: Mapping[int, str] | None = None) -> Reading:
+def read_host(
+    node: int, data: Path, now_s: float, proc: Path = PROC, ports: Mapping[int, str] | None = None, *, with_pressure: bool = False
+) -> Reading:
     """Return the machine's values as series of `node`, whose data directory is `data`. This blocks while the disk hangs."""
     levels: dict[str, float] = {}
     counters: dict[str, float] = {}
@@ -192,6 +224,12 @@ def read_host(node: int, data: Path, now_s: float, proc: Path = PROC, ports: Map
     with suppress(OSError, ValueError, LookupError):
         kib = {words[0]: int(words[1]) for words in map(str.split, (proc / "meminfo").read_text().splitlines())}
         levels.update(memory=(kib["MemTotal:"] - kib["MemAvailable:"]) << 10, memory_total=kib["MemTotal:"] << 10)
+    if disk_shortage([str(data)], was_short=False):
+        levels["disk_short"] = 1
+    if with_pressure and "cpu_total" in levels:
+        pressure_levels, pressure_counters = read_pressure(proc, int(levels["cpu_total"]))
+        levels.update(pressure_levels)
+        counters.update(pressure_counters)
 
     def keyed(values: dict[str, float]) -> dict[Key, float]:
         return {Key("node", str(node), metric): value for metric, value in values.items()}

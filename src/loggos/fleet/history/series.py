@@ -32,6 +32,16 @@ DATABASE_METRICS: Final = {
     "commits": "1/s",
     "slowest_statement": "s",
 }
+# Of a machine. A stall is the share of the time in which some work waited; that of the CPU includes the steal time.
+PRESSURE_METRICS: Final = {
+    "cpu_stall": "ratio",
+    "memory_stall": "ratio",
+    "io_stall": "ratio",
+    "disk_short": "ratio",  # 1 while the disk has too little space for further tasks; other steps have no point
+    "steal": "cores",
+    "foreign_cpu": "cores",  # of programs outside Loggos, like the next
+    "foreign_memory": "bytes",
+}
 # A query returns these only if it names them.
 NAMED_ONLY: Final = (*SIZING_METRICS, *MISS_METRICS, "arrived", "delayed", "latency_min", "queued", "partitions", "part")
 
@@ -43,6 +53,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "memory_total": "bytes",
         "disk": "bytes",  # of the volume with the data directory
         "disk_total": "bytes",
+        **PRESSURE_METRICS,
         "tasks": "tasks",
         "task_cpu": "cores",
         "task_memory": "bytes",

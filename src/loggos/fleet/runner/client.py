@@ -31,6 +31,7 @@ from loggos.fleet.runner.kernel import IS_LINUX, now_ms, peer_of
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import STREAMS
 from loggos.fleet.runner.processes import read_process, send_signal
+from loggos.fleet.runner.programs import Programs
 from loggos.fleet.runner.protocol import (
     OPTIONAL_FIELDS,
     UNKNOWN_CALL,
@@ -140,6 +141,11 @@ class RunnerClient:
         present = [Usage(**known_fields(Usage, values)) for values in await self._call("usage")]
         self._unread.update({each.task: each for each in present if each.run_ms})
         return present
+
+    async def programs(self, *, with_io: bool) -> Programs | None:
+        """Return what the machine's programs have used since the last call, if that is known. An older runner raises."""
+        result = await self._call("programs", with_io=with_io)
+        return Programs(**known_fields(Programs, result)) if result else None
 
     async def relay(self, services: Mapping[str, Message]) -> dict[str, dict[str, int]]:
         """Serve the addresses of exactly these services (relay.py), and return the local ports of each."""

@@ -22,6 +22,7 @@ from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import STREAMS, read_log
 from loggos.fleet.runner.processes import Process, open_pidfd, read_process
+from loggos.fleet.runner.programs import ProgramMeter
 from loggos.fleet.runner.protocol import (
     FEATURES,
     MESSAGE_BYTES_MAX,
@@ -143,6 +144,7 @@ class Server:
         self._waiting: dict[socket.socket, tuple[int, int]] = {}  # the version that each `status` call has, and when it is due
         self._awaiting_output: dict[socket.socket, int] = {}  # the version that each `written` call has
         self._logs = supervisor.log_calls
+        self._programs = ProgramMeter()
         self._agent_gone_ms = 0
         self._notifier = Notifier(os.environ)
         self._ping_at_ms = 0
@@ -322,6 +324,9 @@ class Server:
                 result = FEATURES
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
+            case "programs":
+                programs = self._programs.read(with_io=bool(request["with_io"]))
+                result = programs and asdict(programs)
             case "written" | "read_page" | "retain_logs" | "erase_logs":
                 return self._handle_logs(call, request)
             case "read_log" if request["stream"] not in STREAMS:

@@ -23,6 +23,7 @@ from loggos.operations.checks.capacity import CapacityCheck
 from loggos.operations.checks.groups import WINDOW_S, GroupLagCheck
 from loggos.operations.checks.limits import check_leaks, check_limits
 from loggos.operations.checks.objectives import check_objectives
+from loggos.operations.checks.resources import check_resources
 from loggos.operations.checks.tables import STALLED_MS, check_tables
 from loggos.operations.checks.target import CALL_TIMEOUT_S, Target
 from loggos.operations.checks.volumes import VolumeCheck
@@ -86,10 +87,12 @@ def _bounded(found: list[Problem], former: Sequence[Problem]) -> list[Problem]:
 
 
 def run(context: DutyContext) -> None:
-    """Run each check at its interval, for as long as this node leads. No other check can delay that of the objectives."""
-    urgent = SlowCheck(
-        "objectives", check_objectives, OBJECTIVES_S, failures_max=round(FAILURES_TOLERATED * ROUND_S / OBJECTIVES_S)
-    )
+    """Run each check at its interval, for as long as this node leads. No other check can delay the urgent ones."""
+    failures_max = round(FAILURES_TOLERATED * ROUND_S / OBJECTIVES_S)
+    urgent = [
+        SlowCheck("objectives", check_objectives, OBJECTIVES_S, failures_max=failures_max),
+        SlowCheck("resources", check_resources, OBJECTIVES_S, failures_max=failures_max),
+    ]
     others = [
         SlowCheck("tables", partial(check_tables, stalled_ms=context.scaled(STALLED_MS)), ROUND_S),
         SlowCheck("groups", GroupLagCheck(context.scaled(WINDOW_S)), ROUND_S),
@@ -99,7 +102,7 @@ def run(context: DutyContext) -> None:
         SlowCheck("volumes", VolumeCheck(), ROUND_S),
         SlowCheck("capacity", CapacityCheck(), CAPACITY_S),
     ]
-    for check in (urgent, *others):
+    for check in (*urgent, *others):
         check.findings = _stored_findings(context, check.name)
     reporting = threading.Lock()  # so that an earlier list does not replace a later one
     has_returned = threading.Event()
@@ -107,21 +110,22 @@ def run(context: DutyContext) -> None:
     def report() -> None:
         with reporting:
             if not context.stop.is_set():
-                context.report([each for check in (urgent, *others) for each in check.findings], VALID_S)
+                context.report([each for check in (*urgent, *others) for each in check.findings], VALID_S)
 
     def run_urgent() -> None:
         while not has_returned.is_set():
-            if urgent.findings or urgent.name in context.view.assignment.checks or _stored_findings(context, urgent.name):
-                _run_round(context, [urgent], report)
+            assigned = context.view.assignment.checks
+            if due := [each for each in urgent if each.findings or each.name in assigned or _stored_findings(context, each.name)]:
+                _run_round(context, due, report)
             has_returned.wait(context.scaled(OBJECTIVES_S))
 
-    thread = threading.Thread(target=run_urgent, name=urgent.name, daemon=True)
+    thread = threading.Thread(target=run_urgent, name="urgent checks", daemon=True)
     thread.start()
     try:
         pause_s = 0.0
         while context.wait(pause_s):
             if not thread.is_alive():
-                raise LoggosError("the check of the objectives has failed")
+                raise LoggosError("the check of the objectives or of the resources has failed")
             pause_s = context.scaled(ROUND_S)
             _run_round(context, others, report, context.alive)
     finally:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import msgspec
 from msgspec.structs import replace
 
+from loggos.base.errors import LoggosError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.objectives.burn import HOUR_S
 from loggos.fleet.objectives.standing import Standing, Standings
+from loggos.fleet.resources.records import Resource, Resources
+from loggos.fleet.resources.wording import headline
+from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem, Severity
@@ -25,17 +30,22 @@ def fetch_standings(target: Target) -> Standings:
 
 def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each service that burns its error budget, or has not been seen to recover."""
-    return objective_problems(fetch_standings(target), former)
+    standings = fetch_standings(target)
+    resources = None
+    if any(each.burn or each.state == "missed" for each in standings.services):
+        with suppress(LoggosError, OSError), FleetClient(target.servers("zookeeper"), target.profile) as fleet:
+            resources = ask_resources(fleet)  # without them, only the remedy is less exact
+    return objective_problems(standings, former, resources)
 
 
-def objective_problems(standings: Standings, former: Sequence[Problem]) -> list[Problem]:
+def objective_problems(standings: Standings, former: Sequence[Problem], resources: Resources | None = None) -> list[Problem]:
     """Return the problems that follow `former`. One keeps its first sentence, since the history forgets when it began."""
     known = {each.subject: each for each in former}
     found = []
     for standing in standings.services:
         before = known.get(standing.service)
         if standing.burn or (before and standing.state == "missed"):
-            now = _problem(standing)
+            now = _problem(standing, resources.obstacle(standing.service) if resources else None)
             found.append(replace(now, what=before.what) if before else now)
             if standing.burn != "fast":
                 severity = before.severity if before and not standing.is_recovering else Severity.WARNING
@@ -51,7 +61,7 @@ def _has_ended(standing: Standing, standings: Standings) -> bool:
     return not standings.missing and (standing.state == "met" or standing.is_clean)  # the misses may be on a missing node
 
 
-def _problem(standing: Standing) -> Problem:
+def _problem(standing: Standing, obstacle: Resource | None) -> Problem:
     name = standing.service
     began = datetime.fromtimestamp(standing.since_s, UTC)
     what = f"Service {name} has missed its objective since {began:%Y-%m-%d %H:%M} UTC"
@@ -59,6 +69,9 @@ def _problem(standing: Standing) -> Problem:
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
     if standing.failing_nodes and not standing.last_5m.missed:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
+    elif obstacle is not None:
+        cause = f"{headline(obstacle)}. {cause}"
+        remedy = f"further replicas would not help. `loggos fleet why {name}` shows what does"
     elif standing.is_overloaded:
         remedy = (
             f"add replicas with `loggos fleet scale {name} REPLICAS` or `autoscale`, or give each replica more workers. "

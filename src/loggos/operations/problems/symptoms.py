@@ -8,6 +8,7 @@ PAGE: Final = "docs/troubleshooting.md"
 _KINDS_BY_SECTION: Final = {
     "the-site-is-down": ("service_down", "service_crash_loop", "service_degraded", "application_maintenance"),
     "the-site-is-slow-or-returns-errors": ("objective_missed", "autoscaler_limited"),
+    "a-machine-is-overloaded": ("cpu_pressure", "memory_pressure", "io_pressure"),
     "a-deployment-fails-or-does-not-finish": ("release_failed", "rollout_failed", "removal_stuck"),
     "a-service-runs-out-of-memory": ("limit_near", "memory_leak"),
     "a-scheduled-task-fails-or-does-not-run": ("task_failed", "schedule_failed", "task_stuck"),
@@ -53,7 +54,7 @@ _KINDS_BY_SECTION: Final = {
         "logs_not_shipped",
         "library_missing",
     ),
-    "consumers-fall-behind": ("group_lag",),
+    "consumers-fall-behind": ("group_lag", "queue_growing"),
     "a-table-is-out-of-date-or-has-errors": ("table_errors", "table_stalled", "table_missing_records", "table_unreadable"),
     "a-file-cannot-be-read": ("blocks_missing", "blocks_under_replicated", "blocks_corrupt"),
     "a-change-of-machines-is-unfinished": (

@@ -19,6 +19,8 @@ from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceT
 
 TABLES_ROOT: Final = "/loggos/tables"  # as in analytics/tables/pointers.py, which would load a client into the node
 WHAT_GROWS: Final = "; what grows is "  # in a cause; the rest names topics, buckets or workloads, so it is for admins
+LARGEST_USER: Final = "; the largest user is "  # likewise, as in fleet/resources/wording.py; the remedy then names it too
+_ASK: Final = "Ask an administrator to run `loggos status`"
 _RESOURCES: Final = {
     "topic": ResourceType.TOPIC,
     "group": ResourceType.GROUP,
@@ -40,11 +42,16 @@ def _visible(user: Principal, problems: Iterable[Problem], may_describe: bool) -
     for each in problems:
         consequences = _visible(user, each.consequences, may_describe)
         if _may_see(user, each, may_describe):
-            shown.append(replace(each, cause=each.cause.partition(WHAT_GROWS)[0], consequences=consequences))
+            shown.append(replace(_without_details(each), consequences=consequences))
         else:
             shown += consequences
             hidden.setdefault(each.kind, []).append(each)
     return worst_first([*shown, *(map(_without_names, hidden.values()) if may_describe else ())])
+
+
+def _without_details(problem: Problem) -> Problem:
+    cause, names_user, _ = problem.cause.partition(WHAT_GROWS)[0].partition(LARGEST_USER)
+    return replace(problem, cause=cause, remedy=_ASK if names_user else problem.remedy)
 
 
 def _may_see(user: Principal, problem: Problem, may_describe: bool) -> bool:
@@ -69,6 +76,6 @@ def _without_names(problems: list[Problem]) -> Problem:
         severity=worst.severity,
         what=f"{counted(len(problems), 'problem')} of the kind {worst.kind}",
         cause="You lack the right to see the details",
-        remedy="Ask an administrator to run `loggos status`",
+        remedy=_ASK,
         alert_after_s=worst.alert_after_s,
     )

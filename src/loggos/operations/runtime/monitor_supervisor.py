@@ -36,6 +36,7 @@ FAILURE_SHOWN_S: Final = 600.0  # long enough for the restarted monitor to send 
 FIRST_CHECK_S: Final = {
     "tables": 15,
     "objectives": 30,
+    "resources": 120,
     "groups": 120,
     "autoscaling": 120,
     "limits": 120,
@@ -125,6 +126,7 @@ class MonitorSupervisor:
             "tables": tables is not None and bool(tables.children),
             "groups": isinstance(streams := machines.get(STREAMS), StreamsMachine) and len(streams.groups.offsets) > 0,
             "capacity": isinstance(fleet := machines.get(FLEET), FleetStateMachine) and len(fleet.nodes) > 0,
+            "resources": isinstance(fleet, FleetStateMachine) and len(fleet.nodes) > 0,
             "limits": isinstance(fleet, FleetStateMachine) and fleet.open_task_count() > 0,
             "leaks": isinstance(fleet, FleetStateMachine) and fleet.open_task_count() > 0,
             "volumes": isinstance(fleet, FleetStateMachine) and len(fleet.volumes) > 0,

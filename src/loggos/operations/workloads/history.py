@@ -17,6 +17,7 @@ from loggos.fleet.history.api import HistoryApi
 from loggos.fleet.history.archive import FILES_KEPT, Archiver
 from loggos.fleet.history.parts import Parts
 from loggos.fleet.history.recorder import Recorder
+from loggos.fleet.history.resources_api import ResourcesApi
 from loggos.fleet.history.sampler import Reading
 from loggos.fleet.history.series import ALL_FILES, Key, Scope
 from loggos.fleet.measure.estimate_api import HeadroomApi
@@ -66,7 +67,7 @@ def history_components(
     archivers = [Archiver(agent, recorder, upload)] if "files" in agent.config.services else []
     history = HistoryApi(agent)
     apis = history, HeadroomApi(agent, history), ObjectivesApi(agent), PlanApi(agent, directory), FitApi(agent)
-    return [recorder, *apis, Autoscaler(agent), *archivers]
+    return [recorder, *apis, ResourcesApi(agent), Autoscaler(agent), *archivers]
 
 
 class QueueMetrics:

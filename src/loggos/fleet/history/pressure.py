@@ -1,0 +1,74 @@
+"""Reads for how long work on a machine has waited (https://docs.kernel.org/accounting/psi.html), and names the largest users."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.history.series import TEMPORARY, Key
+from loggos.fleet.resources.records import User
+from loggos.fleet.runner.programs import Programs
+
+# For tests, which share their machine with each other: with this variable, a node records no pressure and no other programs.
+IGNORE_VARIABLE: Final = "LOGGOS_IGNORE_PRESSURE"
+_STEAL_FIELD: Final = 8  # of the first line of /proc/stat
+
+
+def read_pressure(proc: Path, cores: int) -> tuple[dict[str, float], dict[str, float]]:
+    """Return a machine's gauges, and its counters in seconds, by metric. What the kernel does not report is left out."""
+    levels: dict[str, float] = {}
+    counters: dict[str, float] = {}
+    with suppress(OSError, ValueError, LookupError):
+        words = (proc / "stat").read_text().partition("\n")[0].split()
+        counters["steal"] = int(words[_STEAL_FIELD]) / os.sysconf("SC_CLK_TCK")
+    for resource in ("cpu", "memory", "io"):
+        with suppress(OSError, ValueError):
+            some = (proc / "pressure" / resource).read_text().partition("\n")[0]
+            counters[f"{resource}_stall"] = int(some.rpartition("total=")[2]) / 1e6
+    if "cpu_stall" in counters:
+        counters["cpu_stall"] += counters.get("steal", 0) / cores  # the kernel takes a task on a stolen core for running
+    else:  # some distributions turn the pressure files off
+        with suppress(OSError, ValueError, LookupError):
+            waiting_per_core = float((proc / "loadavg").read_text().split()[0]) / cores - 1
+            levels["cpu_stall"] = min(max(waiting_per_core, 0), 1)
+    return levels, counters
+
+
+def foreign_use(node: int, values: Mapping[Key, float], programs: Programs | None) -> dict[Key, float]:
+    """Return what programs outside Loggos use, given the other `values` of the node's sample."""
+    if programs is None:
+        return {}
+    name = str(node)
+    besides_tasks = values.get(Key("node", name, "memory"), 0) - values.get(Key("node", name, "task_memory"), 0)
+    return {
+        Key("node", name, "foreign_cpu"): programs.foreign_cores,
+        Key("node", name, "foreign_memory"): max(min(programs.foreign_bytes, besides_tasks), 0),
+    }
+
+
+def largest_users(node: int, values: Mapping[Key, float], programs: Programs | None) -> dict[str, User]:
+    """Return the largest user of each kind of the node's resources. Without `programs`, that cannot be known."""
+    if programs is None:
+        return {}
+    foreign = foreign_use(node, values, programs)
+    candidates: dict[str, list[User]] = {"cpu": [], "memory": [], "io": []}
+    for key, value in values.items():
+        if key.scope == "service" and key.metric in ("cpu", "memory"):
+            candidates[key.metric].append(User("process" if key.name == TEMPORARY else "workload", key.name, value))
+    candidates["cpu"].append(User("host", "", values.get(Key("node", str(node), "steal"), 0)))
+    candidates["cpu"] += [User("program", name, cores) for name, cores in programs.cores.items()]
+    most_bytes = foreign[Key("node", str(node), "foreign_memory")]
+    candidates["memory"] += [User("program", name, min(size, most_bytes)) for name, size in programs.memory_bytes.items()]
+    for name, rate in programs.io_bytes_per_s.items():
+        candidates["io"].append(User("program" if programs.is_io_foreign else "process", name, rate))
+    for kind in ("cpu", "memory"):
+        # The rest is that of the nodes' own processes, of other nodes' tasks, or of programs that cannot be seen.
+        known = values.get(Key("node", str(node), f"task_{kind}"), 0) + sum(
+            each.amount for each in candidates[kind] if each.kind == "program"
+        )
+        rest = values.get(Key("node", str(node), kind), 0) - known
+        candidates[kind] = [each for each in candidates[kind] if each.amount > rest / 2]
+    return {kind: max(users, key=lambda each: each.amount) for kind, users in candidates.items() if users}

@@ -1,0 +1,59 @@
+"""The route that returns the use, the limit and the wait of each resource."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.history.recent import Recent, resources_of
+from loggos.fleet.history.recorder import RECENT, ask_all
+from loggos.fleet.resources.records import ROUTE, Needs, Resource, Resources
+from loggos.node.api import Arguments, Call, Route
+from loggos.security.grants import Principal
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.machine.state_machine import FleetStateMachine
+
+
+class ResourcesApi:
+    """Serves `routes`."""
+
+    def __init__(self, context: Agent) -> None:
+        self._context = context
+        self.routes: Routes = {ROUTE: Route(FleetRight.VIEW, Arguments, self._current)}
+
+    async def _current(self, call: Call, _: Arguments) -> Resources:
+        return visible_to(call.principal, await read_resources(self._context))
+
+
+async def read_resources(context: Agent) -> Resources:
+    """Return the resources of all nodes and workloads. A node of an earlier release counts as missing."""
+    replies, missing = await ask_all(context, lambda node: context.ask(node, RECENT, True, Recent))
+    return replace(resources_of(replies, missing), needs=needs_of(context.machine))
+
+
+def needs_of(machine: FleetStateMachine) -> dict[str, Needs]:
+    """Return what each workload that has a task on a node depends on."""
+    needs: dict[str, Needs] = {}
+    for row in machine.nodes:
+        for task in machine.tasks_on(row.node):
+            known = needs.get(task.workload, Needs())
+            uses = {*known.uses, *machine.spec_of(task).uses}
+            needs[task.workload] = Needs(tuple(sorted(uses)), tuple(sorted({*known.nodes, row.node})))
+    return needs
+
+
+def visible_to(principal: Principal, found: Resources) -> Resources:
+    """Return the resources of the nodes and of the workloads that a user may view. Only administrators see processes' names."""
+    visible: list[Resource] = []
+    for each in found.resources:
+        if not each.is_of_node and not allows(principal, FleetRight.VIEW, each.owner):
+            continue
+        user = each.user
+        is_own_workload = user is not None and user.kind == "workload" and allows(principal, FleetRight.VIEW, user.name)
+        visible.append(each if principal.is_unrestricted or is_own_workload else replace(each, user=None))
+    needs = {name: each for name, each in found.needs.items() if allows(principal, FleetRight.VIEW, name)}
+    return replace(found, resources=tuple(visible), needs=needs)

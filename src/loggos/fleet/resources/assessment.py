@@ -1,0 +1,83 @@
+"""Applies the table of kinds to the last minutes of the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from statistics import fmean
+from typing import Final
+
+from loggos.fleet.resources.kinds import KINDS, Kind
+from loggos.fleet.resources.records import Resource
+
+CALM_STEPS: Final = 2  # in a row end a scarcity; a single one may be chance
+GROWTH_S: Final = 30  # over which a buffer's length is compared, so that one batch of a worker is no trend
+
+# By scope, name and metric: the values of each step, the latest first. None stands for a step without a value.
+Window = Mapping[tuple[str, str, str], Sequence[float | None]]
+
+
+def assess(window: Window, step_s: int) -> Iterator[Resource]:
+    """Yield each resource that has a wait or a limit in the window, in the order of KINDS."""
+    for name, kind in KINDS.items():
+        owners = {owner for scope, owner, metric in window if scope == kind.scope and metric in (kind.wait, kind.limit)}
+        for owner in sorted(owners):
+            yield _Evidence(window, kind, owner, step_s).resource(name)
+
+
+class _Evidence:
+    """The series of one resource. Steps are counted backwards from the latest, which is 0."""
+
+    def __init__(self, window: Window, kind: Kind, name: str, step_s: int) -> None:
+        self._window = window
+        self._kind = kind
+        self._name = name
+        self._step_s = step_s
+
+    def resource(self, kind_name: str) -> Resource:
+        """Return the state in the latest step."""
+        owner, _, part = self._name.partition("/")
+        steps = self._scarce_steps()
+        latest = range(1 if self._kind.must_grow or not steps else min(steps, CALM_STEPS))
+        return Resource(
+            kind=kind_name,
+            owner=owner,
+            part=part,
+            used=self._used(0),
+            limit=self._value(self._kind.limit, 0),
+            wait=fmean(self._wait(step) for step in latest),
+            scarce_s=steps * self._step_s,
+        )
+
+    def _series(self, metric: str) -> Sequence[float | None]:
+        return self._window.get((self._kind.scope, self._name, metric), ())
+
+    def _value(self, metric: str, step: int) -> float | None:
+        series = self._series(metric)
+        return series[step] if step < len(series) else None
+
+    def _wait(self, step: int) -> float:
+        return self._value(self._kind.wait, step) or 0.0
+
+    def _used(self, step: int) -> float | None:
+        known = [value for metric in self._kind.use if (value := self._value(metric, step)) is not None]
+        return sum(known) if known else None
+
+    def _scarce_steps(self) -> int:
+        """Return how many steps ago the present scarcity began, or 0 if there is none."""
+        length = 0
+        for step in range(max(len(self._series(self._kind.wait)), len(self._series(self._kind.limit)))):
+            if self._is_scarce(step):
+                length = step + 1
+            elif step + 1 - length >= CALM_STEPS:
+                break
+        return length
+
+    def _is_scarce(self, step: int) -> bool:
+        kind = self._kind
+        limit = self._value(kind.limit, step)
+        share = (self._used(step) or 0) / limit if limit else 0.0
+        if share >= kind.share_max:
+            return True
+        if share < kind.share_min or self._wait(step) < kind.wait_min:
+            return False
+        return not kind.must_grow or self._wait(step) >= self._wait(step + max(GROWTH_S // self._step_s, 1))

@@ -1,0 +1,89 @@
+"""The state of resources at one moment. The fields are keys of the JSON of "resources.current"."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Literal
+
+import msgspec
+
+from loggos.fleet.resources.kinds import KINDS
+
+ROUTE: Final = "resources.current"
+
+
+class User(msgspec.Struct, frozen=True):
+    """What uses most of a node's resource. `amount` is in the resource's unit, or in bytes per second for I/O.
+
+    A "program" runs outside Loggos, a "process" is one of Loggos or of its tasks, and the "host" is that of a virtual machine.
+    """
+
+    kind: Literal["workload", "program", "process", "host"]
+    name: str
+    amount: float
+
+
+class Resource(msgspec.Struct, frozen=True, kw_only=True):
+    """One resource of a node or a workload. `owner` is the node's id or the workload's name."""
+
+    kind: str  # a key of KINDS
+    owner: str
+    part: str = ""  # if the owner has several, such as the queues of a Redis
+    used: float | None = None
+    limit: float | None = None
+    wait: float = 0.0  # in the unit of the kind's metric: how many wait, or for which share of the time
+    scarce_s: int = 0  # for at least how long it has been scarce; 0 if it is not
+    user: User | None = None
+
+    @property
+    def is_scarce(self) -> bool:
+        """Whether work waits for it at present."""
+        return self.scarce_s > 0
+
+    @property
+    def is_lasting(self) -> bool:
+        """Whether it has been scarce for longer than a burst takes."""
+        return self.kind in KINDS and self.scarce_s >= KINDS[self.kind].lasting_s
+
+    @property
+    def is_of_node(self) -> bool:
+        """Whether it belongs to a machine."""
+        return self.kind in KINDS and KINDS[self.kind].scope == "node"
+
+
+class Needs(msgspec.Struct, frozen=True):
+    """The workloads that a workload uses, and the nodes on which it runs."""
+
+    uses: tuple[str, ...] = ()
+    nodes: tuple[int, ...] = ()
+
+
+class Resources(msgspec.Struct, frozen=True):
+    """All resources, with causes before their consequences. `missing` says for each node that is not included why."""
+
+    resources: tuple[Resource, ...] = ()
+    missing: dict[int, str] = {}
+    needs: dict[str, Needs] = {}  # by workload
+
+    def waited_for(self, workloads: Iterable[str]) -> list[Resource]:
+        """Return the scarce resources of these workloads, of all that they use, and of the nodes on which any of those run.
+
+        The first is the most likely cause of the others. Kinds that only a later release knows are left out.
+        """
+        names = list(workloads)
+        nodes: set[str] = set()
+        for name in names:  # grows during the loop
+            needs = self.needs.get(name, Needs())
+            names += [used for used in needs.uses if used not in names]
+            nodes.update(map(str, needs.nodes))
+        scarce = [each for each in self.resources if each.is_scarce and each.kind in KINDS]
+        return [each for each in scarce if each.owner in (nodes if each.is_of_node else names)]
+
+    def obstacle(self, service: str) -> Resource | None:
+        """Return a resource that the service lacks for longer than a burst, and that more of its replicas would not relieve."""
+        return next((each for each in self.waited_for([service]) if each.is_lasting and not _is_relieved(each, service)), None)
+
+
+def _is_relieved(resource: Resource, service: str) -> bool:
+    kind = KINDS[resource.kind]
+    return kind.needs_replicas and (resource.owner == service or kind.must_grow)  # no request waits for a queue of jobs

@@ -1,0 +1,121 @@
+"""Puts a scarce resource into words, for the problems, the commands and the console."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from loggos.base.durations import duration
+from loggos.base.sizes import format_size
+from loggos.fleet.resources.kinds import KINDS
+from loggos.fleet.resources.records import Resource, User
+
+
+class _Texts(NamedTuple):
+    """The texts of a kind, as format strings. `measured` gets the wait, and the others the owner and its part."""
+
+    what: str
+    measured: str
+    remedy: str
+
+
+_LARGER: Final = "or add a node, or use a larger machine"
+_TEXTS: Final = {
+    "disk": _Texts(
+        "Node {owner} is short of disk space",
+        "",
+        "`loggos status` names what has filled the disk, and the command that frees it",
+    ),
+    "memory": _Texts(
+        "Node {owner} is short of memory",
+        "work waited for memory {wait:.0%} of the time",
+        f"see what uses it with `loggos top`. Stop what you do not need, {_LARGER}",
+    ),
+    "io": _Texts(
+        "Node {owner} waits for its disk",
+        "work waited for I/O {wait:.0%} of the time",
+        "find what reads or writes most with `iotop` on that machine, and stop it, or use a faster disk",
+    ),
+    "cpu": _Texts(
+        "Node {owner} is short of CPU",
+        "work waited for a core {wait:.0%} of the time",
+        f"see what uses it with `loggos top`. Further replicas on it do not help: stop what you do not need, {_LARGER}",
+    ),
+    "lock": _Texts(
+        "Queries of {owner} wait for a lock",
+        "sessions that wait: {wait:,.0f}",
+        "`loggos db show {owner}` names the session that blocks them, and the command that ends it",
+    ),
+    "connections": _Texts(
+        "Database {owner} has no connections left",
+        "refused connections: {wait:,.1f} per second",
+        "`loggos db show {owner}` names what holds them. Further replicas would need more of them",
+    ),
+    "cpu_limit": _Texts(
+        "Service {owner} is throttled by its `cpu_limit`",
+        "its busiest replica reached the limit {wait:.0%} of the time",
+        "raise `cpu_limit` in the fleet file and apply it, or add replicas with `loggos fleet scale {owner} REPLICAS`",
+    ),
+    "workers": _Texts(
+        "Requests wait for the workers of {owner}",
+        "requests in the proxies' queues: {wait:,.0f}",
+        "add replicas with `loggos fleet scale {owner} REPLICAS` or `autoscale`, or give each replica more workers",
+    ),
+    "queue": _Texts(
+        "The queue {part} of {owner} keeps growing",
+        "jobs that wait: {wait:,.0f}",
+        "check the logs of its workers, and add replicas of them with `loggos fleet scale`",
+    ),
+}
+
+
+def headline(resource: Resource) -> str:
+    """Return what has run out, as a sentence without its full stop."""
+    return _TEXTS[resource.kind].what.format(owner=resource.owner, part=resource.part)
+
+
+def evidence(resource: Resource) -> str:
+    """Return the wait, the use and the largest user, as clauses. The user comes last, since not everybody may see it."""
+    kind = KINDS[resource.kind]
+    clauses = [f"it has lasted for at least {duration(1000 * resource.scarce_s)}"]
+    if resource.wait:
+        wait = min(resource.wait, 1) if resource.is_of_node else resource.wait
+        clauses.append(_TEXTS[resource.kind].measured.format(wait=wait))
+    if resource.used is not None and resource.limit:
+        clauses.append(
+            f"{_amount(min(resource.used, resource.limit), kind.unit)} of {_amount(resource.limit, kind.unit)} are in use"
+        )
+    if resource.user is not None:
+        clauses.append(f"the largest user is {_named(resource.user)}, with {_amount(resource.user.amount, kind.unit)}")
+    return "; ".join(filter(None, clauses))
+
+
+def remedy(resource: Resource) -> str:
+    """Return what ends the scarcity."""
+    user = resource.user
+    if user is not None and user.kind == "program":
+        return f"stop the program `{user.name}` on the machine of node {resource.owner}, or move it to another machine"
+    if user is not None and user.kind == "host":
+        return "ask the provider why it holds back the machine's CPU, or move to a machine with dedicated cores"
+    if user is not None and user.kind == "workload":
+        return f"make {user.name} need less, {_LARGER}. If it can wait, stop it with `loggos fleet stop {user.name}`"
+    return _TEXTS[resource.kind].remedy.format(owner=resource.owner, part=resource.part)
+
+
+def _named(user: User) -> str:
+    if user.kind == "program":
+        return f"the program `{user.name}`, outside Loggos"
+    if user.kind == "process":
+        return f"the process `{user.name}`"
+    if user.kind == "host":
+        return "the host of this virtual machine (steal time)"
+    return user.name
+
+
+def _amount(value: float, unit: str) -> str:
+    if unit == "bytes":
+        return format_size(value)
+    if unit == "cores":
+        return f"{round(value, 1):g} cores"
+    if not unit:
+        return f"{format_size(value)}/s"
+    return f"{value:,.0f}"

@@ -1,0 +1,144 @@
+"""Measures what each program on a Linux machine uses, inside and outside Loggos.
+
+The runner does this, because the node's own processes may not see those of other users. Processes are added up by their name.
+A process belongs to Loggos if it, or one of its ancestors, has a name such as "loggos-runner", which includes other nodes that
+share the machine. The time of a process that ended between two readings is counted for the ancestor that has waited for it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from loggos.fleet.runner.processes import read_proc
+
+_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+_KERNEL_THREAD: Final = 0x0020_0000  # PF_KTHREAD, among the flags of proc_pid_stat(5)
+_UNUSUAL: Final = re.compile(r"[^A-Za-z0-9 _.:+@/-]")  # a process chooses its name, which is shown in messages and commands
+
+
+@dataclass(frozen=True, slots=True)
+class Programs:
+    """The machine's use since the previous reading. The maps have the largest program outside Loggos, or for I/O of all."""
+
+    foreign_cores: float = 0.0  # including the programs that the runner cannot see, as from inside a container
+    foreign_bytes: int = 0  # resident, so shared pages count several times
+    cores: dict[str, float] = field(default_factory=dict)
+    memory_bytes: dict[str, float] = field(default_factory=dict)
+    io_bytes_per_s: dict[str, float] = field(default_factory=dict)
+    is_io_foreign: bool = False
+
+
+class _Process(NamedTuple):
+    pid: int
+    started: bytes
+    parent: int
+    name: str
+    is_own: bool  # by its own name, or as a thread of the kernel, which mostly works for the tasks
+    resident_bytes: int
+    ticks: int  # including the children that it has waited for, like the next
+    io_bytes: int
+
+
+class _Reading(NamedTuple):
+    at_s: float
+    busy_ticks: int
+    processes: dict[int, _Process]
+    has_io: bool
+
+
+class ProgramMeter:
+    """Compares each reading of `proc` with the previous one."""
+
+    def __init__(self, proc: Path = Path("/proc")) -> None:
+        self._proc = proc
+        self._last: _Reading | None = None
+
+    def read(self, *, with_io: bool, now_s: float | None = None) -> Programs | None:
+        """Return the use since the previous call, or None if there was none, or the system has no /proc."""
+        last = self._last
+        try:
+            now = self._last = self._read(time.monotonic() if now_s is None else now_s, with_io)
+        except (OSError, ValueError, IndexError):
+            return None
+        return _compared(last, now) if last is not None and now.at_s > last.at_s else None
+
+    def _read(self, now_s: float, with_io: bool) -> _Reading:
+        user, nice, system = (self._proc / "stat").read_bytes().split(None, 4)[1:4]
+        processes = {}
+        for name in filter(str.isdigit, os.listdir(self._proc)):
+            with suppress(IndexError):  # it has just ended
+                processes[int(name)] = _read_process(f"{self._proc}/{name}", with_io)
+        return _Reading(now_s, int(user) + int(nice) + int(system), processes, with_io)
+
+
+def _read_process(directory: str, with_io: bool) -> _Process:
+    head, _, rest = read_proc(f"{directory}/stat").rpartition(b")")
+    values = rest.split()  # from the third field of proc_pid_stat(5)
+    started = values[19]
+    pid, _, raw_name = head.partition(b" (")
+    name = _UNUSUAL.sub("?", raw_name.decode(errors="replace"))
+    is_own = name.partition("-")[0] == "loggos" or bool(int(values[6]) & _KERNEL_THREAD)
+    io_rows = map(bytes.split, read_proc(f"{directory}/io").splitlines()) if with_io else ()
+    io_bytes = sum(int(row[1]) for row in io_rows if row[0] in (b"read_bytes:", b"write_bytes:"))
+    ticks = sum(map(int, values[11:15]))
+    return _Process(int(pid), started, int(values[1]), name, is_own, int(values[21]) * _PAGE_BYTES, ticks, io_bytes)
+
+
+def _lineage(process: _Process, processes: Mapping[int, _Process]) -> Iterator[_Process]:
+    """Yield a process and its ancestors. A reading is not atomic, so a reused pid could close a cycle."""
+    seen = set()
+    present: _Process | None = process
+    while present is not None and present.pid not in seen:
+        yield present
+        seen.add(present.pid)
+        present = processes.get(present.parent)
+
+
+def _counted_before(last: _Reading, now: _Reading) -> tuple[Counter[int], Counter[int]]:
+    """Return the ticks and the bytes of I/O that the last reading had of each present process, and of its ended descendants."""
+    ticks: Counter[int] = Counter()
+    io_bytes: Counter[int] = Counter()
+    for process in last.processes.values():
+        for heir in _lineage(process, last.processes):
+            if heir.pid in now.processes and now.processes[heir.pid].started == heir.started:
+                ticks[heir.pid] += process.ticks
+                io_bytes[heir.pid] += process.io_bytes
+                break
+    return ticks, io_bytes
+
+
+def _compared(last: _Reading, now: _Reading) -> Programs:
+    span_s = now.at_s - last.at_s
+    ticks_before, io_before = _counted_before(last, now)
+    own_ticks = 0
+    ticks: Counter[str] = Counter()
+    memory: Counter[str] = Counter()
+    io: Counter[tuple[str, bool]] = Counter()
+    for pid, process in now.processes.items():
+        is_foreign = not any(each.is_own for each in _lineage(process, now.processes))
+        added_ticks = max(process.ticks - ticks_before[pid], 0)
+        if is_foreign:
+            ticks[process.name] += added_ticks
+            memory[process.name] += process.resident_bytes
+        else:
+            own_ticks += added_ticks
+        if last.has_io and now.has_io:
+            io[process.name, is_foreign] += max(process.io_bytes - io_before[pid], 0)
+    busiest_io = (+io).most_common(1)
+    return Programs(
+        foreign_cores=max(now.busy_ticks - last.busy_ticks - own_ticks, 0) / _TICKS_PER_S / span_s,
+        foreign_bytes=memory.total(),
+        cores={name: count / _TICKS_PER_S / span_s for name, count in (+ticks).most_common(1)},
+        memory_bytes=dict(memory.most_common(1)),
+        io_bytes_per_s={name: count / span_s for (name, _), count in busiest_io},
+        is_io_foreign=any(is_foreign for (_, is_foreign), _ in busiest_io),
+    )
