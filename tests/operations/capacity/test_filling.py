@@ -56,10 +56,45 @@ def test_minutes_of_history_prove_nothing():
     assert node_fillings(usage)[0].when.startswith("unknown")
 
 
-@pytest.mark.parametrize(("tasks", "reserved", "warns"), [((1, 2), 3, False), ((1, 2), 7, True), ((2, 2), 3, True)])
+@pytest.mark.parametrize(("tasks", "reserved", "warns"), [((1, 3), 3, False), ((1, 3), 7, True), ((2, 2), 3, True)])
 def test_memory_runs_out_unless_the_limits_of_the_tasks_prevent_it(tasks, reserved, warns):
-    usage = half_hour(memory=(3, 4), memory_total=(8, 8), task_memory=tasks, reserved_memory=(reserved, reserved))
+    usage = half_hour(memory=(3, 5), memory_total=(8, 8), task_memory=tasks, reserved_memory=(reserved, reserved))
     assert [each.subject for each in capacity_problems(usage, [])] == ["memory/1"] * warns
+
+
+def by_minute(kind, percentages):
+    """Return the usage of a node whose disk or memory has 100 GiB."""
+    used = [Point(60 * minute, GIB * each, 0, 1, 60) for minute, each in enumerate(percentages)]
+    recent = {Key("node", "1", kind): used, Key("node", "1", f"{kind}_total"): points(100, 100, len(used))}
+    return Usage(PlanInputs(60 * len(used), months.tables(), []), recent=recent)
+
+
+@pytest.mark.parametrize("quiet_minutes", [0, 600])
+@pytest.mark.parametrize("start", [3, 10, 15])
+def test_memory_that_warms_up_to_23_percent_in_26_minutes_is_no_trend(start, quiet_minutes):
+    usage = by_minute("memory", [start] * quiet_minutes + [start + (23 - start) * minute / 26 for minute in range(27)])
+    assert capacity_problems(usage, []) == []
+    assert node_fillings(usage)[0].when == "not in sight"
+
+
+def test_tasks_that_warm_up_are_no_trend_although_the_other_memory_drifts():
+    usage = half_hour(memory=(3, 5.1), memory_total=(8, 8), task_memory=(1, 3), reserved_memory=(4, 4))
+    assert capacity_problems(usage, []) == []
+
+
+@pytest.mark.parametrize(("kind", "hours", "lead_minutes"), [("memory", 1, 30), ("memory", 4, 150), ("disk", 4, 200)])
+def test_growth_that_lasts_is_reported_in_time_and_once(kind, hours, lead_minutes):
+    minutes = 60 * hours
+    percentages = [20 + 70 * minute / minutes for minute in range(minutes)]
+    problems = []
+    for now in range(minutes - lead_minutes, minutes, 30):
+        problems = capacity_problems(by_minute(kind, percentages[:now]), problems)
+        assert [each.subject for each in problems] == [f"{kind}/1"]
+
+
+def test_half_an_hour_of_history_gives_no_forecast_for_tomorrow():
+    assert node_fillings(half_hour(disk=(55, 55.7), disk_total=(100, 100)))[0].trend is None
+    assert volume_fillings(half_hour("1/volume/db/0/data", part=(59.3, 60)), [volume(60)])[0].trend is None
 
 
 @pytest.mark.parametrize(

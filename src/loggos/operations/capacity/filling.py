@@ -14,7 +14,7 @@ from loggos.fleet.history.parts import NODE_LOGS, PART, SEPARATE_VOLUME
 from loggos.fleet.history.series import ALL_FILES, Key
 from loggos.fleet.volumes.views import VolumeView
 from loggos.operations.capacity.peaks import DISK_FULL
-from loggos.operations.capacity.trend import DAY_S, HOUR_S, MINUTE_S, YOUNG_S, Trend, earliest_trend
+from loggos.operations.capacity.trend import DAY_S, HOUR_S, MEMORY_WINDOWS, MINUTE_S, WINDOWS, YOUNG_S, Trend, earliest_trend
 from loggos.operations.capacity.usage import Points, Usage
 
 Kind = Literal["disk", "memory", "volume"]
@@ -25,6 +25,7 @@ EXPLAINED: Final = 0.5  # the share of the growth that the known parts must have
 NAMED: Final = 0.2  # the share of the growth from which a further part is named
 ENLARGED: Final = 1.05  # times its size within the last hour; a warning then needs its evidence again
 HISTORY_MIN_S: Final = 10 * MINUTE_S  # from the first to the last block of the shortest window
+REACH_FACTOR: Final = 12  # times the history, beyond which no time is given; 20 minutes give a disk's warning of 4 hours
 OUTSIDE: Final = {
     "disk": "something outside Loggos, or a task's files outside its volumes",
     "memory": "something outside the tasks, such as another program or Loggos's own processes",
@@ -108,10 +109,19 @@ def _node_filling(usage: Usage, kind: Kind, node: int, is_known: bool) -> Fillin
     limit = FULL[kind] * size
     levels = {time_s: used[time_s] - max(sizes[time_s] - size, 0) for time_s in times}  # a disk in a pool fills by shrinking
     is_enlarged = any(size > ENLARGED * sizes[time_s] for time_s in times if time_s > times[-1] - HOUR_S)
-    trend = earliest_trend(levels, limit, is_known=is_known and not is_enlarged)
+    windows = MEMORY_WINDOWS if kind == "memory" else WINDOWS
+    trend = earliest_trend(levels, limit, is_known=is_known and not is_enlarged, windows=windows)
     if kind == "memory" and trend is not None and trend.window_s < DAY_S and _is_capped(usage, node, used, limit):
         trend = None
-    return Filling(kind, node, "", round(used[times[-1]]), round(size), times[-1] - times[0], trend)
+    history_s = times[-1] - times[0]
+    return Filling(kind, node, "", round(used[times[-1]]), round(size), history_s, _within_reach(trend, history_s))
+
+
+def _within_reach(trend: Trend | None, history_s: int) -> Trend | None:
+    """Return a trend, unless the history is too short for the time that it gives. A warning stays while its growth slows."""
+    if trend is None or trend.is_urgent or trend.until_s <= REACH_FACTOR * history_s:
+        return trend
+    return None
 
 
 def _is_capped(usage: Usage, node: int, used: dict[int, float], limit: float) -> bool:
@@ -120,7 +130,8 @@ def _is_capped(usage: Usage, node: int, used: dict[int, float], limit: float) ->
     rest = {time_s: value - tasks[time_s] for time_s, value in used.items() if time_s in tasks}
     if not rest or not reserved:
         return False
-    return rest[max(rest)] + reserved[max(reserved)] < limit and earliest_trend(rest, limit - tasks[max(tasks)]) is None
+    limits_fit = rest[max(rest)] + reserved[max(reserved)] < limit
+    return limits_fit and earliest_trend(rest, limit - tasks[max(tasks)], windows=MEMORY_WINDOWS) is None
 
 
 def volume_keys(volume: VolumeView) -> list[Key]:
@@ -135,8 +146,8 @@ def volume_fillings(usage: Usage, volumes: Iterable[VolumeView], known: Containe
         if volume.is_wanted and volume.used_bytes is not None and volume.free_bytes is not None:
             size = min(filter(None, (volume.size_bytes, volume.used_bytes + volume.free_bytes)), default=0)
             samples = {time_s: value for key in volume_keys(volume) for time_s, value in _samples(usage, key).items()}
-            trend = earliest_trend(samples, size, is_known=volume.workload in known)
             history_s = max(samples, default=0) - min(samples, default=0)
+            trend = _within_reach(earliest_trend(samples, size, is_known=volume.workload in known), history_s)
             found.append(Filling("volume", volume.node, volume.label, volume.used_bytes, size, history_s, trend))
     return found
 

@@ -7,6 +7,7 @@ next. These rules keep false alarms out:
 - The rate must be well above the usual falls from block to block, which measure the noise.
 - A rise does not count if similar ones were given back before they reached the limit, as with retention or a nightly backup.
 - A short window is not continued far. Nor is growth that levels off, or a history that is too short to show a daily cycle.
+- A node's memory also grows while processes start and warm up, which ends by itself. MEMORY_WINDOWS therefore reach less far.
 """
 
 from __future__ import annotations
@@ -29,11 +30,15 @@ Samples = Mapping[int, float]  # by Unix time; the intervals may differ
 
 
 class Window(NamedTuple):
-    """The last `blocks` times `block_s`. Its trend is urgent if it reaches the limit within `warning_s`."""
+    """The last `blocks` times `block_s`. Its trend is urgent if it reaches the limit within `warning_s`.
+
+    It says nothing about a time beyond `reach_factor` times `warning_s`.
+    """
 
     block_s: int
     blocks: int
     warning_s: int
+    reach_factor: int = 10
 
 
 WINDOWS: Final = (
@@ -46,8 +51,15 @@ WINDOWS: Final = (
     Window(DAY_S, 7, 14 * DAY_S),  # the time to add a disk or a machine
     Window(WEEK_S, 4, 14 * DAY_S),
 )
+MEMORY_WINDOWS: Final = (  # those below a day look at most twice their length ahead, as the planner's forecasts do
+    Window(2 * MINUTE_S, 6, 24 * MINUTE_S, reach_factor=1),
+    Window(6 * MINUTE_S, 5, HOUR_S, reach_factor=1),
+    Window(20 * MINUTE_S, 5, 200 * MINUTE_S, reach_factor=1),
+    Window(HOUR_S, 4, 8 * HOUR_S, reach_factor=1),
+    Window(3 * HOUR_S, 6, DAY_S, reach_factor=1),
+    *(window for window in WINDOWS if window.block_s >= DAY_S),
+)
 HISTORY_S: Final = 5 * WEEK_S  # older samples are not used
-REACH_FACTOR: Final = 10  # times `warning_s`; a window says nothing about a later time
 CLEAR_FACTOR: Final = 4  # times `warning_s`; a warning ends only beyond this, or beyond CLEAR_S
 CLEAR_S: Final = 28 * DAY_S
 YOUNG_S: Final = 2 * DAY_S  # of history; in less, a daily cycle looks like growth
@@ -84,14 +96,16 @@ class _Tooth(NamedTuple):
     per_s: float  # at its steepest
 
 
-def earliest_trend(samples: Samples, limit: float, *, is_known: bool = False) -> Trend | None:
+def earliest_trend(
+    samples: Samples, limit: float, *, is_known: bool = False, windows: Sequence[Window] = WINDOWS
+) -> Trend | None:
     """Return the trend that reaches `limit` first, or None if nothing grows steadily towards it. An urgent one comes first.
 
     `is_known` says that the last result was urgent. It then stays so while the growth slows or pauses.
     """
     end_s = max(samples, default=0)
     ordered = sorted(each for each in samples.items() if each[0] > end_s - HISTORY_S)
-    found = [trend for window in WINDOWS if ordered and (trend := _trend(ordered, limit, window, is_known))]
+    found = [trend for window in windows if ordered and (trend := _trend(ordered, limit, window, is_known))]
     return min(found, key=lambda each: (not each.is_urgent, each.until_s), default=None)
 
 
@@ -114,7 +128,7 @@ def _trend(samples: Sequence[tuple[int, float]], limit: float, window: Window, i
         return None
     until_s = max(limit - _level(blocks, samples[-1][1], window), 0) / per_s
     warning_s = min(CLEAR_FACTOR * window.warning_s, CLEAR_S) if is_known else window.warning_s
-    if until_s > REACH_FACTOR * window.warning_s:
+    if until_s > max(window.reach_factor * window.warning_s, warning_s):
         return None
     past = _blocks(samples, window.block_s, HISTORY_S if window.block_s >= DAY_S else WEEK_S + DAY_S)
     falls = sorted(-rate for rate in _rates(past[-NOISE_BLOCKS:]))
