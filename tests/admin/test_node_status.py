@@ -13,7 +13,7 @@ import pytest
 
 from loggos.admin.node_status import cluster_addresses, cluster_status, exit_code
 from loggos.base.errors import ConfigError
-from loggos.cli.tables import show_status
+from loggos.cli.status_nodes import show_status
 from loggos.client.resolver.probe import parse_cluster
 
 HOST = "127.0.0.1"

@@ -76,7 +76,7 @@ def test_status_shows_every_service(cluster: Cluster) -> None:
     assert list(found) == ["zookeeper", "kafka", "webhdfs", "console", "peer", "replicas", "blocks"]
     assert {service["health"] for service in found.values()} == {"ok"}
     assert (found["zookeeper"]["address"], found["kafka"]["address"]) == (cluster.hosts, cluster.kafka)
-    rows = [line.split() for line in loggos("status", "--cluster", cluster.hosts).stdout.decode().splitlines()]
+    rows = [line.split() for line in loggos("status", "--only", "--cluster", cluster.hosts).stdout.decode().splitlines()]
     assert all(["1", name.replace("console", "admin"), service["address"], "ok"] in rows for name, service in found.items())
     assert ["1", "s3", found["webhdfs"]["address"], "ok"] in rows
 
@@ -85,7 +85,7 @@ def test_status_shows_every_service(cluster: Cluster) -> None:
 def test_status_shows_a_hung_data_process_and_its_recovery(tmp_path: Path) -> None:
     """With `loggos up`, because the nodes of loggos.testing run their services in one process."""
     base = reserved_base(1)
-    status = [*LOGGOS, "status", "--cluster", f"127.0.0.1:{base}"]
+    status = [*LOGGOS, "status", "--only", "--cluster", f"127.0.0.1:{base}"]
 
     def kafka_is(health: bytes) -> bool:
         done = subprocess.run(status, capture_output=True, env=environment(), timeout=DEADLINE_S, check=False)

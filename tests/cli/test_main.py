@@ -204,7 +204,9 @@ def test_a_benchmark_of_nothing_is_refused(words: str, capsys: pytest.CaptureFix
     assert "nothing would be measured" in (said := capsys.readouterr().err) or "out of range" in said
 
 
-@pytest.mark.parametrize("module", ["znode", "topic", "cluster", "status_problems", "db", "fleet.inspection"])
+@pytest.mark.parametrize(
+    "module", ["znode", "topic", "cluster", "status_problems", "status_applications", "db", "fleet.inspection"]
+)
 def test_everyday_commands_start_without_the_slow_imports(module: str) -> None:
     command = [sys.executable, "-c", f"import sys, loggos.cli.main, loggos.cli.{module}; print(*sys.modules)"]
     imported = subprocess.check_output(command, text=True, env=child_environment(), timeout=DEADLINE_S).split()

@@ -38,5 +38,5 @@ def test_each_prometheus_alert_names_the_page():
 
 def test_status_names_the_section_of_each_problem(capsys):
     listed = ProblemList(node=1, leader=1, problems=(problem("disk_full", 1, "what", "cause", "remedy"),))
-    show_problems(listed, is_all_reached=True)
+    show_problems(listed)
     assert f"manual:  {PAGE}#the-disk-is-full-or-filling\n" in capsys.readouterr().out

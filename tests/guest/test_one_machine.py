@@ -116,7 +116,7 @@ def boot_at_another_address(guest):
     guest.host += "0"
     guest.reboot()
     check_site(guest)
-    guest.until(f"{AS_ADMIN} loggos status | grep {guest.host}:9092")
+    guest.until(f"{AS_ADMIN} loggos status --only | grep {guest.host}:9092")
     assert "node is running" in guest.run(f"sudo loggos join {guest.host}")
 
 

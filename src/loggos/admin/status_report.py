@@ -12,6 +12,7 @@ from loggos.admin.node_status import NO_LEADER, admin_page, cluster_status, exit
 from loggos.base.errors import ExitCode
 from loggos.client.resolver.target import Source
 from loggos.client.transport import Transport
+from loggos.fleet.managed.views import PAGE, DatabaseList
 from loggos.node.config import parse_address
 from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S
 from loggos.operations.problems.model import ProblemList
@@ -70,6 +71,14 @@ def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, tim
     ids = {address: int(node) for status in statuses for node, address in status.get("nodes", {}).items()}
     errors = {ids.get(each["address"], each["address"]): each["error"] for each in nodes if each not in running}
     return seen_from_outside(statuses, errors, has_leader)
+
+
+def fetch_databases(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> DatabaseList | None:
+    """Return the databases of the first node that lists them, or None."""
+    for admin in _admin_addresses(nodes, profile):
+        with suppress(msgspec.ValidationError):  # the node is unreachable, or of a release without databases
+            return msgspec.convert(Transport(profile).read_page(admin, PAGE, timeout_s + RESPONSE_TIMEOUT_S), DatabaseList)
+    return None
 
 
 def _admin_addresses(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> Iterator[str]:

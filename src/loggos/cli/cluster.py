@@ -15,7 +15,7 @@ from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, consensus_option
 from loggos.cli.options import SECONDS, Duration, as_typed, listen_option
-from loggos.cli.tables import show_nodes, show_status
+from loggos.cli.tables import show_nodes
 from loggos.client.resolver.target import current_context, resolve
 
 FormerClusterName = Annotated[str | None, Option("--cell", hidden=True)]  # the released spelling of --cluster NAME
@@ -187,14 +187,14 @@ def node(
 
 def status(
     cluster: ClusterOption = DEFAULT_CHOICE,
-    only: Annotated[bool, Option("--only", help="With one address, show only that node")] = False,
+    only: Annotated[bool, Option("--only", help="Show only the named nodes, with all their services")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the nodes, their services, and the cluster's problems.
+    """Show the applications, the cluster's problems, and the nodes.
 
-    With a profile or one address, show the whole cluster; with several addresses, only those nodes. The exit code is 1 if a node
-    or a service is down or a problem is critical, and 3 if no node serves. Warnings leave it at 0. On a node, the user who set it
-    up needs no profile.
+    With a profile or one address, show the whole cluster; with several addresses, only those nodes. Healthy nodes are summarised.
+    The exit code is 1 if a node or a service is down or a problem is critical, and 3 if no node serves. Warnings leave it at 0.
+    On a node, the user who set it up needs no profile.
 
     Example: loggos status --cluster 127.0.0.1:2181
     """
@@ -202,6 +202,7 @@ def status(
 
     from loggos.admin.status_report import collect_status
     from loggos.cli.probe import UnreachableError, require_cluster
+    from loggos.cli.status_nodes import node_doubts, show_status
     from loggos.cli.status_problems import public_fleet_hosts, show_plain_traffic, show_problems
     from loggos.client.resolver.probe import parse_cluster
 
@@ -219,9 +220,16 @@ def status(
         problems = {"problems": to_builtins(listed.problems), "unchecked": listed.unchecked}
         print(json.dumps({"nodes": nodes, **problems, "public_hosts": public}))
     else:
-        show_status(nodes)
+        doubts = list(node_doubts(nodes))
+        if not only and any("fleet" in each.get("services", {}) for each in nodes):
+            from loggos.cli.status_applications import read_fleet, show_applications
+
+            fleet = read_fleet(nodes, cluster.profile)
+            show_applications(fleet, listed.problems)
+            doubts += fleet.doubts()
+        show_problems(listed, doubts)
+        show_status(nodes, in_full=only)
         show_plain_traffic(public)
-        show_problems(listed, is_all_reached=report.is_all_reached)
     if report.lacks_leader:
         raise Situation.NO_LEADER.error(address=cluster.hosts)
     raise typer.Exit(report.verdict)

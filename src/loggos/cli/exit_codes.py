@@ -51,7 +51,7 @@ class Situation(Enum):
     WRONG_PORT = (
         ExitCode.UNREACHABLE,
         "The address is a port of another protocol.",
-        "cannot connect to {address}: {reason}. Give {option} a {protocol} address; `loggos status` lists them",
+        "cannot connect to {address}: {reason}. Give {option} a {protocol} address; `loggos status --only` lists them",
     )
     NOT_ADMITTED = (
         ExitCode.UNREACHABLE,

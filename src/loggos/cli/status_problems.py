@@ -11,6 +11,7 @@ from typing import Any, Final
 from loggos.base.addresses import address_parts
 from loggos.cli.escaping import escape_controls
 from loggos.local.exposure import plain_traffic, public_hosts
+from loggos.operations.problems.doubts import qualified_verdict
 from loggos.operations.problems.grouping import folded
 from loggos.operations.problems.model import ProblemList
 from loggos.operations.problems.symptoms import manual_link
@@ -33,21 +34,27 @@ def show_plain_traffic(hosts: Sequence[str]) -> None:
         _show("note".ljust(len(_MARGIN)), plain_traffic(hosts))
 
 
-def show_problems(listed: ProblemList, *, is_all_reached: bool) -> None:
-    """Print the problems with their causes, remedies and consequences, and what was not checked."""
+def show_problems(listed: ProblemList, doubts: Sequence[str] = ()) -> None:
+    """Print the problems with their causes, remedies and consequences, and what was not checked.
+
+    It says "no problems" only if all was checked, and there are no `doubts` from the rest of the output.
+    """
     for each in folded(listed.problems, SHOWN_PER_KIND):
-        print()
         _show(f"{each.severity:{len(_MARGIN)}}", each.what)
         _show(f"{_MARGIN}cause:   ", each.cause)
         _show(f"{_MARGIN}remedy:  ", each.remedy)
         print(f"{_MARGIN}manual:  {manual_link(each.kind)}")
         for consequence in each.consequences:
             _show(f"{_MARGIN}- ", consequence.what)
-    if reason := why_incomplete(listed):
         print()
-        _show("", f"not everything was checked: {reason}")
-    elif not listed.problems:
-        print("\nno problems" if is_all_reached else "\nthe cluster reports no problems, but see above")
+    verdicts = [qualified_verdict(doubts)] if doubts and not listed.problems else []
+    if reason := why_incomplete(listed):
+        verdicts.append(f"not everything was checked: {reason}")
+    if not verdicts and not listed.problems:
+        verdicts.append("no problems")
+    for verdict in verdicts:
+        _show("", verdict)
+        print()
 
 
 def _show(label: str, text: str) -> None:

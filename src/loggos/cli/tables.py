@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from loggos.cli.escaping import escape_controls
@@ -56,58 +56,3 @@ def show_nodes(description: dict[str, Any]) -> None:
         print(f"connect as the administrator: export LOGGOS_PROFILE={shlex.quote(description['profile'])}", flush=True)
     else:
         print(f"connect with kazoo, or loggos.connect: {','.join(n['zookeeper'] for n in serving)}", flush=True)
-
-
-def _process_problems(node: dict[str, Any]) -> Iterator[str]:
-    if "crash_loop" in node and "processes" not in node:  # the admin port, which counts the starts, is unreachable
-        yield f"its data process is in a crash loop: {node['crash_loop']}"
-    for name, process in node.get("processes", {}).items():
-        if process["why"] and name not in node.get("crash_loops", ()):  # a crash loop is in the list of problems
-            yield f"its {name} process last exited, after {process['starts']} starts: {process['why']}"
-
-
-def _health(service: dict[str, str]) -> str:
-    if "cause" in service:
-        return escape_controls(f"{service['health']}: {service['cause']}")
-    return escape_controls(f"{service['health']}, limits by {service['limits']}") if "limits" in service else service["health"]
-
-
-def _zone_lines(nodes: Sequence[dict[str, Any]]) -> list[str]:
-    zones: dict[str, list[str]] = {}
-    for node in nodes:
-        if "zone" in node:
-            zones.setdefault(node["zone"], []).append(f"node {node['node']}{' (leader)' * (node['mode'] == 'leader')}")
-    lines = [f"zone {zone}: {', '.join(names)}" for zone, names in sorted(zones.items())]
-    if preferred := next((node["preferred_zone"] for node in nodes if "preferred_zone" in node), ""):
-        doubt = "" if preferred in zones else ", but none of these nodes serves there: see `loggos members ls`"
-        lines.append(f"leaders prefer zone {preferred}{doubt}")
-    return lines
-
-
-def show_status(nodes: Sequence[dict[str, Any]]) -> None:
-    """Print the nodes and their services. The tables fit 80 columns, so that addresses stay whole and can be copied."""
-    rows = []
-    for node in nodes:
-        version = str(node.get("version", "")).partition(", built on")[0]
-        metrics = (str(node.get(key, "")) for key in ("zxid", "connections", "latency"))
-        rows.append((node["address"], "down" if "error" in node else str(node["mode"]), version, *metrics))
-    show("nodes", ("address", "mode", "version", "zxid", "clients", "latency ms"), rows)
-    labels = {"console": ("admin",), "webhdfs": ("webhdfs", "s3")}  # one listener serves both
-    services = [
-        (str(node.get("node", "?")), label, service["address"], _health(service))
-        for node in nodes
-        for name, service in node.get("services", {}).items()
-        for label in labels.get(name, (name,))
-    ]
-    if services:
-        print()
-        show("services", ("node", "service", "address", "health"), services)
-    if engines := sorted({str(node["consensus"]) for node in nodes if "consensus" in node}):
-        print("\nconsensus engine:", escape_controls(", ".join(engines)))
-    for line in _zone_lines(nodes):
-        print(escape_controls(line))
-    for node in nodes:
-        for problem in [node["error"]] if "error" in node else _process_problems(node):
-            print(escape_controls(f"{node['address']}: {problem}"))
-    for reason in dict.fromkeys([node["writes_refused"] for node in nodes if "writes_refused" in node]):
-        print(f"the cluster is read-only: {reason}")

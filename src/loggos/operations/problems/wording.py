@@ -35,5 +35,11 @@ def why_incomplete(listed: ProblemList) -> str:
     if listed.is_restricted:
         return "you may not describe the cluster, so you see only nodes that are down, and problems of your own names"
     if kinds := [key for key in listed.unchecked if ":" not in key and key not in kinds_of(SLOW_CHECKS)]:
+        if kinds_of("fleet", "streams", "files") <= set(kinds):
+            return "the node that responded could not catch up with the leader, so the state of data and workloads is unknown"
         return f"there is no current result for {', '.join(kinds)}"
-    return f"there is no report from {named_nodes(map(int, silent))} (release 0.7.0, or out of reach)" if silent else ""
+    if silent:
+        return f"there is no report from {named_nodes(map(int, silent))} (release 0.7.0, or out of reach)"
+    if not kinds_of(SLOW_CHECKS).isdisjoint(listed.unchecked):
+        return "the leader's monitor has yet to report, so the state of objectives, resources and tables is unknown"
+    return ""

@@ -1,0 +1,91 @@
+"""Reads and prints the applications for `loggos status`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+
+from loggos.admin.node_status import DOWN, UNREACHABLE
+from loggos.admin.status_report import fetch_databases
+from loggos.base.errors import LoggosError
+from loggos.base.plurals import counted
+from loggos.cli.fleet import text
+from loggos.cli.fleet.operator_choices import state_of
+from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.views import ApplicationListing, ApplicationView, Listing, Status
+from loggos.fleet.managed.views import DatabaseView
+from loggos.operations.problems.doubts import database_doubts, workload_doubts
+from loggos.operations.problems.grouping import flattened
+from loggos.operations.problems.kinds import KINDS
+from loggos.operations.problems.model import Problem
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
+
+ROWS_MAX: Final = 8  # so that the problems stay on the screen
+TIMEOUT_S: Final = 5.0  # longer than an agent waits for a quorum
+
+
+class FleetState(NamedTuple):
+    """What the user may view of the fleet, or else why it is unknown."""
+
+    applications: Sequence[ApplicationView] = ()
+    workloads: Sequence[Status] = ()
+    databases: Sequence[DatabaseView] = ()
+    unknown: str = ""
+
+    def doubts(self) -> Iterator[str]:
+        """Yield a clause for everything that contradicts "no problems"."""
+        yield from database_doubts(self.databases)
+        yield from workload_doubts(self.workloads)
+        for each in self.applications:
+            if each.state in ("reverting", "reverted", "failed"):
+                yield f"the latest release of {each.name} has failed"
+
+
+def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> FleetState:
+    """Ask one of the entries `nodes` of `status --json` whose agent may respond."""
+    healths = {each["address"]: each["services"]["fleet"]["health"] for each in nodes if "fleet" in each.get("services", {})}
+    addresses = [address for address, health in healths.items() if health not in (DOWN, UNREACHABLE)]
+    if not addresses:
+        return FleetState(unknown="no node's agent responds to this machine")
+    try:
+        with FleetClient(",".join(addresses), profile) as api:
+            workloads = msgspec.convert(api.call("fleet.list", timeout_s=TIMEOUT_S), Listing).workloads
+            applications = msgspec.convert(api.call("app.list", timeout_s=TIMEOUT_S), ApplicationListing).applications
+    except (LoggosError, OSError) as error:
+        return FleetState(unknown=str(error))
+    listed = fetch_databases(nodes, profile, TIMEOUT_S) if workloads else None
+    return FleetState(applications, workloads, listed.databases if listed else ())
+
+
+def show_applications(fleet: FleetState, problems: Sequence[Problem]) -> None:
+    """Print a row for each application: first those with a problem, and last those that are stopped."""
+    if fleet.unknown:
+        print(text.fitted(f"applications: unknown, because {fleet.unknown}"), end="\n\n")
+        return
+    if not fleet.applications:
+        return
+    worst = {each.name: _worst_problem(each, problems) for each in fleet.applications}
+    ordered = sorted(fleet.applications, key=lambda each: (not worst[each.name], each.state == "stopped", each.state == "ready"))
+    rows = [(each.name, state_of(each), str(each.good or ""), _ready(each), worst[each.name]) for each in ordered[:ROWS_MAX]]
+    print(*text.table(("application", "state", "release", "ready", "problem"), rows), sep="\n")
+    if hidden := len(ordered) - len(rows):
+        print(f"`loggos fleet apps` lists {counted(hidden, 'more application')}")
+    print()
+
+
+def _ready(application: ApplicationView) -> str:
+    services = [each for each in application.workloads if each.kind == "service" and each.state != "stopped"]
+    return f"{sum(each.ready for each in services)}/{sum(each.wanted for each in services)}" if services else ""
+
+
+def _worst_problem(application: ApplicationView, problems: Sequence[Problem]) -> str:
+    """Return the kind of an application's worst problem in words, or "". Its replicas may all be ready in spite of it."""
+    names = {"application": {application.name}, "workload": {each.name for each in application.workloads}}
+    known = [each for each in flattened(problems) if each.kind in KINDS]
+    own = [each for each in known if each.subject in names.get(KINDS[each.kind].subject, ())]
+    worst = min(own, key=lambda each: not each.is_critical, default=None)
+    return worst.kind.replace("_", " ") if worst else ""
