@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar, TypeVarTuple, cast
 from urllib.parse import quote, urlencode
 
 from loggos.base.errors import InputError
-from loggos.ui.cache import ReadCache
+from loggos.ui.cache import PATIENCE_S, ReadCache
 from loggos.ui.clients import Clients
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
 
@@ -107,6 +108,12 @@ class Request:
         except EXPECTED_ERRORS as error:
             self.gaps[subject] = Gap(classify(error), describe(error))
             return None
+
+    def hurried(self) -> Request:
+        """Return the same request for a part that must not hold up the page. A slower read continues, for the next refresh."""
+        own = copy.copy(self)
+        own._deadline_s = min(self._deadline_s, time.monotonic() + PATIENCE_S)
+        return own
 
     def prefetch(self, load: Callable[[Clients, *Arguments], object], *arguments: *Arguments, age_s: float = AGE_S) -> None:
         """Begin a read that the page needs later, so that a service that hangs does not use up the time of the others."""

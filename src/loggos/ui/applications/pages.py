@@ -102,7 +102,7 @@ def application(request: Request) -> View:
         "routes": request.paged([(route, by_host.get(split_route(route).host)) for route in app.routes], "routes", ROWS),
         "routed": routed,
         "chosen": chosen,
-        "load": service and read_load(request, service, release_marks(details.releases)),
+        "load": service and read_load(request.hurried(), service, release_marks(details.releases)),
     }
     return View("applications/application.html", app.name, variables)
 

@@ -28,13 +28,14 @@ _PLOTS: Final = (
 )
 
 
-def _read_databases(clients: Clients) -> DatabaseList:
+def read_databases(clients: Clients) -> DatabaseList:
+    """Return the databases that the user may view."""
     return msgspec.convert(clients.node_page(PAGE), DatabaseList)
 
 
 def databases(request: Request) -> View:
     """Show each database with its instances, those in trouble first, and then all volumes."""
-    listed = sorted(request.read("Databases", _read_databases).databases, key=lambda each: each.state in ("ready", "stopped"))
+    listed = sorted(request.read("Databases", read_databases).databases, key=lambda each: each.state in ("ready", "stopped"))
     volumes = request.read_optional("Volumes", from_fleet("volume.list", VolumeListing))
     variables = {"databases": request.paged(listed), "volumes": volumes and request.paged(volumes.volumes, "volumes")}
     return View("fleet/databases.html", "Databases and volumes", {**variables, "critical": _CRITICAL})
@@ -43,7 +44,7 @@ def databases(request: Request) -> View:
 def database(request: Request) -> View:
     """Show a database's health, its instances, its slowest statements and its history."""
     name = request.text("name")
-    view = next((each for each in request.read("Databases", _read_databases).databases if each.name == name), None)
+    view = next((each for each in request.read("Databases", read_databases).databases if each.name == name), None)
     if view is None:
         raise NotFoundError(f"there is no database {name[:80]!r}")
     charts = read_charts(request, "service", [name], _PLOTS)

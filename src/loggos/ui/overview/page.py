@@ -11,7 +11,9 @@ from loggos.base.engine_names import PAXOS
 from loggos.fleet.api.views import Status
 from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.history.series import Scope
+from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.objectives.standing import Standing
+from loggos.operations.problems.doubts import database_doubts, qualified_verdict, workload_doubts
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.wording import why_incomplete
 from loggos.security.grants import ResourceType
@@ -20,6 +22,7 @@ from loggos.ui.area import Hint, View
 from loggos.ui.capacity import what_if
 from loggos.ui.coordination import deadlocks
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
+from loggos.ui.fleet.databases import read_databases
 from loggos.ui.fleet.node_health import Node, list_of, nodes_of
 from loggos.ui.fleet.nodes import PLOTS
 from loggos.ui.fleet.reads import apart, workloads_of
@@ -27,6 +30,7 @@ from loggos.ui.fleet.traffic import is_missed, standings_of
 from loggos.ui.formatting import counted, number, size
 from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Plot, read_charts
 from loggos.ui.jobs import pages as job_pages
+from loggos.ui.overview.doubts import node_doubts, traffic_doubts
 from loggos.ui.request import Gap, Request, link
 
 PROBLEMS_SHOWN: Final = 5  # the rest are folded, so that the nodes stay near the first screen
@@ -48,18 +52,19 @@ class Tile(NamedTuple):
 
 
 def overview(request: Request) -> View:
-    """Show the cluster. All checks run at once, so that a service that hangs does not use up the time of the others."""
-    with ThreadPoolExecutor(len(_HINTS) + 2, "overview") as threads:
-        running = [threads.submit(run_check, request, subject, hints) for subject, hints in _HINTS.items()]
+    """Show the cluster. All reads run at once, so that a service that hangs does not use up the time of the others."""
+    hurried = request.hurried()
+    with ThreadPoolExecutor(len(_HINTS) + 4, "overview") as threads:
+        running = [threads.submit(run_check, hurried, subject, hints) for subject, hints in _HINTS.items()]
         fleet = threads.submit(run_check, request, "Fleet", _workloads)
         objectives = threads.submit(run_check, request, "Objectives", _standings)
+        databases = threads.submit(run_check, request, "Databases", _databases)
+        load = threads.submit(_use_and_charts, request)
         health = run_check(request, "Nodes", nodes_of)
         nodes = health.value or []
         listed = list_of(request, nodes)
-        sees_use = may_view(apart(request), "Use", ResourceType.FLEET, "fleet '*' --op view")
-        use = apart(request).read_optional("Use", CURRENT_USE, age_s=USE_AGE_S) if sees_use else None  # `health` has its gap
-        charts = _load(request) if use else None
         checks = [each.result() for each in running]
+    use, charts = load.result()
     workloads, gaps = fleet.result()
     standings, unread = objectives.result()
     services = [each for each in workloads or () if each.kind == "service"]
@@ -67,12 +72,22 @@ def overview(request: Request) -> View:
     misses = _misses(standings or {}, {each.key for each in flattened(listed.problems)})
     if reason := why_incomplete(listed):
         gaps["Problems"] = Gap(Failure.DENIED if listed.is_restricted else Failure.UNAVAILABLE, reason)
+    if workloads:
+        gaps |= databases.result().gaps
+    tiles = [*_state_tiles(nodes, services, standings), *(_use_tiles(use) if use else ())]
+    doubts = [
+        *database_doubts(databases.result().value or ()),
+        *workload_doubts(workloads or ()),
+        *node_doubts(nodes),
+        *traffic_doubts(use.values["service"] if use else {}),
+    ]
     variables = {
         "lead": next((_lead(node.status) for node in nodes if node.status), ""),
         "problems": [*listed.problems, *misses, *(hint for check in checks for hint in check.value or ())],
         "shown_max": PROBLEMS_SHOWN,
         "unchecked": gaps | unread | health.gaps | {subject: gap for check in checks for subject, gap in check.gaps.items()},
-        "tiles": [*_state_tiles(nodes, services, standings), *(_use_tiles(use) if use else ())],
+        "doubts": qualified_verdict(doubts) if doubts else "",
+        "tiles": tiles,
         "nodes": request.paged(nodes, "nodes", ROWS),
         "services": None if workloads is None else request.paged(services, "services", ROWS),
         "use": use.values["service"] if use else {},
@@ -88,6 +103,17 @@ def _workloads(request: Request) -> list[Status] | None:
 
 def _standings(request: Request) -> dict[str, Standing] | None:
     return standings_of(request) if may_view(apart(request), "", ResourceType.FLEET, "") else None
+
+
+def _databases(request: Request) -> Sequence[DatabaseView]:
+    return request.read("Databases", read_databases).databases
+
+
+def _use_and_charts(request: Request) -> tuple[CurrentUse | None, Charts | None]:
+    """Return the latest samples and the charts. The check of the nodes reads the same samples, and reports their gap."""
+    sees_use = may_view(apart(request), "Use", ResourceType.FLEET, "fleet '*' --op view")
+    use = apart(request).read_optional("Use", CURRENT_USE, age_s=USE_AGE_S) if sees_use else None
+    return use, _load(request.hurried()) if use else None
 
 
 def _misses(standings: Mapping[str, Standing], problems: Container[str]) -> Iterator[Hint]:
