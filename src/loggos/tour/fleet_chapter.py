@@ -28,6 +28,7 @@ from loggos.base.limits import TOUR_WAIT_S
 from loggos.base.retrying import poll
 from loggos.bench.clusters import NODES
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.history.pressure import IGNORE_VARIABLE
 from loggos.fleet.impact.results import Impact
 from loggos.fleet.impact.wording import verdict_sentence
 from loggos.host.processes import child_environment
@@ -70,7 +71,8 @@ class FleetChapter:
     def run(self) -> FleetHistory:
         """Run the shop on a cluster of its own, and return what was observed. Raises LoggosError if a step fails."""
         with ExitStack() as stack:
-            self._cluster = stack.enter_context(Cluster(stack.enter_context(closing(Server())), NODES, fleet=True))
+            server = stack.enter_context(closing(Server(**{IGNORE_VARIABLE: "1"})))  # the checks must hold on a busy laptop
+            self._cluster = stack.enter_context(Cluster(server, NODES, fleet=True))
             stack.callback(self._copy_logs)
             self._api = stack.enter_context(FleetClient(self._cluster.hosts))
             self._event("three nodes serve")

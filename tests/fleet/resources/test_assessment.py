@@ -78,6 +78,15 @@ def test_replicas_relieve_only_the_services_own_workers():
     assert obstacle(service("shop.web", waiting=40) | STARVED).kind == "cpu"
 
 
+def test_replicas_relieve_a_full_machine_if_another_has_room_and_no_backend_is_on_it():
+    def obstacle(full):
+        nodes = [[machine(node, cpu=2, cpu_stall=node == full)] * 15 for node in (1, 2, 3)]
+        return assessed(*nodes, needs=SHOP).obstacle("shop.web")
+
+    assert obstacle(full=1) is None
+    assert obstacle(full=2).owner == "2"
+
+
 def test_a_kind_of_a_later_release_is_ignored():
     found = Resources((Resource(kind="gpu", owner="web", scarce_s=600),))
     assert (found.waited_for(["web"]), resource_problems(found, [])) == ([], [])

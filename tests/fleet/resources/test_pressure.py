@@ -19,9 +19,10 @@ def write_machine(proc, busy_s=0, steal_s=0):
 
 
 def write_process(proc, pid, name, parent=1, cpu_s=0, waited_s=0, pages=0, started=1, flags=0, written=0):
-    fields = ["S", parent, 0, 0, 0, 0, flags, 0, 0, 0, 0, cpu_s * TICKS, 0, waited_s * TICKS, 0, 20, 0, 1, 0, started, 0, pages]
+    fields = ["S", parent, 0, 0, 0, 0, flags, 0, 0, 0, 0, cpu_s * TICKS, 0, waited_s * TICKS, 0, 20, 0, 1, 0, started, 0, 0]
     (proc / str(pid)).mkdir(exist_ok=True)
     (proc / str(pid) / "stat").write_text(f"{pid} ({name}) {' '.join(map(str, fields))}\n")
+    (proc / str(pid) / "statm").write_text(f"9999 {pages + 50} 50 1 0 1 0\n")
     (proc / str(pid) / "io").write_text(f"rchar: 99999\nread_bytes: 0\nwrite_bytes: {written}\ncancelled_write_bytes: 0\n")
 
 

@@ -80,7 +80,7 @@ class Recorder:
         self._host: asyncio.Future[Reading] | None = None
         self._latest: tuple[float, Sample] | None = None
         self._recent = RecentSamples(self._sample_s)
-        self._has_pressure = IGNORE_VARIABLE not in os.environ
+        self._has_pressure = not os.environ.get(IGNORE_VARIABLE)
         self._problem = ""
         context.answer(RECENT, bool, self._answer_recent)
         context.answer(SAMPLE, bool, self._answer_sample)

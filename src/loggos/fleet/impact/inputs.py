@@ -83,6 +83,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     added: tuple[int, ...] = ()  # the nodes that exist only in a scenario
     changed: frozenset[str] = frozenset()  # the workloads that a scenario gives fresh or more tasks
     is_complete: bool = True  # False if the tables could not be read
+    taken: dict[int, Use] = {}  # by node: the part of its offer that programs outside Loggos use, or that is stolen
 
 
 class NodeSize(msgspec.Struct, frozen=True):

@@ -59,13 +59,31 @@ def node_limits(state: ClusterState, nodes: Sequence[FleetNode], services: Mappi
         Limit("reserved memory", reserved["memory"], memory_mib, "MiB", grows=False),
     ]
     if len(nodes) > 1 or state.batch.cpu_milli:
-        limits.append(Limit("CPU of all nodes", all_milli / 1000, cores, "cores"))
+        limits.append(_cpu_limit("all nodes", all_milli, nodes, state))
     if state.batch.memory_mib:
-        limits.append(Limit("memory of all nodes", sum(memory.values()) + state.batch.memory_mib, memory_mib, "MiB", grows=False))
-    by_cpu = (Limit(f"CPU of node {n.node}", cpu[n.node] / 1000, n.offer.cpu_milli / 1000, "cores") for n in nodes)
-    by_memory = (Limit(f"memory of node {n.node}", memory[n.node], n.offer.memory_mib, "MiB", grows=False) for n in nodes)
+        limits.append(_memory_limit("all nodes", sum(memory.values()) + state.batch.memory_mib, nodes, state))
+    by_cpu = (_cpu_limit(f"node {node.node}", cpu[node.node], [node], state) for node in nodes)
+    by_memory = (_memory_limit(f"node {node.node}", memory[node.node], [node], state) for node in nodes)
     limits += [max(by_cpu, key=lambda each: each.share), max(by_memory, key=lambda each: each.share)]
     return [each for each in limits if each.used]
+
+
+def _cpu_limit(owner: str, used_milli: float, nodes: Sequence[FleetNode], state: ClusterState) -> Limit:
+    taken_milli = sum(state.taken.get(node.node, Use(0)).cpu_milli for node in nodes)
+    left_milli = sum(node.offer.cpu_milli for node in nodes) - taken_milli
+    name = f"CPU of {owner}"
+    if taken_milli:
+        name += f" (less {taken_milli / 1000:.2f} cores that are used outside Loggos)"
+    return Limit(name, used_milli / 1000, left_milli / 1000, "cores")
+
+
+def _memory_limit(owner: str, used_mib: float, nodes: Sequence[FleetNode], state: ClusterState) -> Limit:
+    taken_mib = sum(state.taken.get(node.node, Use(0)).memory_mib for node in nodes)
+    left_mib = sum(node.offer.memory_mib for node in nodes) - taken_mib
+    name = f"memory of {owner}"
+    if taken_mib:
+        name += f" (less {taken_mib:,.0f} MiB that are used outside Loggos)"
+    return Limit(name, used_mib, left_mib, "MiB", grows=False)
 
 
 def service_limits(state: ClusterState, replicas: Replicas, load: float) -> Iterator[Limit]:

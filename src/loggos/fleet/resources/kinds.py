@@ -24,7 +24,7 @@ class Kind(NamedTuple):
     must_grow: bool = False  # it is a buffer by design, so a wait that shrinks is no scarcity
     lasting_s: int = 30  # after which scarcity is more than a burst
     problem: str = ""  # the kind of problem that lasting scarcity is, unless the owner's own checks report it
-    needs_replicas: bool = False  # further replicas relieve it; for any other kind they add to the wait
+    needs_replicas: bool = False  # further replicas of its owner relieve it
 
 
 # A kind can cause the scarcity of those below it. For example, sessions that wait for a lock use up the connections.

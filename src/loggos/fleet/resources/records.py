@@ -81,9 +81,14 @@ class Resources(msgspec.Struct, frozen=True):
 
     def obstacle(self, service: str) -> Resource | None:
         """Return a resource that the service lacks for longer than a burst, and that more of its replicas would not relieve."""
-        return next((each for each in self.waited_for([service]) if each.is_lasting and not _is_relieved(each, service)), None)
+        lasting = (each for each in self.waited_for([service]) if each.is_lasting)
+        return next((each for each in lasting if not self._is_relieved_by_replicas(each, service)), None)
 
-
-def _is_relieved(resource: Resource, service: str) -> bool:
-    kind = KINDS[resource.kind]
-    return kind.needs_replicas and (resource.owner == service or kind.must_grow)  # no request waits for a queue of jobs
+    def _is_relieved_by_replicas(self, resource: Resource, service: str) -> bool:
+        kind = KINDS[resource.kind]
+        if not resource.is_of_node:
+            return kind.needs_replicas and (resource.owner == service or kind.must_grow)  # no request waits for a queue of jobs
+        is_shared = resource in self.waited_for(self.needs[service].uses)
+        nodes = {each.owner for each in self.resources if each.is_of_node}
+        full_nodes = {each.owner for each in self.resources if each.is_of_node and each.is_scarce}
+        return not is_shared and nodes != full_nodes  # a further replica can run on another node

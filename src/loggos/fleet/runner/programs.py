@@ -30,7 +30,7 @@ class Programs:
     """The machine's use since the previous reading. The maps have the largest program outside Loggos, or for I/O of all."""
 
     foreign_cores: float = 0.0  # including the programs that the runner cannot see, as from inside a container
-    foreign_bytes: int = 0  # resident, so shared pages count several times
+    foreign_bytes: int = 0  # without mapped files, but pages that forks share count several times
     cores: dict[str, float] = field(default_factory=dict)
     memory_bytes: dict[str, float] = field(default_factory=dict)
     io_bytes_per_s: dict[str, float] = field(default_factory=dict)
@@ -43,7 +43,7 @@ class _Process(NamedTuple):
     parent: int
     name: str
     is_own: bool  # by its own name, or as a thread of the kernel, which mostly works for the tasks
-    resident_bytes: int
+    held_bytes: int
     ticks: int  # including the children that it has waited for, like the next
     io_bytes: int
 
@@ -90,7 +90,11 @@ def _read_process(directory: str, with_io: bool) -> _Process:
     io_rows = map(bytes.split, read_proc(f"{directory}/io").splitlines()) if with_io else ()
     io_bytes = sum(int(row[1]) for row in io_rows if row[0] in (b"read_bytes:", b"write_bytes:"))
     ticks = sum(map(int, values[11:15]))
-    return _Process(int(pid), started, int(values[1]), name, is_own, int(values[21]) * _PAGE_BYTES, ticks, io_bytes)
+    held_pages = 0
+    if not is_own:
+        resident, shared = read_proc(f"{directory}/statm").split()[1:3] or (b"0", b"0")
+        held_pages = int(resident) - int(shared)
+    return _Process(int(pid), started, int(values[1]), name, is_own, held_pages * _PAGE_BYTES, ticks, io_bytes)
 
 
 def _lineage(process: _Process, processes: Mapping[int, _Process]) -> Iterator[_Process]:
@@ -128,7 +132,7 @@ def _compared(last: _Reading, now: _Reading) -> Programs:
         added_ticks = max(process.ticks - ticks_before[pid], 0)
         if is_foreign:
             ticks[process.name] += added_ticks
-            memory[process.name] += process.resident_bytes
+            memory[process.name] += process.held_bytes
         else:
             own_ticks += added_ticks
         if last.has_io and now.has_io:

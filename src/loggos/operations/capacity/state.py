@@ -13,6 +13,7 @@ from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.inputs import ClusterState, Holdings, Miss, Use
 from loggos.operations.capacity.headroom import headrooms
+from loggos.operations.capacity.outside_use import taken_from_offers
 from loggos.operations.capacity.usage import LATEST_S, Usage, read_usage, services_of
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
     misses = {each.service: Miss(each.summary, bool(each.burn)) for each in usage.standings if each.state == "missed"}
     batch = Use(max(batch_milli, 0), max(batch_mib, 0))
     state = ClusterState(inputs.tables, members, holdings, use, batch, headrooms(usage), misses)
+    state = msgspec.structs.replace(state, taken=taken_from_offers(usage))
     return msgspec.structs.replace(state, is_current=inputs.is_current, missing=tuple(usage.missing))
 
 

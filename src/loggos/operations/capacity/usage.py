@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 HOUR_S: Final = 3_600
 NODE_METRICS: Final = ("task_cpu", "task_memory", "disk", "disk_total")
+OUTSIDE_METRICS: Final = ("cpu_total", "foreign_cpu", "steal", "memory_total", "foreign_memory")
+OUTSIDE_S: Final = 7 * DAY_S
 SERVICE_METRICS: Final = ("cpu", "memory", "replicas", "requests", "in_flight")
 RECENT_METRICS: Final = (*SERVICE_METRICS, "errors", "latency_p50", "latency_p99")
 LATEST_S: Final = 300  # whose use counts like that of an hour
@@ -79,6 +81,12 @@ def read_usage(api: FleetClient, *, with_services: bool = True) -> Usage:
 
     whole = {"since_s": HISTORY_DAYS * DAY_S, "step_s": HOUR_S}
     usage.hourly.update(query(scope="node", metrics=NODE_METRICS, **whole))
+    try:
+        usage.hourly.update(query(scope="node", metrics=OUTSIDE_METRICS, since_s=OUTSIDE_S, step_s=HOUR_S))
+        usage.recent.update(query(scope="node", metrics=OUTSIDE_METRICS, since_s=LATEST_S))
+    except AdminError as error:
+        if error.status != HTTPStatus.BAD_REQUEST:  # an agent of 0.23 does not know these metrics
+            raise
     if not with_services:
         return usage
     try:
