@@ -9,6 +9,7 @@ from loggos.fleet.objectives.burn import HISTORY_S, Step
 from loggos.fleet.objectives.evidence import Evidence, standing_of
 from loggos.fleet.objectives.probes import ProbeLog
 from loggos.fleet.objectives.standing import Counts, Standings
+from loggos.fleet.resources.records import Needs, Resource, Resources
 from loggos.fleet.specs.goal import Goal
 from loggos.operations.checks.objectives import objective_problems
 from loggos.protocols.service_watch import Traffic
@@ -85,6 +86,14 @@ def test_the_problem_of_an_overload_says_that_requests_waited_and_were_refused(r
     (problem,) = problems(found)
     assert found.has_queue and "`loggos fleet scale web REPLICAS`" in problem.remedy
     assert "(120 were refused by the proxy because the replicas were busy, 6 got status 503; 150 waited in" in problem.cause
+
+
+def test_an_overload_that_a_lock_causes_is_not_answered_with_replicas(recorded):
+    found = recorded(DEFAULT, [Traffic(30, 21, statuses={503: 21}, has_queue=True, refused=20, delayed=25)] * 6)
+    scarce = (Resource(kind="lock", owner="db", scarce_s=10), Resource(kind="workers", owner="web", scarce_s=10))
+    (problem,) = objective_problems(Standings(0, [found], {}), [], Resources(scarce, needs={"web": Needs(("db",))}))
+    assert problem.cause.startswith("Queries of db wait for a lock. ")
+    assert problem.remedy == "further replicas would not help. `loggos fleet why web` shows what does"
 
 
 @pytest.mark.parametrize(

@@ -79,10 +79,10 @@ class Resources(msgspec.Struct, frozen=True):
         scarce = [each for each in self.resources if each.is_scarce and each.kind in KINDS]
         return [each for each in scarce if each.owner in (nodes if each.is_of_node else names)]
 
-    def obstacle(self, service: str) -> Resource | None:
-        """Return a resource that the service lacks for longer than a burst, and that more of its replicas would not relieve."""
-        lasting = (each for each in self.waited_for([service]) if each.is_lasting)
-        return next((each for each in lasting if not self._is_relieved_by_replicas(each, service)), None)
+    def obstacle(self, service: str, *, must_last: bool = True) -> Resource | None:
+        """Return the first resource that the service waits for, and that more of its replicas would not relieve."""
+        scarce = (each for each in self.waited_for([service]) if each.is_lasting or not must_last)
+        return next((each for each in scarce if not self._is_relieved_by_replicas(each, service)), None)
 
     def _is_relieved_by_replicas(self, resource: Resource, service: str) -> bool:
         kind = KINDS[resource.kind]

@@ -13,7 +13,7 @@ from loggos.base.plurals import counted
 from loggos.fleet.api.forecasts import DAY_S, HISTORY_DAYS, Peak, Resource
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.engine import answer, each_loss, what_if
-from loggos.fleet.impact.inputs import Holdings, Scenario
+from loggos.fleet.impact.inputs import ClusterState, Holdings, Scenario, Use
 from loggos.fleet.impact.results import Answer, Impact
 from loggos.fleet.placement.node_loss import NodeLoss, reopened, unavailable_nodes
 from loggos.fleet.placement.tables import Tables
@@ -148,7 +148,7 @@ def make_plan(
         plan.horizon_days = min(days, HORIZON_DAYS_MAX if force else HORIZON_FACTOR_MAX * len(usable))
         plan.notes += _notes_on_history(usage, peaks["cpu"], usable, days, plan.horizon_days)
         _add_shortage(plan, tables, state.headrooms, _service_growths(plan, usage))
-    capacities = _capacities(tables, plan.nodes)
+    capacities = _capacities(state, plan.nodes)
     plan.resources = [_resource(plan, resource, hours, capacities[resource]) for resource, hours in use.items()]
     add_fillings(plan, node_fillings(usage))
     if not usage.missing:
@@ -253,10 +253,10 @@ def _deadline(plan: ClusterPlan, *days: int | None) -> Deadline:
     return Deadline(*(None if day is None else (plan.made_s // DAY_S + day) * DAY_S for day in days))
 
 
-def _capacities(tables: Tables, usable: list[int]) -> dict[Resource, float]:
-    offers = [node.offer for node in tables.nodes if node.node in usable]
-    cpu_milli = sum(sorted(offer.cpu_milli for offer in offers)[:-1])
-    memory_mib = sum(sorted(offer.memory_mib for offer in offers)[:-1])
+def _capacities(state: ClusterState, usable: list[int]) -> dict[Resource, float]:
+    offers = [(node.offer, state.taken.get(node.node, Use(0))) for node in state.tables.nodes if node.node in usable]
+    cpu_milli = sum(sorted(offer.cpu_milli - taken.cpu_milli for offer, taken in offers)[:-1])
+    memory_mib = sum(sorted(offer.memory_mib - taken.memory_mib for offer, taken in offers)[:-1])
     return {"cpu": cpu_milli / 1000, "memory": memory_mib * MIB, "disk": DISK_FULL}
 
 

@@ -45,7 +45,8 @@ def objective_problems(standings: Standings, former: Sequence[Problem], resource
     for standing in standings.services:
         before = known.get(standing.service)
         if standing.burn or (before and standing.state == "missed"):
-            now = _problem(standing, resources.obstacle(standing.service) if resources else None)
+            obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
+            now = _problem(standing, obstacle)
             found.append(replace(now, what=before.what) if before else now)
             if standing.burn != "fast":
                 severity = before.severity if before and not standing.is_recovering else Severity.WARNING
