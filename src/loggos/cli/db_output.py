@@ -43,6 +43,9 @@ def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
     ]
     if rows:
         yield from ("", *text.table(("replica", "node", "role", "state", "timeline", "lag"), rows))
+    queues = [(each.name, f"{each.jobs:,}", f"{each.stalled_s:,} s" if each.stalled_s else "") for each in view.queues or ()]
+    if queues:
+        yield from ("", *text.table(("queue", "backlog", "none taken for"), queues))
     statements = [(_ms(each.mean_s), _ms(each.max_s), f"{each.calls:,}", each.text) for each in slowest.statements]
     if statements:
         yield from ("", *text.table(("mean", "longest", "calls", "slowest statements"), statements))

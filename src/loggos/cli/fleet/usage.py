@@ -21,12 +21,13 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MILLISECONDS, as_typed
 from loggos.cli.tables import show
-from loggos.fleet.history.series import ALL_FILES, UNITS, Scope
+from loggos.fleet.history.series import ALL_FILES, BACKLOG_METRICS, UNITS, Scope
 
 CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 REFRESH_MAX_S: Final = 2  # so that a sample appears soon after it was taken
 RETRY_S: Final = 30.0  # for which the live view waits for an agent, for example while its node restarts
 _SPAN_MS: Final = MILLISECONDS.within("0", "9999d")  # the history is kept for longer than a year
+QUEUE_PREFIX: Final = "queue/"
 TABLE_ROWS: Final = 60  # for which the default step of a table is chosen
 TABLE_STEPS_S: Final = (1, 10, 60, 300, 900, 3_600, 6 * 3_600, 86_400, 7 * 86_400)
 
@@ -92,6 +93,10 @@ def _show_use(use: Mapping[str, Any]) -> None:
         if rows:
             show(scope if scope == "files" else f"{scope}s", (scope, *columns), rows)
             print()
+    backlogs = sorted(use.get("backlogs", {}).items())  # an older agent has none
+    if queues := [[f"{redis}/{name}", str(jobs)] for redis, own in backlogs for name, jobs in own.items()]:
+        show("job queues", ("queue", "backlog"), queues)
+        print()
     for line in _missing(use):
         print(line)
 
@@ -121,7 +126,8 @@ def _digits(value: float) -> str:
 
 def history(
     series: Annotated[
-        str, typer.Argument(metavar="WHAT", help="A service, or node/ID, topic/NAME, group/NAME or files; * is all")
+        str,
+        typer.Argument(metavar="WHAT", help="A service, or node/ID, topic/NAME, group/NAME, queue/REDIS/NAME or files; * is all"),
     ],
     metrics: Annotated[list[str] | None, typer.Argument(metavar="[METRIC]...", help="Such as cpu or latency_p99")] = None,
     since_ms: Annotated[int, _SPAN_MS.option("--since", help="How far back to go")] = as_typed("1h"),
@@ -132,13 +138,15 @@ def history(
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
-    """Print the history of a service, node, topic or consumer group, or of the files.
+    """Print the history of a service, node, topic, consumer group or job queue, or of the files.
 
     Example: loggos fleet history api cpu requests --since 7d
     """
     if as_csv and as_json:
         raise InputError("--csv and --json contradict each other: give one of them")
     scope, name = _parse_series(series)
+    if series.startswith(QUEUE_PREFIX):
+        metrics = metrics or list(BACKLOG_METRICS)
     since_s = max(since_ms // 1000, 1)
     step_s = 0 if step_ms is None else max(step_ms // 1000, 1)
     if not (step_s or as_csv or as_json):
@@ -163,8 +171,11 @@ def _parse_series(text: str) -> tuple[str, str]:
     scope, slash, name = text.partition("/")
     if not slash:
         return ("files", ALL_FILES) if text == "files" else ("service", text)
+    if text.startswith(QUEUE_PREFIX):
+        return "service", name
     if scope not in UNITS:
-        raise InputError(f"{text!r} names nothing that has a history: write a service, node/ID, topic/NAME, group/NAME or files")
+        forms = "a service, node/ID, topic/NAME, group/NAME, queue/REDIS/NAME or files"
+        raise InputError(f"{text!r} names nothing that has a history: write {forms}")
     return scope, name
 
 
@@ -195,4 +206,5 @@ def _show_history(series: Sequence[Mapping[str, Any]]) -> None:
             [time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_s)), *(column.get(time_s, "-") for column in cells.values())]
             for time_s in times
         ]
-        show(f"{own[0]['scope']} {name}", ("time", *cells), rows)
+        kind = "queue" if own[0]["metric"] in BACKLOG_METRICS else own[0]["scope"]
+        show(f"{kind} {name}", ("time", *cells), rows)

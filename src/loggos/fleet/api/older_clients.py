@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.fleet_file.levels import LATER_FIELDS
-from loggos.fleet.specs.levels import CAPACITY_LEVEL, LEVEL_5_FIELDS, SPEC_LEVEL
+from loggos.fleet.specs.levels import BACKLOG_LEVEL, CAPACITY_LEVEL, LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.specs.workloads import Signal
 
 _NAMED_LEVEL: Final = re.compile(r"level=([0-9]{1,9})")
@@ -55,6 +55,8 @@ def _at_level(level: int, holder: str, value: Any) -> Any:
     autoscale = spec.get("autoscale")
     if level < CAPACITY_LEVEL and autoscale and autoscale["signal"] == Signal.OBJECTIVE:
         spec["autoscale"] = autoscale | {"signal": Signal.REQUESTS.value}  # the nearest that such a client knows
+    if level < BACKLOG_LEVEL and autoscale and autoscale["signal"] == Signal.BACKLOG:
+        spec["autoscale"] = autoscale | {"signal": Signal.LAG.value}
     return spec
 
 

@@ -129,7 +129,8 @@ class Autoscaler:
         for workload, rule in self._services():
             key = (workload.name, workload.revision)
             scaled = self._scaled[key] = earlier.get(key) or _Scaled(context.machine.spec_of(workload))
-            demand = demand_of(workload.name, rule, context.machine.open_tasks_of(workload.name), measured)
+            tasks = context.machine.open_tasks_of(workload.name)
+            demand = demand_of(workload.name, rule, tasks, measured, self._used_redis(workload))
             if pause := self._pause(workload):
                 demand = pause
                 self._unknown[workload.name] = now_s, demand, False
@@ -139,6 +140,11 @@ class Autoscaler:
             if command := scaled.window.decide(workload, rule, known, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
+
+    def _used_redis(self, workload: Workload) -> list[str]:
+        machine = self._context.machine
+        used = filter(None, map(machine.workloads.get, machine.spec_of(workload).uses))
+        return [each.name for each in used if machine.spec_of(each).redis is not None]
 
     def _pause(self, workload: Workload) -> Unknown | None:
         """Return why a service's count must not change at present, or None."""

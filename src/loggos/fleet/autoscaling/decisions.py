@@ -19,6 +19,7 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from loggos.fleet.choices.rules import AUTOSCALER
+from loggos.fleet.history.merge import merge_backlogs
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Pairs, Signal
 from loggos.fleet.state.commands import Scale
@@ -52,8 +53,12 @@ class Demand(NamedTuple):
     inputs: Pairs = ()  # for the workload's history
 
 
-def demand_of(name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measurements) -> Demand | Unknown:
-    """Return a service's demand, or why it is unknown. LoadWatch replaces the total of Signal.OBJECTIVE."""
+def demand_of(
+    name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measurements, redis: Sequence[str] = ()
+) -> Demand | Unknown:
+    """Return the demand of a service that uses `redis`, or why it is unknown. LoadWatch replaces that of Signal.OBJECTIVE."""
+    if rule.signal is Signal.BACKLOG:
+        return _backlog_demand(rule, redis, measured)
     if rule.signal is Signal.CPU:
         return _cpu_demand(tasks, measured)
     is_lag = rule.signal is Signal.LAG
@@ -73,6 +78,19 @@ def demand_of(name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measu
     if is_lag:
         return Unknown(f"the group {rule.group} has no committed offset", "Check `group`, and that the consumers commit.")
     return Unknown("no proxy reports its requests", "Check its `route`, and see `loggos fleet why proxy`.")
+
+
+def _backlog_demand(rule: Autoscale, used: Sequence[str], measured: Measurements) -> Demand | Unknown:
+    """A queue that a Redis does not report is empty, because most libraries leave no key of an empty queue."""
+    if not used:
+        return Unknown("it uses no Redis that Loggos runs", "Name a `[redis.NAME]` in its `uses`.")
+    backlogs = merge_backlogs(measured.samples.values())
+    silent = [redis for redis in used if redis not in backlogs]
+    gap = Unknown(f"Redis {silent[0]} does not report its queues", f"See `loggos db show {silent[0]}`.") if silent else None
+    if gap is not None and len(silent) == len(used):
+        return gap
+    jobs = sum(count for redis in used for queue, count in backlogs.get(redis, {}).items() if rule.follows(queue))
+    return Demand(jobs, gap is not None, gap)
 
 
 def _cpu_demand(tasks: Sequence[Task], measured: Measurements) -> Demand | Unknown:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
 from loggos.fleet.export.managed_parts import differences_part, export_part
-from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
+from loggos.fleet.export.manifests import BACKLOG_METRIC, CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.key import Key, in_order
 from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, own_keys
@@ -139,6 +139,9 @@ def _of_traffic(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "autoscale", f"a metrics adapter must provide {REQUESTS_METRIC} for each pod"
     if spec.autoscale and spec.autoscale.signal is Signal.OBJECTIVE:
         yield "autoscale", f"Kubernetes cannot scale by an objective, so it aims at {CPU_PERCENT}% of the requested CPU"
+    if spec.autoscale and spec.autoscale.signal is Signal.BACKLOG:
+        queues = ", ".join(map(shown, spec.autoscale.queues)) or "its job queues"
+        yield "autoscale", f"a metrics adapter must provide {BACKLOG_METRIC}: add a selector for the keys of {queues}"
     if spec.autoscale and spec.autoscale.signal is Signal.LAG:
         yield (
             "autoscale",

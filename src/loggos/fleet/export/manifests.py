@@ -11,6 +11,7 @@ from loggos.protocols.routes import split_route
 
 REQUESTS_METRIC: Final = "http_requests_in_flight"
 LAG_METRIC: Final = "kafka_consumergroup_lag"  # as kafka_exporter calls it
+BACKLOG_METRIC: Final = "redis_key_size"  # as redis_exporter calls the length of a key
 TLS_SECRET: Final = "loggos-ingress-tls"
 CPU_PERCENT: Final = 70  # of a pod's request; it stands in for an objective
 CLAIM_MIB: Final = 1_024  # for a volume without a size, since a claim needs one
@@ -110,6 +111,7 @@ def _autoscaler(spec: WorkloadSpec, autoscale: Autoscale) -> Manifest:
         Signal.CPU: {"type": "Resource", "resource": {"name": "cpu", "target": target}},
         Signal.REQUESTS: {"type": "Pods", "pods": {"metric": {"name": REQUESTS_METRIC}, "target": target}},
         Signal.LAG: {"type": "External", "external": {"metric": {"name": LAG_METRIC, "selector": group}, "target": target}},
+        Signal.BACKLOG: {"type": "External", "external": {"metric": {"name": BACKLOG_METRIC}, "target": target}},
         Signal.OBJECTIVE: {"type": "Resource", "resource": {"name": "cpu", "target": share}},
     }
     body = {

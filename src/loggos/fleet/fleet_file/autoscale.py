@@ -9,10 +9,21 @@ from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag
 from loggos.fleet.specs.bounds import COUNT_MAX
 from loggos.fleet.specs.workloads import Autoscale, Signal
 
-TARGET_MAX: Final = 10**12  # requests or records per replica: far more than any, and well within 64 bits
-_SIGNALS: Final = {"objective": Signal.OBJECTIVE, "cpu": Signal.CPU, "requests": Signal.REQUESTS, "lag": Signal.LAG}
-AUTOSCALE_KEYS: Final = ("min", "max", *_SIGNALS, "group", "down_after")
-_UNITS: Final = {Signal.CPU: "cores", Signal.REQUESTS: "requests in flight", Signal.LAG: "records of lag"}
+TARGET_MAX: Final = 10**12  # requests, records or jobs per replica: far more than any, and well within 64 bits
+_SIGNALS: Final = {
+    "objective": Signal.OBJECTIVE,
+    "cpu": Signal.CPU,
+    "requests": Signal.REQUESTS,
+    "lag": Signal.LAG,
+    "backlog": Signal.BACKLOG,
+}
+AUTOSCALE_KEYS: Final = ("min", "max", *_SIGNALS, "group", "queue", "down_after")
+_UNITS: Final = {
+    Signal.CPU: "cores",
+    Signal.REQUESTS: "requests in flight",
+    Signal.LAG: "records of lag",
+    Signal.BACKLOG: "waiting jobs",
+}
 
 
 def read_autoscale(service: Section) -> Autoscale | None:
@@ -24,14 +35,15 @@ def read_autoscale(service: Section) -> Autoscale | None:
     by_objective = section.get("objective", parse_flag, False)
     signals = [key for key in section.values if key in _SIGNALS and (by_objective or key != "objective")]
     if len(signals) != 1:
-        raise section.error(
-            "", "set exactly one of cpu, requests and lag to the amount that each replica should handle, or objective = true"
-        )
+        amounts = "set exactly one of cpu, requests, lag and backlog to the amount that each replica should handle"
+        raise section.error("", f"{amounts}, or objective = true")
     if "max" not in section:
         raise section.error("", "the key max is missing: set it to the most replicas that may run")
     signal = _SIGNALS[signals[0]]
     if (signal is Signal.LAG) != ("group" in section):
         raise section.error("group", "lag and group go together: set group to the consumer group whose lag is measured")
+    if "queue" in section and signal is not Signal.BACKLOG:
+        raise section.error("queue", "only backlog reads a queue: set backlog to the waiting jobs for each replica")
     replicas_min = section.integer("min", 1, COUNT_MAX, 1)
     return Autoscale(
         signal=signal,
@@ -40,6 +52,7 @@ def read_autoscale(service: Section) -> Autoscale | None:
         replicas_max=section.integer("max", replicas_min, COUNT_MAX, 0),
         group=section.get("group", parse_text, ""),
         down_after_ms=max(section.get("down_after", parse_duration, 0), "down_after" in section),  # 0 would mean the default
+        queues=tuple(sorted(section.each("queue", parse_text))),
     )
 
 

@@ -35,7 +35,14 @@ from loggos.fleet.rules.buckets import bucket_problem, bucket_url_problem, publi
 from loggos.fleet.rules.trials import NO_TRIAL_MS
 from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.specs.goal import goal_of
-from loggos.fleet.specs.levels import CAPACITY_LEVEL, OVERLOAD_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
+from loggos.fleet.specs.levels import (
+    BACKLOG_LEVEL,
+    CAPACITY_LEVEL,
+    OVERLOAD_LEVEL,
+    PUBLIC_BUCKETS_LEVEL,
+    RELEASES_LEVEL,
+    SPEC_LEVEL,
+)
 from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.uses import own_variables
 from loggos.fleet.specs.workloads import READY_TCP, Kind, Signal, WorkloadSpec
@@ -152,6 +159,8 @@ def _redirect_words(spec: WorkloadSpec) -> str:
 
 
 def _autoscale_level(spec: WorkloadSpec) -> int:
+    if spec.autoscale is not None and spec.autoscale.signal is Signal.BACKLOG:
+        return BACKLOG_LEVEL
     is_by_objective = spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE
     return CAPACITY_LEVEL if is_by_objective and spec.objective is None else 0  # otherwise the objective is the reason
 
@@ -230,8 +239,10 @@ SERVICE_KEYS: Final = key_table(
     Key("singleton", "is_exclusive", parse_flag, shown={"placement": "never twice at once"}),
     Key("every_node", "is_on_every_node", parse_flag, shown={"placement": "on every node"}),
     Key("autoscale", "autoscale", read=lambda section, _: read_autoscale(section), level_of_value=_autoscale_level,
+        further_fields={"autoscale.queues": BACKLOG_LEVEL},
         shown={"autoscale": lambda spec: autoscale_words(spec.autoscale) if spec.autoscale else None,
                "consumer group": lambda spec: spec.autoscale.group if spec.autoscale else None,
+               "job queues": lambda spec: ", ".join(spec.autoscale.queues) if spec.autoscale else None,
                "scales down after": lambda spec: seconds(spec.autoscale.down_after_ms) if spec.autoscale else None}),
     Key("port", "port", parse_port, shown="port", heir=Heir.SPARE),
     Key("ports", "ports", read=lambda section, _: read_ports(section), shown="ports", heir=Heir.SPARE),

@@ -75,6 +75,8 @@ def read_service(name: str, section: Section) -> WorkloadSpec:
     spec = read_table(spec, section, SERVICE_KEYS | SHARED_KEYS, *_SERVICE_ORDER)
     for key, reason in option_problems(spec):
         raise section.error(key, reason)
+    if autoscale is not None and autoscale.signal is Signal.BACKLOG and not spec.uses:
+        raise section.error("autoscale", "backlog counts the jobs in a Redis, and the service uses none: name it in uses")
     return replace(spec, count=autoscale.replicas_min) if autoscale else spec
 
 

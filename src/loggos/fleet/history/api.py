@@ -10,9 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.fleet.agent.calls import FleetRight, Routes, allows
-from loggos.fleet.history.merge import MergedHistory, Series, merge_samples, stored_metric
+from loggos.fleet.history.merge import MergedHistory, Series, merge_backlogs, merge_samples, stored_metric
 from loggos.fleet.history.recorder import READ, ask_all, latest_samples
-from loggos.fleet.history.series import NAMED_ONLY, UNITS, NearLimit, Page, Scope, Selection, resolutions
+from loggos.fleet.history.series import NAMED_ONLY, UNITS, Backlogs, NearLimit, Page, Scope, Selection, resolutions
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.security.grants import Operation, Principal, ResourceType
 
@@ -60,6 +60,7 @@ class CurrentUse(msgspec.Struct, frozen=True):
     missing: dict[int, str]
     values: dict[Scope, dict[str, dict[str, float]]]
     near_limits: list[NearLimit] = []
+    backlogs: Backlogs = {}
 
 
 class HistoryApi:
@@ -84,7 +85,9 @@ class HistoryApi:
                 values[key.scope].setdefault(key.name, {})[key.metric] = value
         near = [each for sample in samples.values() for each in sample.near_limits]
         near = [each for each in near if is_visible(call.principal, "service", each.workload)]
-        return CurrentUse(self._now_s(), self._context.section.sample_s, list(samples), missing, values, near)
+        backlogs = merge_backlogs(samples.values())
+        backlogs = {redis: queues for redis, queues in backlogs.items() if is_visible(call.principal, "service", redis)}
+        return CurrentUse(self._now_s(), self._context.section.sample_s, list(samples), missing, values, near, backlogs)
 
     async def _query(self, call: Call, query: Query) -> History:
         sample_s = self._context.section.sample_s
@@ -143,7 +146,7 @@ def is_visible(principal: Principal, scope: Scope, name: str) -> bool:
         is_own_volume = kind.endswith("volume") and allows(principal, FleetRight.VIEW, rest.partition("/")[0])
         return principal.is_unrestricted or is_own_volume
     if scope == "service":
-        return allows(principal, FleetRight.VIEW, name)
+        return allows(principal, FleetRight.VIEW, name.partition("/")[0])  # a job queue belongs to its Redis
     if scope in ("topic", "group"):
         return principal.allows(Operation.DESCRIBE, ResourceType.TOPIC if scope == "topic" else ResourceType.GROUP, name)
     return True

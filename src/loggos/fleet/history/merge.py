@@ -13,7 +13,19 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from loggos.fleet.history.series import LATENCY, NAMED_ONLY, QUANTILES, UNITS, Histogram, Key, Page, Sample, Scope, add_histogram
+from loggos.fleet.history.series import (
+    LATENCY,
+    NAMED_ONLY,
+    QUANTILES,
+    UNITS,
+    Backlogs,
+    Histogram,
+    Key,
+    Page,
+    Sample,
+    Scope,
+    add_histogram,
+)
 from loggos.protocols.service_watch import Traffic
 
 
@@ -117,3 +129,8 @@ def merge_samples(samples: Iterable[Sample]) -> dict[Key, float]:
         shares = {metric: share for metric, share in QUANTILES.items() if metric not in NAMED_ONLY}
         values.update({Key("service", name, metric): quantile_s(histogram, share) for metric, share in shares.items()})
     return values
+
+
+def merge_backlogs(samples: Iterable[Sample]) -> Backlogs:
+    """Return the job queues of each Redis. Two nodes report the same Redis only just after its primary has moved."""
+    return {redis: queues for sample in samples for redis, queues in sample.backlogs.items()}

@@ -26,7 +26,7 @@ from loggos.fleet.history.listeners import waiting_connections
 from loggos.fleet.history.pressure import IGNORE_VARIABLE, foreign_use, largest_users, read_pressure
 from loggos.fleet.history.recent import Recent, RecentSamples
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
-from loggos.fleet.history.series import Key, Page, Sample, Selection
+from loggos.fleet.history.series import Backlogs, Key, Page, Sample, Selection
 from loggos.fleet.history.store import HistoryError, HistoryStore
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.runner.interface import RunnerUnavailableError
@@ -57,7 +57,7 @@ class Recorder:
     """Samples the node into a database in `directory`.
 
     `traffic` collects the proxies' counters, and `data` returns the latest reading of the data process, if it is recent.
-    `parts` returns further series, which are only stored.
+    `parts` returns further series, which are only stored, and `backlogs` the job queues of the node's primaries.
     """
 
     def __init__(
@@ -67,12 +67,14 @@ class Recorder:
         traffic: Callable[[], Awaitable[Mapping[str, Traffic]]],
         data: Callable[[], Reading | None],
         parts: Callable[[Sample], Mapping[Key, float]] = lambda _: {},
+        backlogs: Callable[[], Backlogs] = dict,
     ) -> None:
         self._context = context
         self._directory = directory
         self._traffic = traffic
         self._data = data
         self._parts = parts
+        self._backlogs = backlogs
         self._sample_s = context.section.sample_s
         self._store = HistoryStore(directory / FILE, self._sample_s)
         self._thread = ThreadPoolExecutor(1, "history")
@@ -101,7 +103,7 @@ class Recorder:
     async def _answer_sample(self, _: bool) -> Sample:
         if self._latest is None or self._context.env.clock.monotonic() - self._latest[0] > STALE_SAMPLES * self._sample_s:
             raise HistoryError("its agent has no recent sample")
-        return self._latest[1]
+        return replace(self._latest[1], backlogs=self._backlogs())
 
     async def _answer_recent(self, _: bool) -> Recent:
         await self._answer_sample(True)  # raises if the window is stale

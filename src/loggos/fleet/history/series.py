@@ -42,8 +42,15 @@ PRESSURE_METRICS: Final = {
     "foreign_cpu": "cores",  # of programs outside Loggos, like the next
     "foreign_memory": "bytes",
 }
+# Of a job queue, which is named REDIS/QUEUE in the scope "service", because agents of Loggos 0.23 reject any further scope.
+BACKLOG_METRICS: Final = {"backlog": "jobs", "stalled": "s"}
 # A query returns these only if it names them.
-NAMED_ONLY: Final = (*SIZING_METRICS, *MISS_METRICS, "arrived", "delayed", "latency_min", "queued", "partitions", "part")
+NAMED_ONLY: Final = (
+    *SIZING_METRICS,
+    *MISS_METRICS,
+    *BACKLOG_METRICS,
+    *("arrived", "delayed", "latency_min", "queued", "partitions", "part"),
+)
 
 UNITS: Final[dict[Scope, dict[str, str]]] = {
     "node": {
@@ -82,11 +89,15 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "oom_kills": "1/min",
         "dropped_lines": "1/s",  # of its tasks' output; a step without any has no point
         **DATABASE_METRICS,
+        **BACKLOG_METRICS,
     },
     "topic": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "records_in": "1/s", "records_out": "1/s", "size": "bytes"},
     "group": {"lag": "records", "partitions": "partitions"},
     "files": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "size": "bytes"},
 }
+
+
+Backlogs = dict[str, dict[str, int]]  # the jobs that wait, by Redis and queue; a Redis whose queues are not known is absent
 
 
 class Key(NamedTuple):
@@ -104,7 +115,7 @@ class Key(NamedTuple):
     @property
     def is_of_one_replica(self) -> bool:
         """Whether the highest of the nodes' values counts, and not their sum."""
-        return self.metric in ("replica_cpu", "replica_memory", "replica_peak", "throttled", *DATABASE_METRICS)
+        return self.metric in ("replica_cpu", "replica_memory", "replica_peak", "throttled", *DATABASE_METRICS, *BACKLOG_METRICS)
 
 
 class Resolution(NamedTuple):
@@ -152,6 +163,7 @@ class Sample(msgspec.Struct, frozen=True):
     serving_cpu: dict[int, float] = {}  # by task
     has_lag: bool = False
     near_limits: list[NearLimit] = []
+    backlogs: Backlogs = {}  # not among the values, where older agents would take a queue for a service
 
 
 class Selection(msgspec.Struct, frozen=True):

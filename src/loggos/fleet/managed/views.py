@@ -41,6 +41,19 @@ class Activity(msgspec.Struct, frozen=True):
         return " of ".join(str(each) for each in (self.connections, self.connections_max) if each is not None)
 
 
+class QueueView(msgspec.Struct, frozen=True):
+    """A queue of a job library: the `jobs` that wait for a worker, and for how long no worker has taken any of them."""
+
+    name: str  # from `queue_name`
+    jobs: int
+    stalled_s: int = 0
+
+
+def queue_name(name: str, database: int) -> str:
+    """Return the name under which a queue in one of a Redis's numbered databases is shown."""
+    return f"{name}@{database}" if database else name
+
+
 class Finding(msgspec.Struct, frozen=True):
     """A problem that a database's own checks have found. `kind` is one of docs/reference/problems.md."""
 
@@ -98,6 +111,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
     is_rotating: bool = False  # its former credentials may still work
     suspended: tuple[str, ...] = ()  # for a restored copy: what was turned off, and how to turn it on
+    queues: tuple[QueueView, ...] | None = None  # None unless its primary has measured them
 
     @property
     def notices(self) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from loggos.fleet.managed.views import QueueView
 from loggos.fleet.redis.instance import Instance
 
 DOWN_AFTER_S: Final = 5  # of silence, after which Sentinel replaces a primary
@@ -74,6 +75,7 @@ class Report(msgspec.Struct):
     used_bytes: int = 0
     limit_bytes: int = 0  # at which writes fail, or 0 if it evicts keys instead
     connections: int = 0
+    queues: tuple[QueueView, ...] | None = None  # only in the znode, because the launcher's port asks for no password
 
 
 def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:

@@ -12,16 +12,18 @@ from typing import Final
 import msgspec
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
+from msgspec.structs import replace
 
 from loggos.fleet.redis.connection import FAILURES, Connection
 from loggos.fleet.redis.instance import Instance, own_port
 from loggos.fleet.redis.names import namespace_of
+from loggos.fleet.redis.queues import QueueWatch
 from loggos.fleet.redis.replica import STEP_S, Replica
 from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import load_profile
 
 WRITE_S: Final = 5.0
-PUBLISH_S: Final = 15.0  # unless the verdict changes
+PUBLISH_S: Final = 15.0  # unless the verdict or a queue's length changes
 _DISK_STATUSES: Final = {
     "aof_last_write_status": "append to its file",
     "aof_last_bgrewrite_status": "rewrite its file",
@@ -78,8 +80,8 @@ def _measure(replica: Replica) -> None:
     report.lag_bytes = max(primary.position.offset - report.position.offset, 0) if primary and report.is_standby else None
 
 
-async def keep_publishing(replica: Replica, publish: Publish) -> None:
-    """Publish the report until cancelled."""
+async def keep_publishing(replica: Replica, watch: QueueWatch, publish: Publish) -> None:
+    """Publish the report with the queues until cancelled."""
     report = replica.report
     published: object = None
     due_s = 0.0
@@ -87,7 +89,9 @@ async def keep_publishing(replica: Replica, publish: Publish) -> None:
         await asyncio.sleep(STEP_S)
         _measure(replica)
         failures = (report.obstacle, report.write_failure, report.disk_failure)
-        verdict = (report.is_running, report.leads, report.is_standby, bool(report.wrote_ms), failures)
-        if (verdict != published or monotonic() >= due_s) and await asyncio.to_thread(publish, msgspec.json.encode(report)):
+        lengths = None if watch.views is None else [(each.name, each.jobs) for each in watch.views]
+        verdict = (report.is_running, report.leads, report.is_standby, bool(report.wrote_ms), failures, lengths)
+        is_due = verdict != published or monotonic() >= due_s
+        if is_due and await asyncio.to_thread(publish, msgspec.json.encode(replace(report, queues=watch.views))):
             published = verdict
             due_s = monotonic() + PUBLISH_S

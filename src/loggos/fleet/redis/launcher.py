@@ -21,6 +21,7 @@ from loggos.fleet.redis import names
 from loggos.fleet.redis.connection import FAILURES, REPORT, SWITCHOVER, RedisError
 from loggos.fleet.redis.evidence import Publish, keep_publishing, keep_testing, znode_writer
 from loggos.fleet.redis.instance import Instance, own_port, secret_path
+from loggos.fleet.redis.queues import QueueWatch, keep_measuring
 from loggos.fleet.redis.replica import STEP_S, Replica
 from loggos.host.process_role import show_role
 
@@ -56,7 +57,9 @@ class Launcher:
             tls.load_cert_chain(secret_path(names.CERTIFICATE_FILE))
         await asyncio.start_server(self._serve, os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
         others = {0, 1, 2} - {replica.instance.own.replica}
-        loops = (*map(replica.listen, others), keep_testing(replica), keep_publishing(replica, publish), self._keep_syncing())
+        watch = QueueWatch()
+        reporting = (keep_testing(replica), keep_measuring(replica, watch), keep_publishing(replica, watch, publish))
+        loops = (*map(replica.listen, others), *reporting, self._keep_syncing())
         tasks = list(map(asyncio.create_task, loops))
         try:
             while not self._is_stopping:

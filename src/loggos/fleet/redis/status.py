@@ -79,6 +79,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         failover_obstacle=next(obstacles, ""),
         wrote_ms=primary.wrote_ms if primary else 0,
         activity=Activity(primary.used_bytes, primary.connections) if primary else None,
+        queues=primary.queues if primary else None,
         problems=() if state == "stopped" else tuple(_findings(name, primary, reports)),
     )
 

@@ -10,6 +10,7 @@ CAPACITY_LEVEL: Final = 7  # objectives, autoscaling by them, and measurements
 RELEASES_LEVEL: Final = 7  # artifacts, commits, environments, maintenance pages and the right to deploy
 PUBLIC_BUCKETS_LEVEL: Final = 7
 OVERLOAD_LEVEL: Final = 8  # a service's settings for the proxy's queue and for its buffer of responses
+BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 
 # By the field that holds the record. Any other field needs at least SPEC_LEVEL.
 LEVEL_5_FIELDS: Final = {

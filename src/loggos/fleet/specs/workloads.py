@@ -44,6 +44,7 @@ class Signal(IntEnum):
     REQUESTS = 1  # in flight, as the proxies count them
     LAG = 2  # records that a consumer group has not yet committed
     OBJECTIVE = 3  # the replicas that hold the service's objective, so the target is 1
+    BACKLOG = 4  # jobs that wait in the queues of the Redis that the service uses
 
 
 class Autoscale(Record, frozen=True):
@@ -55,6 +56,12 @@ class Autoscale(Record, frozen=True):
     replicas_max: int
     group: str = ""  # the consumer group, for Signal.LAG
     down_after_ms: int = 0  # the count falls to the highest one that was needed within this time; 0 is five minutes
+    queues: tuple[str, ...] = ()  # those that count for Signal.BACKLOG, or none for all
+
+    def follows(self, queue: str) -> bool:
+        """Return whether the jobs of a queue count. A name without "@DATABASE" stands for that name in every database."""
+        is_named = queue in self.queues or queue.rpartition("@")[0] in self.queues
+        return self.signal is Signal.BACKLOG and (is_named or not self.queues)
 
 
 class Objective(Record, frozen=True):

@@ -29,7 +29,13 @@ from loggos.planner.types import Floats
 
 MIB: Final = 1 << 20
 # The metric from which a service's replicas follow. A lag says nothing about the work that will come, so the count stands in.
-SCALED_BY: Final = {Signal.CPU: "cpu", Signal.REQUESTS: "in_flight", Signal.LAG: "replicas", Signal.OBJECTIVE: "replicas"}
+SCALED_BY: Final = {
+    Signal.CPU: "cpu",
+    Signal.REQUESTS: "in_flight",
+    Signal.LAG: "replicas",
+    Signal.BACKLOG: "replicas",
+    Signal.OBJECTIVE: "replicas",
+}
 
 Growths = Mapping[str, Mapping[str, Growth]]  # by service and metric; a metric without history is absent
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -12,9 +13,9 @@ from msgspec.structs import astuple
 from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.history.series import DATABASE_METRICS, Key
+from loggos.fleet.history.series import DATABASE_METRICS, Backlogs, Key
 from loggos.fleet.managed.registry import is_database
-from loggos.fleet.managed.views import PAGE, DatabaseList, Statements
+from loggos.fleet.managed.views import PAGE, DatabaseList, QueueView, Statements
 from loggos.node.api import Arguments, Call, Route
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class ActivityReader:
 
     def __init__(self, agent: Agent) -> None:
         self.values: dict[Key, float] = {}
+        self.backlogs: Backlogs = {}
         self._agent = agent
         agent.env.spawner.spawn(self._run(), "database activity")
 
@@ -69,11 +71,13 @@ class ActivityReader:
         agent = self._agent
         while True:
             await asyncio.sleep(READ_S)
-            values = {}
+            listed = DatabaseList((), is_current=False)
             if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
                 with suppress(LoggosError, OSError):  # the history then has a gap
-                    values = series_of(await asyncio.to_thread(self._read), agent.config.id)
-            self.values = values
+                    listed = await asyncio.to_thread(self._read)
+            queues = job_queues_of(listed, agent.config.id)
+            self.values = series_of(listed, agent.config.id) | queue_series(queues)
+            self.backlogs = {redis: {each.name: each.jobs for each in own} for redis, own in queues.items()}
 
     def _read(self) -> DatabaseList:
         from loggos.client.admin_api import AdminClient
@@ -95,3 +99,19 @@ def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
         for metric, value in zip(DATABASE_METRICS, astuple(view.activity), strict=True)
         if value is not None
     }
+
+
+def job_queues_of(listed: DatabaseList, node: int) -> dict[str, tuple[QueueView, ...]]:
+    """Return the job queues that `node` records, by Redis."""
+    own = (view for view in listed.databases if view.primary and view.primary.node == node)
+    return {view.name: view.queues for view in own if view.queues is not None}
+
+
+def queue_series(queues: Mapping[str, Iterable[QueueView]]) -> dict[Key, float]:
+    """Return the history's values of job queues."""
+    values: dict[Key, float] = {}
+    for redis, own in queues.items():
+        for queue in own:
+            values[Key("service", f"{redis}/{queue.name}", "backlog")] = queue.jobs
+            values[Key("service", f"{redis}/{queue.name}", "stalled")] = queue.stalled_s
+    return values

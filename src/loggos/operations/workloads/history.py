@@ -59,7 +59,14 @@ def history_components(
     parts = Parts(agent, data.bucket_sizes)
     databases = ActivityReader(agent)
     exported = QueueMetrics(agent, traffic)
-    recorder = Recorder(agent, directory, exported.collect, data.latest, lambda sample: parts.of(sample) | databases.values)
+    recorder = Recorder(
+        agent,
+        directory,
+        exported.collect,
+        data.latest,
+        lambda sample: parts.of(sample) | databases.values,
+        lambda: databases.backlogs,
+    )
 
     async def upload(path: str, content: bytes) -> None:
         await files.in_thread(lambda stored: stored.add_to_series(path, content, FILES_KEPT))

@@ -19,6 +19,7 @@ from loggos.ui.request import Request
 STATEMENTS_AGE_S: Final = 30.0  # each read is a connection to the primary
 _CRITICAL: Final = frozenset(name for name, kind in KINDS.items() if kind.severity is Severity.CRITICAL)
 _PLOTS: Final = (
+    Plot("Backlog, in jobs", {"backlog": "{}"}, is_optional=True),
     Plot("Size", {"data_size": "data"}, is_optional=True),
     Plot("Connections", {"connections": "in use", "connections_max": "limit"}, ("connections_max",), is_optional=True),
     Plot("Commits", {"commits": "commits"}, is_optional=True),
@@ -42,12 +43,13 @@ def databases(request: Request) -> View:
 
 
 def database(request: Request) -> View:
-    """Show a database's health, its instances, its slowest statements and its history."""
+    """Show a database's health, its instances, its job queues, its slowest statements and its history."""
     name = request.text("name")
     view = next((each for each in request.read("Databases", read_databases).databases if each.name == name), None)
     if view is None:
         raise NotFoundError(f"there is no database {name[:80]!r}")
-    charts = read_charts(request, "service", [name], _PLOTS)
+    queues = [f"{name}/{each.name}" for each in view.queues or ()]
+    charts = read_charts(request, "service", [name, *queues], _PLOTS)
     read = from_fleet("db.statements", Statements, name=name)
     slowest = request.read_optional("Statements", read, age_s=STATEMENTS_AGE_S) if view.activity else None
     return View("fleet/database.html", name, {"database": view, "critical": _CRITICAL, "slowest": slowest, "charts": charts})

@@ -1,0 +1,96 @@
+"""The keys in which job libraries keep the jobs that wait for a worker. Nothing here does I/O.
+
+| library  | jobs that wait                                      | lists its queues in     | is not counted                |
+|----------|-----------------------------------------------------|-------------------------|-------------------------------|
+| Celery   | the list QUEUE, and one more for each priority      | _kombu.binding.EXCHANGE | `unacked`, events and replies |
+| RQ       | the list rq:queue:QUEUE                             | rq:queues               | its registries                |
+| Sidekiq  | the list queue:QUEUE                                | queues                  | `schedule`, `retry`, `dead`   |
+| Dramatiq | the list dramatiq:QUEUE                             |                         | QUEUE.DQ and QUEUE.XQ         |
+| Huey     | the list or sorted set huey.redis.QUEUE             |                         | its schedule and results      |
+| BullMQ   | the list bull:QUEUE:wait, and the set …:prioritized |                         | `delayed`, `paused`, `failed` |
+| arq      | the sorted set arq:QUEUE, up to the present time    |                         | jobs that are not due         |
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+NAME_LENGTH_MAX: Final = 100  # longer names are made up by programs, and would not fit a table
+CELERY: Final = "celery"  # its default queue, which counts even without a binding
+_BINDINGS: Final = "_kombu.binding."
+_SEPARATOR: Final = "\x06\x16"  # kombu's default; Celery's manual suggests ":" for priorities
+_PRIORITIES: Final = range(1, 10)  # priority 0 has no suffix
+
+# These are read first, so that the usual queues are found at once among millions of keys.
+USUAL_KEYS: Final = (CELERY, _BINDINGS + CELERY, "rq:queues", "queues", "dramatiq:default", "huey.redis.huey", "arq:queue")
+# Lua patterns for the keys that `queues_of` may recognise. The first is that of the only sets whose members a scan reads.
+PATTERNS: Final = (r"_kombu%.binding%.", "^rq:queue:", "^queue:", "^dramatiq:", r"^huey%.redis%.", "^bull:", "^arq:")
+
+_CELERY_INTERNAL: Final = re.compile(r"celeryev\b.*|.*\.pidbox|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_SINGLE_KEYS: Final = (  # the pattern of a queue's only key, and the types that it can have
+    (re.compile(r"rq:queue:(.+)(?<!:intermediate)"), ("list",)),
+    (re.compile(r"queue:(.+)"), ("list",)),
+    (re.compile(r"dramatiq:(.+)(?<!\.DQ)"), ("list",)),
+    (re.compile(r"huey\.redis\.(.+)"), ("list", "zset")),
+)
+_BULL: Final = re.compile(r"bull:(.+):(wait|prioritized)")
+_ARQ: Final = re.compile(r"arq:(?!abort$)(.+)")
+
+
+class Queue(NamedTuple):
+    """The keys of one queue. If it `is_timed`, a job's score is the Unix time in milliseconds at which it is due."""
+
+    name: str
+    keys: tuple[str, ...]
+    is_timed: bool = False
+
+
+def queues_of(key: str, kind: str, members: Iterable[str] = ()) -> list[Queue]:
+    """Return the queues that a key of the Redis type `kind` belongs to, or that it lists as the `members` of a set."""
+    found = _listed_in(key, members) if kind == "set" else _stored_in(key, kind)
+    return [queue for queue in found if _is_usable(queue.name)]
+
+
+def _is_usable(name: str) -> bool:
+    is_utf8 = "\N{REPLACEMENT CHARACTER}" not in name
+    return 0 < len(name) <= NAME_LENGTH_MAX and name.isprintable() and is_utf8
+
+
+def _stored_in(key: str, kind: str) -> Iterator[Queue]:
+    if key == CELERY and kind == "list":
+        yield _celery_queue("", CELERY, _SEPARATOR)
+    elif match := _BULL.fullmatch(key):
+        yield Queue(match[1], (f"bull:{match[1]}:wait", f"bull:{match[1]}:prioritized"))
+    elif kind == "zset" and (match := _ARQ.fullmatch(key)):
+        yield Queue(match[1].removeprefix("queue:"), (key,), is_timed=True)
+    for pattern, kinds in _SINGLE_KEYS:
+        if kind in kinds and (match := pattern.fullmatch(key)):
+            yield Queue(match[1], (key,))
+
+
+def _listed_in(key: str, members: Iterable[str]) -> Iterator[Queue]:
+    prefix, is_bindings, _ = key.partition(_BINDINGS)  # the prefix is kombu's `global_keyprefix`
+    for member in members:
+        if is_bindings:
+            yield from _bound_queue(prefix, member)
+        elif key == "rq:queues":
+            yield from _stored_in(member, "list")
+        elif key == "queues":
+            yield Queue(member, (f"queue:{member}",))
+
+
+def _bound_queue(prefix: str, binding: str) -> Iterator[Queue]:
+    """A binding is a routing key, a pattern and a queue, with the separator between them."""
+    separator = _SEPARATOR if _SEPARATOR in binding else ":"
+    _, has_no_pattern, name = binding.partition(2 * separator)
+    if not has_no_pattern:
+        name = binding.split(separator, 2)[-1]
+    if not _CELERY_INTERNAL.fullmatch(name):
+        yield _celery_queue(prefix, name, separator)
+
+
+def _celery_queue(prefix: str, name: str, separator: str) -> Queue:
+    key = prefix + name
+    return Queue(name, (key, *(f"{key}{separator}{priority}" for priority in _PRIORITIES)))
