@@ -162,6 +162,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-minio": lambda: import_module("tests.interop.minio.servers").MINIO is None,
     "no-s3-clients": lambda: not import_module("tests.interop.s3.tools").are_installed(),
     "no-faust": lambda: not import_module("tests.streams.clients.test_older_clients").PYTHON.exists(),
+    "no-job-libraries": lambda: not import_module("tests.fleet.redis.test_queue_watch").PYTHON.exists(),
     "no-pebble": lambda: shutil.which("pebble") is None,
     "no-recent-pebble": lambda: not import_module("tests.fleet.pebble").RECENT_PEBBLE.exists(),
     "no-mmdebstrap": lambda: not import_module("tests.fleet.nginx_image").may_build(),

@@ -18,6 +18,8 @@ from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Appli
 from loggos.fleet.history.api import CurrentUse, History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.impact.inputs import Holdings, Member
+from loggos.fleet.managed.archive_status import ArchiveStatus
+from loggos.fleet.managed.views import DatabaseList, DatabaseView, QueueView
 from loggos.fleet.objectives.standing import Counts, Standing, Standings
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.specs.goal import goal_of
@@ -60,6 +62,9 @@ class Agent:
 
     def fleet(self):
         return nullcontext(self)
+
+    def node_page(self, path):
+        return self.call(path)
 
     def read_fleet(self, route, result, **_):
         return msgspec.convert(self.call(route), result, str_keys=True)
@@ -275,3 +280,10 @@ def test_bad_input_is_explained_below_the_form(name, value, error):
     shown = page_of("/capacity", cluster(tables()), **{name: value})
     assert error in html.unescape(re.search(r'role="alert">([^<]*)</p>', shown)[1])
     assert 'id="what-if"' in shown and "data-verdict" not in shown
+
+
+def test_a_redis_shows_its_job_queues_and_their_history():
+    view = DatabaseView("shop.jobs", "ready", (), ArchiveStatus(), kind="redis", queues=(QueueView("<b>mail", 1_234, 90),))
+    responses = {"/databases": DatabaseList((view,), True), "history.query": history(backlog=(0, 600, 1_234))}
+    shown = page_of("/databases/show", responses, name="shop.jobs")
+    assert "&lt;b&gt;mail" in shown and "1,234" in shown and "Backlog, in jobs" in shown

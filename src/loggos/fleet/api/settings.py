@@ -18,8 +18,7 @@ _MAIN: Final = (
 _MINOR: Final = (
     "replicas", "tasks per run", "retries", "process limit", "requirements", "may submit", "runs as its submitter", "gets a port",
     "parent", "consumer group", "job queues", "scales down after", "start timeout", "drain timeout", "stop timeout",
-    "replaced after", "lease",
-    "time limit", "healthy after",
+    "replaced after", "lease", "time limit", "healthy after",
 )  # fmt: skip
 
 

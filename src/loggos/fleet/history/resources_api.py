@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.history.recent import Recent, resources_of
 from loggos.fleet.history.recorder import RECENT, ask_all
+from loggos.fleet.resources.consumers import consumer_of
+from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import ROUTE, Needs, Resource, Resources
 from loggos.node.api import Arguments, Call, Route
 from loggos.security.grants import Principal
@@ -32,7 +34,15 @@ class ResourcesApi:
 async def read_resources(context: Agent) -> Resources:
     """Return the resources of all nodes and workloads. A node of an earlier release counts as missing."""
     replies, missing = await ask_all(context, lambda node: context.ask(node, RECENT, True, Recent))
-    return replace(resources_of(replies, missing), needs=needs_of(context.machine))
+    found = resources_of(replies, missing)
+    resources = tuple(_with_consumer(context.machine, each) for each in found.resources)
+    return replace(found, resources=resources, needs=needs_of(context.machine))
+
+
+def _with_consumer(machine: FleetStateMachine, resource: Resource) -> Resource:
+    if not (resource.is_scarce and KINDS[resource.kind].must_grow):
+        return resource
+    return replace(resource, consumer=consumer_of(map(machine.spec_of, machine.workloads), resource.owner, resource.part))
 
 
 def needs_of(machine: FleetStateMachine) -> dict[str, Needs]:

@@ -18,6 +18,7 @@ from loggos.fleet.impact.inputs import ClusterState
 from loggos.fleet.impact.results import Fate, Limit
 from loggos.fleet.impact.services import Replicas
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.resources.wording import headline, remedy
 from loggos.fleet.specs.workloads import Signal
 from loggos.fleet.state.headroom import Headroom, figure, rate
 
@@ -46,6 +47,9 @@ def load_fate(
         if name in state.changed or load < 1:
             return "unknown", f"this may or may not cure it: at present, {miss.summary}"
         return "failing" if miss.is_grave else "unknown", f"at present, {miss.summary}"
+    if lacked := next((each for each in state.scarce if each.owner == name), None):  # its users then fare no better
+        what = headline(lacked)
+        return "unknown", f"at present, {what[0].lower()}{what[1:]}: {remedy(lacked)}"
     if load > 1 and name not in state.use:
         return "unknown", "its use is not known until it has run for a minute"
     if spec.routes:

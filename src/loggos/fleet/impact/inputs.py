@@ -7,6 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.resources.records import Resource
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 
@@ -84,6 +85,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     changed: frozenset[str] = frozenset()  # the workloads that a scenario gives fresh or more tasks
     is_complete: bool = True  # False if the tables could not be read
     taken: dict[int, Use] = {}  # by node: the part of its offer that programs outside Loggos use, or that is stolen
+    scarce: tuple[Resource, ...] = ()  # what workloads have lacked for longer than a burst, with causes first
 
 
 class NodeSize(msgspec.Struct, frozen=True):

@@ -42,7 +42,7 @@ class Activity(msgspec.Struct, frozen=True):
 
 
 class QueueView(msgspec.Struct, frozen=True):
-    """A queue of a job library: the `jobs` that wait for a worker, and for how long no worker has taken any of them."""
+    """A queue of a job library: the `jobs` that wait for a worker, and for how long none was taken, if that is unusual."""
 
     name: str  # from `queue_name`
     jobs: int

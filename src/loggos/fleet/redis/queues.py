@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 ROUND_S: Final = 5.0  # half of the history's default step
 QUEUES_MAX: Final = 30  # of one Redis; each is two series of the history
 KEPT_EMPTY_S: Final = 300.0  # before an emptied queue gives way to another, so that short-lived names cannot flood the history
+PATIENCE_S_MAX: Final = 600.0  # the longest pause that the pace of a queue's workers excuses
 PAGE_KEYS: Final = 1_000  # which Redis scans without serving its clients
 SCAN_PAGES: Final = 10  # in one round
 FOUND_MAX: Final = 200  # of the queues that one round finds, and so has to measure
@@ -99,16 +100,25 @@ class Tracked:
     queues: set[Queue] = field(default_factory=set)
     parts: Mapping[str, Part] = field(default_factory=dict)  # by key, without the empty ones
     moved_s: float = 0.0  # when it last moved, or was empty
+    pause_s: float = 0.0  # between its last two moves
     filled_s: float = -inf  # when it last had jobs
 
     def observe(self, parts: Mapping[str, Part], now_s: float) -> None:
         """Take a measurement."""
         has_moved = any(key not in parts or parts[key].has_moved_since(earlier) for key, earlier in self.parts.items())
+        if has_moved:
+            self.pause_s = now_s - self.moved_s
         if has_moved or not self.parts:
             self.moved_s = now_s
         if parts:
             self.filled_s = now_s
         self.parts = parts
+
+    def view(self, name: str, now_s: float) -> QueueView:
+        """Return the last measurement. Workers with long jobs take them rarely, so up to twice the last pause is no stall."""
+        still_s = now_s - self.moved_s
+        is_stalled = bool(self.parts) and still_s > min(2 * self.pause_s, PATIENCE_S_MAX)
+        return QueueView(name, sum(part.jobs for part in self.parts.values()), round(still_s) if is_stalled else 0)
 
 
 def admit(tracked: dict[str, Tracked], name: str, found: Tracked, now_s: float) -> None:
@@ -150,10 +160,7 @@ class QueueWatch:
             entry.observe(await _parts_of(redis, entry, wall_ms), now_s)
         for name, entry in untracked.items():
             admit(self._tracked, name, entry, now_s)
-        self.views = tuple(
-            QueueView(name, sum(part.jobs for part in entry.parts.values()), round(now_s - entry.moved_s) if entry.parts else 0)
-            for name, entry in sorted(self._tracked.items())
-        )
+        self.views = tuple(entry.view(name, now_s) for name, entry in sorted(self._tracked.items()))
 
     async def _find(self, redis: Connection) -> list[tuple[int, Queue]]:
         """Return the queues that the usual keys and the next pages of the scan lead to, each with its database."""

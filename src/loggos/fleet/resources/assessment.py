@@ -11,6 +11,7 @@ from loggos.fleet.resources.records import Resource
 
 CALM_STEPS: Final = 2  # in a row end a scarcity; a single one may be chance
 GROWTH_S: Final = 30  # over which a buffer's length is compared, so that one batch of a worker is no trend
+FEW_STALLED_S: Final = 600  # after which even a short buffer is stuck; until then it may be waiting behind one long job
 
 # By scope, name and metric: the values of each step, the latest first. None stands for a step without a value.
 Window = Mapping[tuple[str, str, str], Sequence[float | None]]
@@ -37,6 +38,7 @@ class _Evidence:
         """Return the state in the latest step."""
         owner, _, part = self._name.partition("/")
         steps = self._scarce_steps()
+        stalled_s = self._stalled_s()
         latest = range(1 if self._kind.must_grow or not steps else min(steps, CALM_STEPS))
         return Resource(
             kind=kind_name,
@@ -45,8 +47,15 @@ class _Evidence:
             used=self._used(0),
             limit=self._value(self._kind.limit, 0),
             wait=fmean(self._wait(step) for step in latest),
-            scarce_s=steps * self._step_s,
+            scarce_s=stalled_s or steps * self._step_s,
+            is_stalled=stalled_s > 0,
         )
+
+    def _stalled_s(self) -> int:
+        """Return for how long nothing has left a buffer, if that is too long, and otherwise 0."""
+        stalled_s = round(self._value(self._kind.stall, 0) or 0)
+        allowed_s = self._kind.lasting_s if self._wait(0) >= self._kind.wait_min else FEW_STALLED_S
+        return stalled_s if stalled_s >= allowed_s else 0
 
     def _series(self, metric: str) -> Sequence[float | None]:
         return self._window.get((self._kind.scope, self._name, metric), ())
@@ -68,9 +77,15 @@ class _Evidence:
         for step in range(max(len(self._series(self._kind.wait)), len(self._series(self._kind.limit)))):
             if self._is_scarce(step):
                 length = step + 1
-            elif step + 1 - length >= CALM_STEPS:
+            elif step + 1 - length >= CALM_STEPS or self._has_caught_up(step):
                 break
-        return length
+        is_level = self._kind.must_grow and length > 0 and self._wait(0) <= self._wait(length - 1)
+        return 0 if is_level else length
+
+    def _has_caught_up(self, step: int) -> bool:
+        """Return whether a buffer was seen to be nearly empty, which one sample proves."""
+        length = self._value(self._kind.wait, step)
+        return self._kind.must_grow and length is not None and length < self._kind.wait_min
 
     def _is_scarce(self, step: int) -> bool:
         kind = self._kind

@@ -22,6 +22,7 @@ class Kind(NamedTuple):
     share_min: float = 0.0  # of the limit; with less in use, a wait has another cause
     share_max: float = inf  # of the limit; from this on it is scarce although nothing waits yet
     must_grow: bool = False  # it is a buffer by design, so a wait that shrinks is no scarcity
+    stall: str = ""  # the metric with the seconds for which nothing has left that buffer
     lasting_s: int = 30  # after which scarcity is more than a burst
     problem: str = ""  # the kind of problem that lasting scarcity is, unless the owner's own checks report it
     needs_replicas: bool = False  # further replicas of its owner relieve it
@@ -63,9 +64,17 @@ KINDS: Final = {
     "cpu_limit": Kind("service", "its `cpu_limit`", "throttled", 0.5, ("replica_cpu",), unit="cores", needs_replicas=True),
     "workers": Kind("service", "workers", "waiting", 1, ("in_flight",), unit="requests", needs_replicas=True),
     "queue": Kind(
-        "service", "a worker", "backlog", 10, must_grow=True, lasting_s=60, problem="queue_growing", needs_replicas=True
+        "service",
+        "a worker",
+        "backlog",
+        10,
+        must_grow=True,
+        stall="stalled",
+        lasting_s=60,
+        problem="queue_growing",
+        needs_replicas=True,
     ),
 }
 METRICS: Final = frozenset(
-    (kind.scope, metric) for kind in KINDS.values() for metric in (kind.wait, kind.limit, *kind.use) if metric
+    (kind.scope, metric) for kind in KINDS.values() for metric in (kind.wait, kind.limit, kind.stall, *kind.use) if metric
 )

@@ -34,6 +34,8 @@ class Resource(msgspec.Struct, frozen=True, kw_only=True):
     wait: float = 0.0  # in the unit of the kind's metric: how many wait, or for which share of the time
     scarce_s: int = 0  # for at least how long it has been scarce; 0 if it is not
     user: User | None = None
+    is_stalled: bool = False  # it is scarce because nothing leaves its queue
+    consumer: str = ""  # the service that takes the jobs of its queue, if that is known
 
     @property
     def is_scarce(self) -> bool:

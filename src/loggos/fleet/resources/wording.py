@@ -11,7 +11,7 @@ from loggos.fleet.resources.records import Resource, User
 
 
 class _Texts(NamedTuple):
-    """The texts of a kind, as format strings. `measured` gets the wait, and the others the owner and its part."""
+    """The texts of a kind, as format strings. `measured` gets the wait, and the others the owner, its part and its consumer."""
 
     what: str
     measured: str
@@ -63,14 +63,26 @@ _TEXTS: Final = {
     "queue": _Texts(
         "The queue {part} of {owner} keeps growing",
         "jobs that wait: {wait:,.0f}",
-        "check the logs of its workers, and add replicas of them with `loggos fleet scale`",
+        "add replicas with `loggos fleet scale {consumer} REPLICAS`, or let `autoscale` follow the queue's `backlog`. "
+        "If the service scales by itself, raise its `max`",
     ),
 }
+_STALLED: Final = _Texts(
+    "No worker takes jobs from the queue {part} of {owner}",
+    _TEXTS["queue"].measured,
+    "see `loggos fleet why {consumer}` and `loggos fleet logs {consumer}`, and check that its command reads this queue. "
+    "If it is busy with long jobs, add replicas with `loggos fleet scale {consumer} REPLICAS`",
+)
+_FIND_CONSUMER: Final = "find the queue's WORKER among the services that `loggos db show {owner}` lists, or add one. Then "
+
+
+def _texts_of(resource: Resource) -> _Texts:
+    return _STALLED if resource.is_stalled else _TEXTS[resource.kind]
 
 
 def headline(resource: Resource) -> str:
     """Return what has run out, as a sentence without its full stop."""
-    return _TEXTS[resource.kind].what.format(owner=resource.owner, part=resource.part)
+    return _texts_of(resource).what.format(owner=resource.owner, part=resource.part)
 
 
 def evidence(resource: Resource) -> str:
@@ -98,7 +110,10 @@ def remedy(resource: Resource) -> str:
         return "ask the provider why it holds back the machine's CPU, or move to a machine with dedicated cores"
     if user is not None and user.kind == "workload":
         return f"make {user.name} need less, {_LARGER}. If it can wait, stop it with `loggos fleet stop {user.name}`"
-    return _TEXTS[resource.kind].remedy.format(owner=resource.owner, part=resource.part)
+    text = _texts_of(resource).remedy
+    if KINDS[resource.kind].must_grow and not resource.consumer:
+        text = _FIND_CONSUMER + text
+    return text.format(owner=resource.owner, part=resource.part, consumer=resource.consumer or "WORKER")
 
 
 def _named(user: User) -> str:

@@ -18,9 +18,11 @@ from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.resources.records import Resources
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom_client import RETRY_S, ask_headroom
+from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.capacity.sizing import Sizing, sizing_of
 from loggos.operations.capacity.sizing_history import read_history
 
@@ -53,6 +55,7 @@ class Usage:
     missing: dict[int, str] = field(default_factory=dict)
     headrooms: dict[str, Headroom] = field(default_factory=dict)
     standings: list[Standing] = field(default_factory=list)
+    resources: Resources = field(default_factory=Resources)
 
 
 def services_of(tables: Tables) -> dict[str, WorkloadSpec]:
@@ -89,6 +92,7 @@ def read_usage(api: FleetClient, *, with_services: bool = True) -> Usage:
             raise
     if not with_services:
         return usage
+    usage.resources = ask_resources(api) or Resources()
     try:
         found = api.call("objectives.standing", retry_s=RETRY_S)
         usage.standings = msgspec.convert(found, Standings, str_keys=True).services

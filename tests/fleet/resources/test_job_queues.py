@@ -1,0 +1,94 @@
+"""Which backlogs are problems, whom their remedies name, and what the what-if makes of them."""
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.fleet.impact.engine import what_if
+from loggos.fleet.impact.inputs import Scenario
+from loggos.fleet.resources.consumers import consumer_of
+from loggos.fleet.resources.records import Resource, Resources
+from loggos.fleet.resources.wording import remedy
+from loggos.fleet.specs.workloads import Autoscale, Signal
+from loggos.operations.capacity.state import state_of
+from loggos.operations.checks.resources import resource_problems
+from tests.fleet.impact.test_engine import cluster, fates, printed
+from tests.fleet.resources.kit import assessed, service
+from tests.fleet.running import service as spec_of
+from tests.operations.capacity import months
+
+GROWS = "The queue celery of jobs keeps growing"
+STALLED = "No worker takes jobs from the queue celery of jobs"
+
+
+def problems_over_time(lengths, stalled_s=0):
+    """Return the headlines of the problems after each sample."""
+    samples = [service("jobs/celery", backlog=length, stalled=stalled_s) for length in lengths]
+    return [[each.what for each in resource_problems(assessed(samples[: end + 1]), [])] for end in range(len(samples))]
+
+
+@pytest.mark.parametrize(
+    "lengths",
+    [
+        [0, 0, *range(2_000, 0, -100)],
+        [0, 300, *range(2_000, 0, -100)],
+        [0, *[500] * 9, *[499] * 9],
+        [600, 300, 0] * 8,
+        [40] * 20,
+        [*range(10)] + [9] * 9,
+    ],
+    ids=["a burst", "a burst that takes a while", "long jobs", "regular batches", "a level queue", "a few jobs"],
+)
+def test_a_queue_that_is_worked_off_is_never_a_problem(lengths):
+    assert not any(problems_over_time(lengths))
+
+
+def test_a_queue_that_grows_for_a_minute_is_a_problem_until_it_shrinks():
+    found = problems_over_time([0, 60, 120, 120, 240, 300, 360, 420, 300, 180, 60])
+    assert found == [[]] * 6 + [[GROWS]] * 4 + [[]]
+
+
+@pytest.mark.parametrize(("jobs", "stalled_s", "what"), [(500, 55, []), (500, 60, [STALLED]), (2, 300, []), (2, 600, [STALLED])])
+def test_a_queue_that_nothing_takes_from_is_a_problem_although_it_does_not_grow(jobs, stalled_s, what):
+    assert problems_over_time([jobs] * 3, stalled_s)[-1] == what
+
+
+def user(name, command, **fields):
+    return spec_of(f"shop.{name}", "sh", "-c", command, uses=("shop.jobs",), **fields)
+
+
+@pytest.mark.parametrize(
+    ("specs", "name"),
+    [
+        ([user("web", "gunicorn --workers 2", routes=("a.test",)), user("bg", "celery worker"), user("b", "celery beat")], "bg"),
+        ([user("a", "rq worker high"), user("b", "rq worker low,mail")], "b"),
+        ([user("a", "rq worker"), user("b", "rq worker")], ""),
+        ([user("worker", "./run"), user("b", "./run", autoscale=Autoscale(Signal.BACKLOG, 9, 1, 2, queues=("mail",)))], "b"),
+        ([replace(user("worker", "./run"), uses=("shop.cache",))], ""),
+    ],
+)
+def test_a_worker_is_named_only_if_it_is_the_one_candidate(specs, name):
+    assert consumer_of(specs, "shop.jobs", "mail@1").removeprefix("shop.") == name
+
+
+def test_the_remedy_names_the_worker_or_says_how_to_find_it():
+    queue = Resource(kind="queue", owner="jobs", part="celery", scarce_s=60)
+    assert remedy(replace(queue, consumer="worker")).startswith("add replicas with `loggos fleet scale worker REPLICAS`")
+    assert "`loggos fleet logs worker`" in remedy(replace(queue, consumer="worker", is_stalled=True))
+    assert "`loggos db show jobs`" in remedy(queue)
+
+
+@pytest.mark.parametrize("kind", ["queue", "lock", "connections", "cpu_limit", "workers"])
+def test_nothing_is_said_to_keep_serving_while_it_or_what_it_uses_lacks_a_resource(kind):
+    services = spec_of("jobs", "run"), spec_of("worker", "run", uses=("jobs",)), spec_of("other", "run")
+    state = cluster(*((each, 1) for each in services))
+    assert what_if(state, Scenario()).verdict == "survives"
+    state = replace(state, scarce=(Resource(kind=kind, owner="jobs", part="celery", scarce_s=60),))
+    assert fates(state) == {"quorum": "serves", "jobs": "unknown", "worker": "unknown", "other": "serves"}
+    assert "jobs may not keep serving (at present, " in printed(state)
+
+
+def test_a_what_if_ignores_a_burst():
+    usage = months.usage(0)
+    burst, lasting = (Resource(kind="queue", owner="jobs", scarce_s=seconds) for seconds in (20, 60))
+    usage.resources = Resources((burst, lasting))
+    assert state_of(usage).scarce == (lasting,)
