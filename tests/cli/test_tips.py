@@ -16,6 +16,7 @@ FILES = [
     *SOURCE.glob("lib/tabular/*.py"),
     SOURCE / "cli/plan_data.py",
     SOURCE / "cli/plan.py",
+    SOURCE / "cli/plan_machines.py",
 ]
 FILES.remove(SOURCE / "lib/tabular/row_dicts.py")  # only jobs use it, so its messages name the options of `loggos job`
 FILES.remove(SOURCE / "lib/tabular/streams.py")  # likewise; the planner does not use it

@@ -10,6 +10,7 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -24,7 +25,9 @@ from loggos.cli.fleet.measure import measure
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, command_group
 from loggos.cli.json_values import dumps_finite
 from loggos.cli.options import as_typed
-from loggos.cli.plan_data import DAY_S, IN_DAYS, DataOptions, load_observation, report_findings, request_rate
+from loggos.cli.plan_data import DAY_S, IN_DAYS, DataOptions, DataSource, load_observation, report_findings, request_rate
+from loggos.cli.plan_forecast import MONTHS, SEED, chosen_horizon, forecast_peak
+from loggos.cli.plan_text import show_report
 from loggos.cli.plan_what_if import WhatIfCommand, what_if
 from loggos.cli.tables import show
 from loggos.client.resolver.target import Source
@@ -38,13 +41,11 @@ if TYPE_CHECKING:
     from loggos.planner.plan.make import Plan, Refusal
     from loggos.planner.report.blocks import Report
     from loggos.planner.report.figures import Outlook
-    from loggos.planner.types import Estimate, Series
 
 plan_app = command_group("Size a cluster, forecast its load, and choose services for an application.")
 
 MONTH_S = 365.25 * 86_400 / 12
 LOAD_FACTOR = 2.0
-SEED = 1  # for the simulated futures, so that the same data always give the same plan
 SeriesOption = Annotated[str | None, typer.Option("--series", help="The series to use, if the data has several")]
 DataArgument = Annotated[str, typer.Argument(help="A table, Prometheus text, a saved API response, or a Prometheus URL")]
 EveryOption = Annotated[
@@ -105,17 +106,24 @@ class _MakeCommand(TyperCommand):
 @plan_app.command(cls=_MakeCommand)
 def make(
     reading: DataOptions,
+    data: Annotated[str | None, typer.Option(help="A history of CPU percentages or of requests: a file, or Prometheus")] = None,
+    machines: Annotated[int | None, typer.Option(help="The number of machines that share the load today")] = None,
+    peak_cpu: Annotated[
+        str | None, typer.Option(metavar="PERCENT", help="With --machines: their CPU use at the peak, if --data lacks it")
+    ] = None,
+    per_node: Annotated[float | None, typer.Option(help="Instead of --machines: requests/s that saturate one machine")] = None,
     intent: Annotated[Path | None, typer.Option(help="The intent, a TOML file; - is standard input")] = None,
-    data: Annotated[str | None, typer.Option(help="Measured requests per second; their forecast replaces load.per_s")] = None,
     series: SeriesOption = None,
     every: EveryOption = None,
     report: ReportOption = None,
-    per_node: Annotated[float | None, typer.Option(help="Without an intent: requests/s that saturate one machine")] = None,
     price: Annotated[
         list[str] | None,
         typer.Option(metavar="[NODE=]PRICE", help="Without an intent: monthly cost of one machine; with --cluster also by node"),
     ] = None,
-    months: Annotated[float, typer.Option(help="Without an intent: months to plan ahead")] = 6.0,
+    months: Annotated[
+        float | None,
+        typer.Option(help=f"Without an intent: months to plan ahead [default: {MONTHS:g}, at most twice the history]"),
+    ] = None,
     cluster: ClusterOption = DEFAULT_CHOICE,
     load: Annotated[float | None, typer.Option(help="With --cluster: predict CPU at this times the load [default: 2]")] = None,
     force: Annotated[bool, typer.Option(help="Forecast beyond twice the history, or twice the load")] = False,
@@ -123,7 +131,11 @@ def make(
     sample: SampleOption = False,
     own_cluster: Annotated[bool, typer.Option("--own-cluster", hidden=True)] = False,
 ) -> None:
-    """Size a cluster from a file of load and targets (the intent), or from the history of a running cluster.
+    """Work out how many machines you need, from their CPU use, a file of targets (the intent), or a running cluster.
+
+    Example: loggos plan make --data cpu.csv --machines 4
+
+    Example: loggos plan make --data access.log --machines 4 --peak-cpu 60%
 
     Example: loggos plan make --cluster 127.0.0.1:2181
 
@@ -138,108 +150,166 @@ def make(
         print(SAMPLE_INTENT, end="")
         return
     check_report(report)
-    has_input = any(each is not None for each in (intent, per_node, data, series, every)) or bool(reading.server_options)
+    inputs = (intent, per_node, machines, peak_cpu, data, series, every)
+    has_input = any(each is not None for each in inputs) or bool(reading.server_options)
     if has_input and (own_cluster or cluster.source is Source.ARGUMENT or load is not None):
         raise InputError("--cluster and --load plan from the cluster's own history: leave out the intent and the data")
     if not has_input and (own_cluster or cluster.is_named or load is not None or cluster.profile is not None):
         if reading.csv:
             warn("--csv has no effect on the plan for a running cluster: it describes the file in --data")
-        raise typer.Exit(
-            make_from_cluster(cluster, months, LOAD_FACTOR if load is None else load, force, report, as_json, price or ())
+        raise typer.Exit(make_from_cluster(cluster, months, load, force, report, as_json, price or ()))
+    check_capacity_options(intent, per_node, machines, peak_cpu)
+    cost = machine_price(price or (), intent)
+    source = data_source(data, reading, series, every, force, as_json)
+    if machines is not None:
+        raise typer.Exit(make_from_machines(machines, peak_cpu, cost, source, months, force, report, as_json))
+    raise typer.Exit(make_from_intent(intent, per_node, cost, source, months, force, report, as_json))
+
+
+def check_capacity_options(intent: Path | None, per_node: float | None, machines: int | None, peak_cpu: str | None) -> None:
+    """Raise InputError unless exactly one option says what a machine can take."""
+    if peak_cpu is not None and machines is None:
+        raise InputError(f"--peak-cpu {peak_cpu}: add the number of machines that have this CPU use, as in --machines 4")
+    options = {"--machines": machines, "--per-node": per_node, "--intent": intent}
+    given = [name for name, value in options.items() if value is not None]
+    if len(given) > 1:
+        raise InputError(f"{' and '.join(given)} each say what a machine can take: give only one of them")
+    if not given:
+        raise InputError(
+            "a plan needs to know what a machine can take. If --data has CPU percentages, add --machines N. If it has requests,"
+            " add --machines N --peak-cpu PERCENT, or --per-node with the requests/s that saturate one machine. Or name the"
+            " intent with --intent FILE (--sample prints one to begin with), or a running cluster with --cluster"
         )
-    text, where = intent_text(intent, per_node, machine_price(price or (), intent), months)
-    if data is None and reading.server_options:
+
+
+def data_source(
+    data: str | None, reading: DataOptions, series: str | None, every: str | None, force: bool, quiet: bool
+) -> DataSource | None:
+    """Return the measurements to plan from, or None. Raises InputError for an option that would have no effect without them."""
+    if data is not None:
+        return DataSource(data, reading, series, every, quiet)
+    if reading.server_options:
         raise InputError(f"{reading.server_options}: only for a Prometheus server: pass --data http://HOST:PORT, or remove it")
-    if data is None and (series is not None or every is not None or force):
+    if series is not None or every is not None or force:
         option = "--series" if series is not None else "--every" if every is not None else "--force"
         raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
-    raise typer.Exit(make_from_intent(text, where, data, reading, series, every, per_node, force, report, as_json))
+    return None
 
 
 def make_from_cluster(
-    cluster: ClusterChoice, months: float, load: float, force: bool, report: Path | None, as_json: bool, price: Sequence[str] = ()
+    cluster: ClusterChoice,
+    months: float | None,
+    load: float | None,
+    force: bool,
+    report: Path | None,
+    as_json: bool,
+    price: Sequence[str] = (),
 ) -> int:
     """Print the plan for a running cluster, and return the exit code."""
-    from loggos.cli.fleet.plan import plan_cluster, show_report
+    from loggos.cli.fleet.plan import plan_cluster
     from loggos.cli.fleet.text import print_json
     from loggos.operations.capacity import report as of_cluster
+    from loggos.operations.capacity.summary import summary
 
-    plan = plan_cluster(cluster, months, load, force, price)
-    described = of_cluster.report(plan)
+    plan = plan_cluster(cluster, MONTHS if months is None else months, LOAD_FACTOR if load is None else load, force, price)
     if report is not None:
-        save_report(described, report)
+        save_report(of_cluster.report(plan), report)
     if as_json:
         print_json(plan)
     else:
-        show_report(described)
+        show_report(summary(plan))
+        if report is None:
+            print("\nFor the evidence and all tables, add `--report plan.html` or `--json`.")
     return 0 if plan.fits else 1
 
 
-def make_from_intent(
-    text: str,
-    where: str,
-    data: str | None,
-    reading: DataOptions,
-    series: str | None,
-    every: str | None,
-    per_node: float | None,
+def make_from_machines(
+    count: int,
+    peak_cpu: str | None,
+    price: float | None,
+    source: DataSource | None,
+    months: float | None,
     force: bool,
     report: Path | None,
     as_json: bool,
 ) -> int:
-    """Print the plan for the intent `text`, with the forecast of the load in `data` if there is one. Return the exit code."""
+    """Print how many machines like the present `count` are needed, and return the exit code."""
+    from loggos.cli.plan_machines import answer_for_machines
+    from loggos.planner.plan.quick_intent import check_positive
+    from loggos.planner.report import of_machines
+
+    check_positive({"--price": price, "--months": months})
+    if source is None and months is not None:
+        raise InputError("--months: only for the forecast of measured data: name them with --data, or leave that out")
+    answer = answer_for_machines(count, peak_cpu, price, source, months, force)
+    if report is not None:
+        save_report(of_machines.report(answer), report)
+    if as_json:
+        print(dumps_finite(of_machines.to_dict(answer)))
+    else:
+        show_report(of_machines.report(answer, is_brief=True))
+    return 0
+
+
+def make_from_intent(
+    intent: Path | None,
+    per_node: float | None,
+    price: float | None,
+    source: DataSource | None,
+    months: float | None,
+    force: bool,
+    report: Path | None,
+    as_json: bool,
+) -> int:
+    """Print the plan for the file `intent`, or else for machines that take `per_node` requests/s. Return the exit code."""
+    from loggos.planner.forecast.horizon import Horizon
     from loggos.planner.plan.intent import parse
-    from loggos.planner.plan.make import Refusal, plan_text
-    from loggos.planner.plan.quick_intent import describe_assumptions
+    from loggos.planner.plan.make import Plan, plan_text
+    from loggos.planner.plan.quick_intent import describe_assumptions, quick_intent
     from loggos.planner.report import json_output, of_plan
 
-    peak, source, outlook, today = None, "", None, None
-    if data is not None:
+    price = 1.0 if price is None else price
+    if per_node is not None:
+        text, where = quick_intent(per_node, price, MONTHS if months is None else months), "--per-node"
+    else:
+        assert intent is not None, "the options were checked"
+        text, where = read_text(intent), str(intent)
+    peak, description, outlook, today, shortened = None, "", None, None, ""
+    if source is not None:
         wanted = parse(text, where)
-        found = load_observation(data, reading, as_json)
-        ahead_s = (max(wanted.horizon_months * MONTH_S, DAY_S), wanted.lead_time_days * DAY_S)
-        load = request_rate(found, series, every, as_json)
-        peak, source, outlook = forecast_peak(load, *ahead_s, force, as_json)
+        load = request_rate(load_observation(source.data, source.reading, as_json), source.series, source.every, as_json)
+        horizon = Horizon(max(wanted.horizon_months * MONTH_S, DAY_S), wanted.lead_time_days * DAY_S)
+        if per_node is not None and months is None:
+            horizon = chosen_horizon(load, None, horizon.lead_s, force)
+            text = quick_intent(per_node, price, horizon.ahead_s / MONTH_S, horizon.lead_s / DAY_S)
+        peak, description, outlook = forecast_peak(load, horizon, force, as_json)
         today = outlook.today
+        shortened = horizon.reason
         if per_node is not None:
             outlook = outlook._replace(findings=(describe_assumptions(per_node), *outlook.findings))
-    answer = plan_text(text, where, peak, source, today)
+    answer = plan_text(text, where, peak, description, today)
+    if shortened and isinstance(answer, Plan):
+        warn(shortened)
+        answer = replace(answer, notes=(*answer.notes, shortened))
     if report is not None:
         save_report(of_plan.report(answer, outlook), report)
     if as_json:
         print(dumps_finite(json_output.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
-    return 1 if isinstance(answer, Refusal) else 0
+    return 0 if isinstance(answer, Plan) else 1
 
 
-def machine_price(texts: Sequence[str], intent: Path | None) -> float:
-    """Return the last --price of a plan without a cluster, or 1. Raises InputError."""
+def machine_price(texts: Sequence[str], intent: Path | None) -> float | None:
+    """Return the last --price of a plan without a cluster, or None. Raises InputError."""
     if texts and intent is not None:
         warn(f"--price has no effect with an intent: write price_per_month in {intent}")
     try:
-        return float(texts[-1]) if texts else 1.0
+        return float(texts[-1]) if texts else None
     except ValueError:
         raise InputError(
             f"--price {texts[-1]}: must be a number, such as 40; only a plan with --cluster takes NODE=PRICE"
         ) from None
-
-
-def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
-    """Return the planner's TOML input (the intent) and the name of its source.
-
-    The text is read from the file `intent`, or generated from one machine's capacity `per_node` (requests/s) and its price.
-    """
-    from loggos.planner.plan.quick_intent import quick_intent
-
-    if intent is not None and per_node is None:
-        return read_text(intent), str(intent)
-    if intent is None and per_node is not None:
-        return quick_intent(per_node, price, months), "--per-node"
-    raise InputError(
-        "name the intent with --intent FILE (--sample prints one to begin with), or the capacity of one machine with --per-node,"
-        " or a running cluster with --cluster"
-    )
 
 
 def show_plan(answer: Plan | Refusal, outlook: Outlook | None = None) -> None:
@@ -364,33 +434,6 @@ def show_advice(advice: Advice) -> None:
         named = (("why", verdict.why), ("configure", verdict.configure), ("given up", verdict.give_up))
         for name, lines in (*named, ("beyond it", verdict.limits), ("measure", verdict.measure)):
             print("\n".join(f"  {name}: {line}" for line in lines), end="\n" if lines else "")
-
-
-def forecast_peak(series: Series, horizon_s: float, lead_s: float, force: bool, quiet: bool) -> tuple[Estimate, str, Outlook]:
-    """Forecast a measured load for `horizon_s` seconds beyond the lead time `lead_s`.
-
-    Return the expected peak, a sentence on how it was forecast, and the history and forecast for the report's charts.
-    """
-    from loggos.planner.forecast.forecast import estimate_peak
-    from loggos.planner.forecast.forecast import forecast as make_forecast
-    from loggos.planner.observe.findings import format_time
-    from loggos.planner.report.figures import Outlook
-    from loggos.planner.report.growth import peaks_from_paths
-
-    found = make_forecast(series, horizon_s, seed=SEED, lead_s=lead_s, force=force)
-    report_findings(found.findings, quiet)
-    peak = estimate_peak(found.paths, found.median.times_s, 0.95).range
-    low, high = found.intervals[max(found.intervals)]
-    times = found.median.times_s.tolist()
-    ahead = zip(times, found.median.values.tolist(), low.values.tolist(), high.values.tolist(), strict=True)
-    history = [(at, value) for at, value in zip(series.times_s.tolist(), series.values.tolist(), strict=True) if value == value]
-    source = f"forecast of {series.name} from {len(series.values):,} points of {series.source or 'the data'} by {found.model}"
-    tested = next((score for score in found.scores if score.model == found.model), None)
-    if tested is not None:
-        source += f", whose error was {tested.mase:.2f} of the seasonal naive one's in training, over {tested.origins} origins"
-    messages = [str(finding) for finding in found.findings]
-    later = peaks_from_paths(found.median.times_s, found.paths)
-    return peak, source, Outlook(history, list(ahead), lambda at: format_time(at)[:10], messages, later)
 
 
 @plan_app.command()

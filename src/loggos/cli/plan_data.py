@@ -50,6 +50,17 @@ class DataOptions(OptionGroup):
         return ", ".join(f"--{name}" for name, value in options.items() if value is not None)
 
 
+@dataclass(frozen=True)
+class DataSource:
+    """The measurements of `plan make`: a file or a server, its options, and `--series` and `--every`. `quiet` omits notes."""
+
+    data: str
+    reading: DataOptions
+    series: str | None
+    every: str | None
+    quiet: bool
+
+
 def load_observation(data: str, options: DataOptions, quiet: bool = False) -> Observation:
     """Load time series from a file or a Prometheus server, and print warnings about their quality on standard error."""
     from loggos.planner.observe.format_detection import only_units, parse_csv_options, read_file
@@ -123,11 +134,18 @@ def request_rate(
     With `others`, a series that is not a request rate is accepted too. Each conversion is explained on standard error.
     """
     from loggos.planner.observe.request_rate import request_rate as rate_of
-    from loggos.planner.observe.request_rate import resample_by_option
 
     rate, findings = rate_of(found, name, others)
     report_findings(findings, quiet)
-    if every is not None:
-        rate, findings = resample_by_option(rate, every, is_load=not others)
-        report_findings(findings, quiet)
-    return rate
+    return resampled(rate, every, quiet, is_load=not others)
+
+
+def resampled(series: Series, every: str | None, quiet: bool, is_load: bool = True) -> Series:
+    """Return a series resampled as `every` says, if that is given. If it `is_load`, it must keep its unit."""
+    from loggos.planner.observe.request_rate import resample_by_option
+
+    if every is None:
+        return series
+    series, findings = resample_by_option(series, every, is_load=is_load)
+    report_findings(findings, quiet)
+    return series

@@ -12,6 +12,7 @@ from loggos.fleet.api.forecasts import FILE, KeptForecast, Peak
 from loggos.fleet.history.series import Key
 from loggos.operations.capacity.usage import read_usage
 from tests.fleet.running import RunningFleet, service
+from tests.operations.capacity.test_summary import WORDS_MAX
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -23,7 +24,9 @@ def test_a_young_cluster_says_what_it_knows_and_keeps_forecasts(fleet: RunningFl
     wait_for(lambda: (found := read_usage(fleet.api)).hourly.get(Key("service", "planned", "cpu")) and not found.missing)
     page = tmp_path / "plan.html"
     done = fleet.cli("plan", "make", "--cluster", "--json", "--report", str(page), check=False)
+    printed = fleet.cli("plan", "make", "--cluster", check=False).stdout
     fleet.stop("planned")
+    assert "What to do" in printed and "`--report plan.html`" in printed and len(printed.split()) <= WORDS_MAX
     plan = json.loads(done.stdout)
     assert done.returncode == (0 if all(loss["fits"] for loss in plan["today"]) else 1)
     assert [loss["node"] for loss in plan["today"]] == [0, *plan["nodes"]]

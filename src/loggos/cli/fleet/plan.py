@@ -1,4 +1,4 @@
-"""`loggos plan make --cluster`: reads the cluster's usage, prints the plan, and has the cluster keep its forecast."""
+"""`loggos plan make --cluster`: reads the cluster's usage, makes the plan, and has the cluster keep its forecast."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from loggos.base.errors import InputError
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.fleet.impact import admin_client
-from loggos.cli.fleet.text import styled, table, wrapped
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
@@ -20,7 +19,6 @@ from loggos.operations.capacity.prices import parse_prices, spending
 from loggos.operations.capacity.state import read_holdings, state_of
 from loggos.operations.capacity.usage import read_sizing, read_usage
 from loggos.planner.fit.fit import RANGE_FACTOR
-from loggos.planner.report.blocks import BulletList, Paragraph, Report, Table
 
 
 def plan_cluster(cluster: ClusterChoice, months: float, load: float, force: bool, price: Sequence[str] = ()) -> ClusterPlan:
@@ -48,24 +46,7 @@ def _keep(api: FleetClient, plan: ClusterPlan) -> None:
         try:
             is_kept = api.call("plan.keep", peaks=peaks)
         except (AdminError, ConnectError, OutcomeUnknown) as error:
-            plan.notes.append(f"The cluster did not confirm that it keeps this forecast: {error}.")
+            plan.add_caveat(f"The cluster did not confirm that it keeps this forecast: {error}.")
         else:
             which = "this forecast" if is_kept else "the first forecast of each day"
             plan.notes.append(f"The cluster keeps {which}, and later plans show it against what happened.")
-
-
-def show_report(report: Report) -> None:
-    """Print a report without its charts."""
-    print(wrapped(report.answer))
-    for section in report.sections:
-        print(f"\n{styled(section.title, bold=True)}")
-        for block in section.blocks:
-            match block:
-                case Paragraph(text):
-                    print(wrapped(text, "  "))
-                case BulletList(lines):
-                    print("\n".join(wrapped(line, "  - ") for line in lines))
-                case Table(columns, rows):
-                    print("\n".join(f"  {line}" for line in table(columns, rows)))
-        if section.note:
-            print(styled(wrapped(section.note, "  "), dim=True))

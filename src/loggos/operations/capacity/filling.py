@@ -26,6 +26,11 @@ NAMED: Final = 0.2  # the share of the growth from which a further part is named
 ENLARGED: Final = 1.05  # times its size within the last hour; a warning then needs its evidence again
 HISTORY_MIN_S: Final = 10 * MINUTE_S  # from the first to the last block of the shortest window
 REACH_FACTOR: Final = 12  # times the history, beyond which no time is given; 20 minutes give a disk's warning of 4 hours
+REMEDIES: Final[dict[Kind, str]] = {
+    "disk": "shorten the retention of topics, delete files, enlarge the disk, or add a node",
+    "memory": "restart or limit what grows, or add memory or a node",
+    "volume": "apply a larger `size`, enlarge its disk, or delete data",
+}
 OUTSIDE: Final = {
     "disk": "something outside Loggos, or a task's files outside its volumes",
     "memory": "something outside the tasks, such as another program or Loggos's own processes",

@@ -53,11 +53,17 @@ def removal_row(removal: Removal) -> tuple[str, ...]:
     return str(removal.node), _money(removal.price), could_go, _ANSWERS[removal.next_loss]
 
 
-def cost_sentences(spent: Spending) -> list[str]:
-    """Return the total, what is idle, and whether a machine could go."""
+def total_sentences(spent: Spending) -> list[str]:
+    """Return the total, and what is idle."""
     sentences = [f"The nodes cost {_money(spent.total)} a month, of which {_money(spent.idle)} is idle."]
     if spent.unpriced:
         sentences.append(f"That leaves out node {', '.join(map(str, spent.unpriced))}, for which no price is known.")
+    return sentences
+
+
+def cost_sentences(spent: Spending) -> list[str]:
+    """Return the total, what is idle, and whether a machine could go."""
+    sentences = total_sentences(spent)
     if not spent.removals:
         return [*sentences, "The only machine cannot go."]
     best = min(spent.removals, key=lambda each: (_rank(each.verdict), _rank(each.next_loss), -each.price, -each.node))

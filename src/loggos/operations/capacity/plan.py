@@ -109,11 +109,17 @@ class ClusterPlan(msgspec.Struct, kw_only=True):
     spending: Spending | None = None
     outcomes: list[Outcome] = []
     notes: list[str] = []
+    caveats: list[str] = []  # those of the notes that limit the verdict or the forecast
 
     @property
     def fits(self) -> bool:
         """Whether nothing is known to fail, today and after the loss of any one node."""
         return all(loss.fits for loss in self.today)
+
+    def add_caveat(self, sentence: str) -> None:
+        """Add a note that the plan's summary shows too."""
+        self.notes.append(sentence)
+        self.caveats.append(sentence)
 
     def checkpoints(self) -> dict[Resource, list[Peak]]:
         """Return the part of the forecast that the cluster keeps."""
@@ -142,11 +148,12 @@ def make_plan(
         load_factor=load_factor,
         at_load=answer(state, Scenario(load=load_factor), with_losses=False),
         volumes=_volumes(tables),
-        notes=_notes_on_nodes(usage),
     )
+    for sentence in _notes_on_nodes(usage):
+        plan.add_caveat(sentence)
     if not plan.no_forecast:
         plan.horizon_days = min(days, HORIZON_DAYS_MAX if force else HORIZON_FACTOR_MAX * len(usable))
-        plan.notes += _notes_on_history(usage, peaks["cpu"], usable, days, plan.horizon_days)
+        _add_notes_on_history(plan, usage, peaks["cpu"], usable, days)
         _add_shortage(plan, tables, state.headrooms, _service_growths(plan, usage))
     capacities = _capacities(state, plan.nodes)
     plan.resources = [_resource(plan, resource, hours, capacities[resource]) for resource, hours in use.items()]
@@ -197,22 +204,24 @@ def _notes_on_nodes(usage: Usage) -> list[str]:
     return notes
 
 
-def _notes_on_history(usage: Usage, peaks: Daily, usable: Daily, wanted_days: int, days: int) -> list[str]:
-    notes = []
-    if days < wanted_days:
-        notes.append(f"The forecast ends after {days} days, not {wanted_days}, because the history has only {len(usable)}.")
+def _add_notes_on_history(plan: ClusterPlan, usage: Usage, peaks: Daily, usable: Daily, wanted_days: int) -> None:
+    if plan.horizon_days < wanted_days:
+        length = f"{plan.horizon_days} days, not {wanted_days}"
+        plan.add_caveat(f"The forecast ends after {length}, because the history has only {len(usable)}.")
     if len(usable) < len(peaks):
-        notes.append(f"The first {len(peaks) - len(usable)} days of the history are left out, because gaps follow them.")
+        plan.notes.append(f"The first {len(peaks) - len(usable)} days of the history are left out, because gaps follow them.")
     if gaps := max(usable) - min(usable) + 1 - len(usable):
-        notes.append(f"{gaps} day(s) within the history have too few samples, and were filled in from other days.")
+        plan.notes.append(f"{gaps} day(s) within the history have too few samples, and were filled in from other days.")
+    younger = []
     for node in usage.inputs.tables.nodes:
         points = usage.hourly.get(Key("node", str(node.node), "task_cpu"))
         if not points or points[0].time_s // DAY_S > min(usable):
-            notes.append(
-                f"The history of node {node.node} is shorter than that of the others. If it replaced a node, that node's share"
-                " of the earlier use is missing, and the growth is overestimated."
-            )
-    return notes
+            younger.append(str(node.node))
+    if younger:
+        plan.add_caveat(
+            f"The history of node {' and '.join(younger)} is shorter than that of the others. If it replaced a node, that node's"
+            " share of the earlier use is missing, and the growth is overestimated."
+        )
 
 
 def _service_growths(plan: ClusterPlan, usage: Usage) -> Growths:

@@ -1,4 +1,4 @@
-"""Puts a cluster's capacity plan into words, tables and charts. The terminal shows the same report, without the charts."""
+"""Puts a cluster's capacity plan into words, tables and charts. The terminal shows only a summary: see summary.py."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from loggos.fleet.impact.wording import (
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.lib.charts.charts import Line, ReferenceLine, line_chart
 from loggos.operations.capacity.growth import RECENT_DAYS, Outcome
-from loggos.operations.capacity.outlook import cost_sentences, urgent_sentences
+from loggos.operations.capacity.outlook import total_sentences, urgent_sentences
 from loggos.operations.capacity.outlook_report import outlook_sections
 from loggos.operations.capacity.plan import ClusterPlan, Deadline, ResourcePlan
 from loggos.operations.capacity.sizing import METHOD, PERCENTILE, Sizing
@@ -31,6 +31,8 @@ from loggos.planner.observe.findings import format_duration, format_time
 from loggos.planner.report.blocks import Block, BulletList, Paragraph, Plot, Report, Section, Table, Tiles
 from loggos.planner.report.figures import date_ticks
 
+TITLE: Final = "Capacity of the cluster"
+QUESTION: Final = "Do the services fit after the loss of any one node, and until when?"
 FORECASTS_SHOWN: Final = 4  # spread from the oldest to the newest; --json has all
 REMEDIES: Final = {  # by the kind of obstacle
     "port": "A free port",
@@ -54,20 +56,19 @@ def report(plan: ClusterPlan) -> Report:
     ]
     if plan.fits and plan.shortage is not None and plan.shortage.expected_s is not None:
         tiles.append((_date(plan.shortage.expected_s), f"{_remedy(plan.shortage_losses).lower()} is needed"))
-    question = "Do the services fit after the loss of any one node, and until when?"
-    return Report("Capacity of the cluster", question, answer(plan), Tiles(tiles), list(_sections(plan)))
+    return Report(TITLE, QUESTION, answer(plan), Tiles(tiles), list(_sections(plan)))
 
 
 def answer(plan: ClusterPlan) -> str:
     """Return the plan's conclusion in a few sentences."""
-    sentences = _today(plan)
+    sentences = today_sentences(plan)
     if waiting := ", ".join(sorted({name for loss in plan.today for name in loss.waiting if loss.fits})):
         sentences.append(f"A replica of {waiting} does not move, but waits for the node with its volume.")
     if plan.at_load is not None and (needs := need_sentences(plan.at_load)):
         sentences += [f"At {plan.load_factor:g} times the load, {needs[0][0].lower()}{needs[0][1:]}", *needs[1:]]
     sentences += urgent_sentences(plan.until_full)
     follows_fit = plan.fits and len(sentences) == 1
-    cost = cost_sentences(plan.spending)[: 1 + bool(plan.spending.unpriced)] if plan.spending else []
+    cost = total_sentences(plan.spending) if plan.spending else []
     return " ".join([*sentences, *forecast_sentences(plan, follows_fit=follows_fit), *cost])
 
 
@@ -97,7 +98,8 @@ def _unplaced(plan: ClusterPlan) -> list[Impact]:
     return [loss for loss in plan.today if loss.unplaced or loss.evicted]
 
 
-def _today(plan: ClusterPlan) -> list[str]:
+def today_sentences(plan: ClusterPlan) -> list[str]:
+    """Return the verdict on today's load, with all nodes and after the loss of one."""
     present, *losses = plan.today
     unplaced = _unplaced(plan)
     sentences = []

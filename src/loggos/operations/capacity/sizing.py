@@ -90,6 +90,19 @@ class Sizing(msgspec.Struct, kw_only=True):
         return (self.recommended_cpu_milli or 0) > self.cpu_milli or (self.recommended_memory_mib or 0) > self.memory_mib
 
     @property
+    def has_advice(self) -> bool:
+        """Whether its history is long enough for a recommendation."""
+        return self.recommended_cpu_milli is not None or self.recommended_memory_mib is not None
+
+    @property
+    def needs_change(self) -> bool:
+        """Whether the advice is anything else than to keep it as it is."""
+        keeps_cpu = self.recommended_cpu_milli in (None, self.cpu_milli)
+        keeps_memory = self.recommended_memory_mib in (None, self.memory_mib)
+        has_trouble = self.leak is not None or (self.throttled or 0) > THROTTLED_MAX
+        return self.has_advice and (has_trouble or not (keeps_cpu and keeps_memory))
+
+    @property
     def cells(self) -> list[str]:
         """Reserved, percentile and peak CPU, reserved and peak memory, kills and throttling, for a table."""
         cpu = (self.cpu_milli, self.percentile_cpu_milli, self.peak_cpu_milli)
@@ -103,7 +116,7 @@ class Sizing(msgspec.Struct, kw_only=True):
     @property
     def advice(self) -> str:
         """The recommendation, in the keys of a fleet file."""
-        if self.recommended_cpu_milli is None and self.recommended_memory_mib is None:
+        if not self.has_advice:
             return f"Advice needs {'a run' if self.kind == 'task' else f'{SERVICE_SAMPLES_MIN} samples'}."
         keys = []
         if self.recommended_cpu_milli and self.recommended_cpu_milli != self.cpu_milli:

@@ -11,7 +11,7 @@ import msgspec
 
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.forecasts import DAY_S, Resource
-from loggos.operations.capacity.filling import FULL, Filling, node_fillings, span
+from loggos.operations.capacity.filling import FULL, REMEDIES, Filling, node_fillings, span
 from loggos.operations.capacity.filling_reader import TrendHistory, explained
 from loggos.operations.capacity.peaks import Daily, cluster_use, daily_peaks
 from loggos.operations.capacity.trend import earliest_trend
@@ -22,10 +22,6 @@ from loggos.operations.problems.model import Problem
 from loggos.operations.problems.visibility import WHAT_GROWS
 
 GROWTH_MIN: Final = 0.03  # of the capacity, within a window; use that is high but steady does not run out
-REMEDIES: Final = {
-    "disk": "shorten the retention of topics, delete files, enlarge the disk, or add a node",
-    "memory": "restart or limit what grows, or add memory or a node",
-}
 
 
 class CapacityCheck:
@@ -48,7 +44,7 @@ def capacity_problems(
     `explain` adds what grows.
     """
     known = {each.subject: each for each in former}
-    found = [known.get(f"{kind}/{node}") for node in usage.missing for kind in REMEDIES]
+    found = [known.get(f"{kind}/{node}") for node in usage.missing for kind in ("disk", "memory")]
     for filling in node_fillings(usage, known):
         if filling.is_urgent:
             found.append(_filling_problem(explain(filling)))
@@ -86,7 +82,7 @@ def _task_problem(resource: Resource, peaks: Daily, offered: list[float], known:
     basis = "what is left without the largest node" if len(offered) > 1 else "what the node offers"
     growth = f"{trend.per_s * DAY_S / capacity:.1%} a day over the last {span(trend.window_s)}"
     cause = f"its daily peak is {latest / capacity:.0%} of {basis}, and has gained {growth}"
-    remedy = "add a node, or find the service that grows with `loggos plan make --cluster`"
+    remedy = "add a node, or find the service that grows with `loggos plan make --cluster --report plan.html`"
     return problem("capacity_forecast", resource, what, cause, remedy, "/capacity")
 
 

@@ -51,6 +51,8 @@ def _implied_bound(series: Series) -> float:
     unit = series.unit.strip().lower()
     if unit in _PERCENT_UNITS:
         return 100.0
+    if unit == "ratio":
+        return 1.0
     if unit not in ("", "1"):
         return math.inf
     name = PurePath(series.source).name if series.name.lower() in _UNNAMED else series.name

@@ -34,7 +34,7 @@ from loggos.planner.types import Estimate, Floats, Series
 FORECAST_SIMULATED_MAX: Final = 20_000_000  # paths × steps held at once: 160 MB
 PATHS = 1_000
 _PATHS_MIN = 100
-_HORIZON_FACTOR_MAX = 2.0  # the longest horizon, as a multiple of the history
+HORIZON_FACTOR_MAX = 2.0  # the longest horizon, as a multiple of the history
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,11 +207,11 @@ def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log:
         raise InputError(f"{format_duration(total_s)} are too many steps of {format_duration(history.step_s)}; {advice}")
     steps = lead + max(1, math.ceil(horizon_s / history.step_s - 1e-9))
     history_length = format_duration(size * history.step_s)
-    if steps > _HORIZON_FACTOR_MAX * size:
+    if steps > HORIZON_FACTOR_MAX * size:
         if not force:
             raise InputError(
                 f"{format_duration(total_s)} ahead of {history_length} of history: "
-                "a horizon beyond twice the history cannot be tested; measure longer, shorten the horizon, or force it"
+                "a horizon beyond twice the history cannot be tested; measure longer, shorten the horizon, or add --force"
             )
         what = f"{format_duration(total_s)} ahead of {history_length} of history was forced: the intervals are untested"
         finding_log.add(FindingKind.HORIZON, Severity.SERIOUS, what)

@@ -24,7 +24,7 @@ from loggos.planner.observe.prometheus_responses import read_dump
 from loggos.planner.observe.prometheus_text import parse_sample, read_exposition
 from loggos.planner.observe.sar_cloudwatch import is_cloudwatch, is_sar, read_cloudwatch, read_sar
 from loggos.planner.observe.stated_units import EVERY_LOAD, with_units
-from loggos.planner.observe.units import is_load_unit
+from loggos.planner.observe.units import SHARE_UNITS, is_load_unit
 
 _SNIFF_LINES: Final = 50
 _PROMTOOL: Final = re.compile(r"=>\s*$|=> \S+ @\[[0-9.]+\]\s*$|^\S+ @\[[0-9.]+\]\s*$")
@@ -111,7 +111,8 @@ def parse_csv_options(arguments: Sequence[str]) -> CsvFormat | None:
             options["header"] = _BOOLEANS[value.lower()]
         else:
             column, colon, unit = value.rpartition(":")
-            if not colon and not is_load_unit(unit):
-                raise InputError(f"--csv {word}: write unit=1/s, 1/min, count or counter, or for one series unit=COLUMN:UNIT")
+            if not colon and not is_load_unit(unit) and unit.lower() not in SHARE_UNITS:
+                units_known = "unit=1/s, 1/min, count or counter, for CPU unit=% or ratio"
+                raise InputError(f"--csv {word}: write {units_known}, or for one series unit=COLUMN:UNIT")
             units[column or EVERY_LOAD] = unit
     return CsvFormat(**options, units=units)

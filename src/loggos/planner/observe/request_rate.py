@@ -58,7 +58,7 @@ def request_rate(observation: Observation, name: str | None, others: bool = Fals
         what = f"there are several series: using {listed(map(title_of, selected))} as the load"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, source, "select another with --series")
     if len(parts) < len(selected):
-        what = f"{_label(parts[0])} is the total of the others: using only that series"
+        what = f"{label_of(parts[0])} is the total of the others: using only that series"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, source)
     if name is None and not others:
         _check_statuses(parts)
@@ -75,7 +75,7 @@ def request_rate(observation: Observation, name: str | None, others: bool = Fals
         else:
             rates.append(_to_per_second(series, quantity, observation, finding_log))
     _warn_of_query(parts[0], finding_log, is_load=not others)
-    total = rates[0] if len(rates) == 1 else _sum_series(rates, finding_log)
+    total = rates[0] if len(rates) == 1 else sum_series(rates, finding_log)
     return replace(total, name=title_of(total)), finding_log.findings()
 
 
@@ -110,12 +110,13 @@ def _check_statuses(parts: Sequence[Series]) -> None:
     titles = set(map(title_of, parts))
     option = shlex.quote(min(titles) if len(titles) == 1 else "*")
     raise InputError(
-        f"{parts[0].source}: {listed(map(_label, parts))} leaves out the requests with the status 2xx. Is that the load? "
+        f"{parts[0].source}: {listed(map(label_of, parts))} leaves out the requests with the status 2xx. Is that the load? "
         f"If it is, add --series {option}. Otherwise export all requests, or name their series with --series"
     )
 
 
-def _label(series: Series) -> str:
+def label_of(series: Series) -> str:
+    """Return what messages call a series."""
     title = title_of(series)
     return series_label(series.name, series.labels) if title == series.name else title
 
@@ -127,7 +128,7 @@ def _to_per_second(series: Series, quantity: Quantity, observation: Observation,
         return _from_rate(series, quantity.period_s, finding_log)
     if observation.is_time_unit_assumed:
         raise InputError(
-            f"{series.source}: in which unit are the times? They are not dates, and the rate of {_label(series)} depends on "
+            f"{series.source}: in which unit are the times? They are not dates, and the rate of {label_of(series)} depends on "
             "them: add --csv time_unit=s, or ms, min, h or d"
         )
     if quantity.form is Form.COUNTER:
@@ -139,10 +140,10 @@ def _to_per_second(series: Series, quantity: Quantity, observation: Observation,
         raise _open_unit_error(series, quantity, step_s)
     if step_s is None:
         raise InputError(
-            f"{series.source}: which period does each count of {_label(series)} cover? Its times are too few or too uneven to "
+            f"{series.source}: which period does each count of {label_of(series)} cover? Its times are too few or too uneven to "
             "show that: give the unit, such as --csv unit=1/5min, or export the counts with one period"
         )
-    what = f"{_label(series)} is a count per {format_duration(step_s)}: divided by {step_s:.10g} for requests per second"
+    what = f"{label_of(series)} is a count per {format_duration(step_s)}: divided by {step_s:.10g} for requests per second"
     finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, series.source)
     return _divided(series, step_s, finding_log)
 
@@ -150,14 +151,14 @@ def _to_per_second(series: Series, quantity: Quantity, observation: Observation,
 def _from_rate(series: Series, period_s: float, finding_log: FindingLog) -> Series:
     if period_s != 1:
         unit = series.unit if rate_period_s(series.unit) else rate_unit(period_s)
-        what = f"{_label(series)} is in {unit}: divided by {period_s:.10g} for requests per second"
+        what = f"{label_of(series)} is in {unit}: divided by {period_s:.10g} for requests per second"
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, series.source)
     return _divided(series, period_s, finding_log)
 
 
 def _divided(series: Series, period_s: float, finding_log: FindingLog) -> Series:
     if period_s > _AVERAGED_S_MAX * (1 + _STEP_TOLERANCE):
-        what = f"{_label(series)} gives the mean load of each {format_duration(period_s)}, and the busiest hour has more"
+        what = f"{label_of(series)} gives the mean load of each {format_duration(period_s)}, and the busiest hour has more"
         advice = "a plan from it is too small by that ratio: export a value for each hour or minute"
         finding_log.add(FindingKind.RESAMPLED, Severity.WARNING, what, series.source, advice)
     return replace(series, unit="1/s", values=series.values / period_s)
@@ -166,7 +167,7 @@ def _divided(series: Series, period_s: float, finding_log: FindingLog) -> Series
 def _from_counter(series: Series, quantity: Quantity, observation: Observation, finding_log: FindingLog) -> Series:
     is_declared = "_total" in title_of(series) or observation.metric_types.get(series.name) == "counter" or series.unit == COUNTER
     if not is_declared:
-        what = f"{_label(series)} only rises, apart from drops to nearly 0: treated as a counter"
+        what = f"{label_of(series)} only rises, apart from drops to nearly 0: treated as a counter"
         finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source)
     rate, findings = counter_rate(series)
     finding_log.extend(findings)
@@ -197,24 +198,26 @@ def _open_unit_error(series: Series, quantity: Quantity, step_s: float | None) -
         rate = f"{highest / step_s:,.4g} requests/s"
         answers.append(f"--csv unit={COUNT} if it counts the requests of {format_duration(step_s)} ({rate})")
     return InputError(
-        f"{series.source}: {_label(series)} {quantity.doubt}. What is its highest value, {highest:,.10g}? "
+        f"{series.source}: {label_of(series)} {quantity.doubt}. What is its highest value, {highest:,.10g}? "
         f"Add {', '.join(answers)}, or --csv unit={COUNTER} if it is a running total"
     )
 
 
 def _unclear_number_error(series: Series, example: str) -> InputError:
     mark, other = (".", ",") if "." in example else (",", ".")
+    readings = f"{example.replace(mark, '')}, or about {example.partition(mark)[0]}"
     return InputError(
-        f"{series.source}: is {example} in {_label(series)} {example.replace(mark, '')}, or about {example.partition(mark)[0]}? "
+        f"{series.source}: is {example} in {label_of(series)} {readings}? "
         f"Add --csv decimal={other} if {mark!r} separates thousands, or --csv decimal={mark} if it is the decimal mark"
     )
 
 
 def _not_requests_error(series: Series, quantity: Quantity) -> InputError:
     option = shlex.quote(f"unit={title_of(series)}:1/s")
+    cpu = ". To plan from a CPU percentage, give only --data and --machines N" if "cpu" in title_of(series).lower() else ""
     return InputError(
-        f"{series.source}: {_label(series)} {quantity.other} is not a request rate: name another series with --series, "
-        f"or if it is one, give its unit, as in --csv {option}"
+        f"{series.source}: {label_of(series)} {quantity.other} is not a request rate: name another series with --series, "
+        f"or if it is one, give its unit, as in --csv {option}{cpu}"
     )
 
 
@@ -231,7 +234,7 @@ def _warn_of_query(series: Series, finding_log: FindingLog, *, is_load: bool) ->
         finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, series.source, "for the whole load, query the sum")
 
 
-def _sum_series(rates: list[Series], finding_log: FindingLog) -> Series:
+def sum_series(rates: Sequence[Series], finding_log: FindingLog) -> Series:
     """Sum the series. One that begins late or ends early, as a replaced host does, counts as 0 outside its own span.
 
     A time at which one of them lacks a value within its span is left out. Raises InputError if that loses half of the points.

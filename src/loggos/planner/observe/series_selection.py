@@ -98,10 +98,10 @@ def total_or_all(parts: tuple[Series, ...]) -> tuple[Series, ...]:
 def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[Series]]:
     """Group the series that are parts of the same load. A total joins the hosts that it is the total of."""
     groups: dict[str, list[Series]] = {}
-    summable = {_without_host(title_of(series)) for series in candidates if not quantity_of(series, observation).other}
+    summable = {without_host(title_of(series)) for series in candidates if not quantity_of(series, observation).other}
     for series in candidates:
         title = title_of(series)
-        key = _without_host(title)
+        key = without_host(title)
         if key not in summable:
             key = title
         overlapping = _OVERLAPPING.findall(series_label(series.name, series.labels))
@@ -126,7 +126,8 @@ def _clarity(series: Series, quantity: Quantity) -> tuple[bool, bool]:
     return is_named_requests and quantity.form is Form.RATE, is_named_requests and quantity.form is Form.COUNT
 
 
-def _without_host(title: str) -> str:
+def without_host(title: str) -> str:
+    """Return a series' title without what tells hosts apart, so that "web-1" and "web-2" give the same."""
     if parse_query(title) is not None:
         return _LABEL_VALUE.sub("", title)
     if _NOT_A_HOST.search(spaced(title)):

@@ -10,9 +10,10 @@ from loggos.base.errors import InputError
 from loggos.planner.observe.findings import Finding, FindingKind, Observation, Severity
 from loggos.planner.observe.quantities import Form, Quantity, quantity_of, title_of
 from loggos.planner.observe.series_selection import is_called, listed
+from loggos.planner.observe.units import SHARE_UNITS
 from loggos.planner.types import Series
 
-EVERY_LOAD: Final = ""  # in the place of a name: every series that is not known to measure something else than requests
+EVERY_LOAD: Final = ""  # in the place of a name: every series that may measure what the unit does
 
 
 def with_units(observation: Observation, units: Mapping[str, str], unread: Collection[str] = ()) -> Observation:
@@ -45,7 +46,10 @@ def _stated_unit(series: Series, observation: Observation, units: Mapping[str, s
     for name, unit in units.items():
         if name != EVERY_LOAD and is_called(series, name):
             return unit
-    return None if quantity_of(series, observation).other else units.get(EVERY_LOAD)
+    common = units.get(EVERY_LOAD)
+    if common is not None and common.lower() in SHARE_UNITS:
+        return common if series.unit.lower() in ("", "1", *SHARE_UNITS) else None
+    return None if quantity_of(series, observation).other else common
 
 
 def _is_overridden(before: Quantity, after: Quantity) -> bool:

@@ -7,6 +7,7 @@ from typing import Final
 
 COUNT: Final = "count"  # the unit of a series in which each value counts the events between two consecutive times
 COUNTER: Final = "counter"  # the unit of a running total
+SHARE_UNITS: Final = {"%": 1.0, "percent": 1.0, "pct": 1.0, "ratio": 100.0}  # and the percent that 1 stands for
 
 _DAY_S: Final = 86_400.0
 _SECONDS_PER_UNIT: Final = {

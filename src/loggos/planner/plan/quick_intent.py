@@ -5,10 +5,12 @@ The result is ordinary TOML, which the user can save and refine.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import isfinite
 
 from loggos.base.errors import InputError
 
+LEAD_DAYS = 14.0  # from ordering a machine until it serves
 LATENCY_FACTOR = 6.0  # times the idle latency; reached at 5/6 utilisation, so the 80 % limit binds first
 
 
@@ -21,18 +23,23 @@ def describe_assumptions(per_node: float) -> str:
     )
 
 
-def quick_intent(per_node: float, price: float, months: float) -> str:
+def check_positive(options: Mapping[str, float | None]) -> None:
+    """Raise InputError if one of these options was given, and is not a number above 0."""
+    for name, value in options.items():
+        if value is not None and not (isfinite(value) and value > 0):
+            raise InputError(f"{name} {value:g}: write a number above 0")
+
+
+def quick_intent(per_node: float, price: float, months: float, lead_days: float = LEAD_DAYS) -> str:
     """Return the TOML input for a capacity plan that looks `months` ahead, given only a machine's throughput and price.
 
     `per_node` is the request rate that saturates one machine, and `price` is its monthly price. Raises InputError if an argument
     is not positive.
     """
-    for name, value in (("--per-node", per_node), ("--price", price), ("--months", months)):
-        if not (isfinite(value) and value > 0):
-            raise InputError(f"{name} {value:g}: write a number above 0")
+    check_positive({"--per-node": per_node, "--price": price, "--months": months})
     return f"""name = "this load"
-horizon_months = {months:g}
-lead_time_days = 14
+horizon_months = {months!r}
+lead_time_days = {lead_days:g}
 
 [objective]
 latency_ms = {LATENCY_FACTOR * 1000 / per_node:.6g}

@@ -66,20 +66,21 @@ def load_plot(
     peaks: Sequence[PeakUntil],
     capacities: Sequence[ReferenceLine],
     scale_up_times: Sequence[ReferenceLine],
+    unit: str = "requests/s",
 ) -> Plot:
-    """Plot the request rate over time: measured and forecast if `outlook` is given, and otherwise the projected `peaks`.
+    """Plot the load over time: measured and forecast if `outlook` is given, and otherwise the projected `peaks`.
 
     `capacities` are horizontal lines for the load that a cluster size can serve. `scale_up_times` are vertical lines for the
     times at which more nodes are needed.
     """
     middle = plan.expected.load
-    caption = f"The expected peak at the horizon is {format_interval(middle, 'requests/s')}."
+    caption = f"The expected peak at the horizon is {format_interval(middle, unit)}."
     if outlook is None:
         lows = [peak.low for peak in peaks]
         highs = [peak.high for peak in peaks]
         expected = Line("expected", [(peak.at, peak.value) for peak in peaks], lows, highs, dashed=True)
         chart = charts.line_chart(
-            "load over the months ahead", [expected], "months from now", "requests/s", capacities, vertical_lines=scale_up_times
+            "load over the months ahead", [expected], "months from now", unit, capacities, vertical_lines=scale_up_times
         )
         return Plot(chart, caption)
     span = outlook.forecast[-1][0] - (outlook.history or outlook.forecast)[0][0]
@@ -98,7 +99,7 @@ def load_plot(
         caption += f" Each measured point is the highest of {history_group} values."
     ticks = date_ticks(lines[0].points[0][0], medians[-1][0])
     chart = charts.line_chart(
-        "load over time", lines, "", "requests/s", capacities, outlook.format_time, x_ticks=ticks, vertical_lines=scale_up_times
+        "load over time", lines, "", unit, capacities, outlook.format_time, x_ticks=ticks, vertical_lines=scale_up_times
     )
     return Plot(chart, caption)
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from loggos.base.former_names import former_keywords
 from loggos.lib.charts.charts import ReferenceLine
+from loggos.planner.forecast.horizon import MONTH_S, format_span
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.crosschecks import crosschecks
 from loggos.planner.plan.fault_tolerance import loss_cases
@@ -53,9 +54,12 @@ def question(intent: Intent) -> str:
     """Phrase the user's objectives as the question that opens the report, which asks how many machines meet them."""
     objective = intent.objective
     lost = " or ".join(str(case) for case in loss_cases(intent.survive))
+    months = intent.horizon_months
+    is_round = months == round(months, 2)
+    ahead = f"{months:g} months" if is_round else format_span(months * MONTH_S)
     return (
         f"How many machines keep the {objective.words} within {objective.latency_ms:g} ms and the service up for"
-        f" {objective.availability:g} of the time, {intent.horizon_months:g} months ahead, also after losing {lost}?"
+        f" {objective.availability:g} of the time, {ahead} ahead, also after losing {lost}?"
     )
 
 

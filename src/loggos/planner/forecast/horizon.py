@@ -1,0 +1,63 @@
+"""Shortens a default horizon to what a history supports. A horizon that the user has chosen is never shortened."""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Final, NamedTuple
+
+from loggos.base.plurals import counted
+from loggos.planner.forecast.forecast import HORIZON_FACTOR_MAX
+from loggos.planner.forecast.history import DAY_S, HOUR_S, prepare_history
+from loggos.planner.observe.findings import FindingLog
+from loggos.planner.types import Series
+
+MONTH_S: Final = 365.25 * DAY_S / 12
+
+
+class Horizon(NamedTuple):
+    """How far a forecast looks: `lead_s` until ordered machines arrive, and `ahead_s` after that.
+
+    `reason` is a sentence on why that is less than the default, or "".
+    """
+
+    ahead_s: float
+    lead_s: float
+    reason: str = ""
+
+
+def supported_horizon(series: Series, default: Horizon) -> Horizon:
+    """Return `default`, or the longest horizon that the series supports. That one starts at once, without a lead time.
+
+    Raises InputError if the series cannot be forecast.
+    """
+    history = prepare_history(series, FindingLog())
+    history_s = len(history.values) * history.step_s
+    limit_s = HORIZON_FACTOR_MAX * history_s
+    steps = ceil(default.lead_s / history.step_s) + ceil(default.ahead_s / history.step_s)
+    if steps <= HORIZON_FACTOR_MAX * len(history.values):
+        return default
+    if default.ahead_s <= limit_s:
+        return Horizon(default.ahead_s, 0.0)
+    unit_s, _ = _unit(limit_s)
+    ahead_s = limit_s // unit_s * unit_s
+    reason = (
+        f"The forecast ends after {format_span(ahead_s)}, not {format_span(default.ahead_s)}, "
+        f"because the history covers only {format_span(history_s)}."
+    )
+    if history_s < DAY_S:
+        reason += " It may lack the day's peak."
+    return Horizon(ahead_s, 0.0, reason)
+
+
+def format_span(seconds: float) -> str:
+    """Return a length of time in whole months if it is that, and otherwise in whole days, hours, minutes or seconds."""
+    months = seconds / MONTH_S
+    if months >= 1 and abs(months - round(months)) < 1e-6:
+        return counted(round(months), "month")
+    unit_s, unit = _unit(seconds)
+    return counted(round(seconds / unit_s), unit)
+
+
+def _unit(seconds: float) -> tuple[float, str]:
+    units = ((DAY_S, "day"), (HOUR_S, "hour"), (60.0, "minute"))
+    return next((each for each in units if seconds >= 2 * each[0]), (1.0, "second"))

@@ -1,0 +1,239 @@
+"""Derives the mean CPU use of a group of machines, in percent, from the series in a file or query result.
+
+The data have one series for the whole group, or one for each host. Series of other things, such as memory, are left out. If the
+data leave the unit or the choice of series open, the error asks for it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from loggos.base.errors import InputError
+from loggos.base.plurals import counted
+from loggos.planner.observe.cleaning import drop_missing, resample
+from loggos.planner.observe.findings import Finding, FindingKind, FindingLog, Observation, Severity, format_duration, format_time
+from loggos.planner.observe.quantities import quantity_of, title_of
+from loggos.planner.observe.queries import parse_query
+from loggos.planner.observe.request_rate import label_of, sum_series
+from loggos.planner.observe.series_builder import GAP_STEPS
+from loggos.planner.observe.series_selection import is_called, listed, without_host
+from loggos.planner.observe.units import SHARE_UNITS, words_of
+from loggos.planner.types import Series
+
+FULL_PERCENT: Final = 95.0  # a sample is a mean over minutes, so from here on the CPU was probably full for part of it
+PERCENT_MAX: Final = 101.0  # exporters report a full CPU as 100.2 %
+RATIO_MAX: Final = 2.0  # a ratio passes 1 on a machine that may burst
+UNEVEN_PERCENT: Final = 20.0  # by which a host's peak may exceed that of the mean, which is the headroom that a plan leaves
+AVERAGED_S_MAX: Final = 3_600.0  # a mean over a longer period hides the daily peak
+
+_CPU_WORDS: Final = frozenset(("cpu", "cpuutilization", "processor"))
+_PERCENT_WORDS: Final = frozenset(("percent", "percentage", "pct", "utilization", "utilisation", "util", "cpuutilization"))
+_OTHER_WORDS: Final = frozenset((
+    "mem", "memory", "memused", "ram", "swap", "disk", "filesystem", "network", "gpu", "error", "errors", "latency", "credit",
+    "credits", "temp", "temperature", "throttled", "pressure", "cores", "millicores", "uptime", "availability",
+))  # fmt: skip
+_MODES: Final = frozenset(
+    ("user", "usr", "system", "sys", "nice", "iowait", "steal", "stolen", "irq", "irqs", "softirq", "guest")
+)
+_NEUTRAL_WORDS: Final = _CPU_WORDS | _PERCENT_WORDS | {"usage", "busy", "time", "value"}
+_MEANS: Final = frozenset(("average", "avg", "mean"))
+_MAXIMA: Final = frozenset(("maximum", "max", "peak"))
+_OTHER_STATISTICS: Final = frozenset(("minimum", "min", "sum", "sample", "median"))
+_TOTALS: Final = _MEANS | {"total", "all", "sum"}
+_FROM_IDLE: Final = re.compile(
+    r"\b1(?:00)?\s*-|![=~]\s*\"[^\"]*idle"
+)  # a query that has subtracted the idle time, or left it out
+
+
+class CpuUse(NamedTuple):
+    """The mean CPU use of all machines in percent. `saturation` is a clause on when a CPU was full, or "" if none was."""
+
+    series: Series
+    saturation: str
+    findings: tuple[Finding, ...]
+
+
+def cpu_use(observation: Observation, name: str | None, machines: int) -> CpuUse:
+    """Return the CPU use of `machines` machines, from the series called `name`, or else from those that measure CPU.
+
+    Hosts that came or went count with what they used, so that each value is a share of today's machines. Raises InputError if
+    the data measure something else, or leave the series or their unit open.
+    """
+    finding_log = FindingLog()
+    selected = _select(observation, name)
+    source = selected[0].source
+    if name is None and len(selected) < len(observation.series):
+        what = f"there are several series: using {listed(map(label_of, selected))} as the CPU use"
+        finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, source, "select others with --series")
+    highest = max(float(series.values.max()) for series in selected)
+    hosts = [_busy_percent(series, highest, observation, finding_log) for series in selected]
+    mean = hosts[0] if len(hosts) == 1 else _mean_of_hosts(hosts, machines, name is not None, finding_log)
+    is_of_maxima = not _MAXIMA.isdisjoint(_words(selected[0]))
+    if _step_s(mean) > GAP_STEPS * AVERAGED_S_MAX and not is_of_maxima:
+        what = f"each value covers {format_duration(_step_s(mean))}: if it is a mean, the busiest hour has more"
+        advice = "a plan from it is too small by that ratio: export a value for each hour or minute"
+        finding_log.add(FindingKind.RESAMPLED, Severity.WARNING, what, source, advice)
+    series = Series("the CPU use", "%", mean.times_s, mean.values, {}, source)
+    return CpuUse(series, _saturation(hosts), finding_log.findings())
+
+
+def _words(series: Series) -> set[str]:
+    """Return the words of a series' name and of its labels' values."""
+    return set(words_of(" ".join([title_of(series), *series.labels.values()])))
+
+
+def _select(observation: Observation, name: str | None) -> list[Series]:
+    if name is not None:
+        return [series for series in observation.series if is_called(series, name)] or [observation.one(name)]
+    possible = [series for series in observation.series if _may_be_cpu(series, observation)]
+    if not possible:
+        raise InputError(
+            f"{observation.series[0].source} has no CPU percentages, but {listed(map(label_of, observation.series))}. To plan "
+            "from requests, add --peak-cpu with the CPU percentage at their peak. Or name the CPU's series with --series"
+        )
+    idle = [series for series in possible if _is_idle(series)]  # the rest of it covers every mode
+    named = [series for series in possible if not _CPU_WORDS.isdisjoint(_words(series))]
+    selected = _without_statistics(idle or named or possible)
+    if parts := [series for series in selected if _is_one_mode(series)]:
+        raise InputError(
+            f"{parts[0].source}: {label_of(parts[0])} is only a part of the CPU use: export the whole use or the idle share, "
+            "or name the series with --series to plan from it"
+        )
+    return selected
+
+
+def _may_be_cpu(series: Series, observation: Observation) -> bool:
+    query = parse_query(title_of(series))
+    words = set(words_of(title_of(series) if query is None else " ".join(query.metrics)))
+    if not _OTHER_WORDS.isdisjoint(words):
+        return False
+    if not _CPU_WORDS.isdisjoint(words):
+        return True
+    has_other_unit = series.unit not in ("", "1") and series.unit.lower() not in SHARE_UNITS
+    return not has_other_unit and not quantity_of(series, observation).is_requests
+
+
+def _is_idle(series: Series) -> bool:
+    return "idle" in _words(series) and _FROM_IDLE.search(title_of(series)) is None
+
+
+def _is_one_mode(series: Series) -> bool:
+    """Return whether a series has only the time in one mode, as "%user" has, and unlike that of a host called "user-api"."""
+    title = title_of(series)
+    query = parse_query(title)
+    subject = title if query is None else " ".join(query.metrics)
+    words = set(words_of(subject.replace("system.cpu", "cpu"))) - _NEUTRAL_WORDS
+    is_named_mode = bool(words) and words <= _MODES
+    is_filtered = any(f'mode="{mode}"' in title for mode in _MODES)
+    return is_named_mode or is_filtered or series.labels.get("mode") in _MODES
+
+
+def _without_statistics(candidates: list[Series]) -> list[Series]:
+    """Return the hosts without a total beside them, or the means among several statistics. Raises InputError for a minimum."""
+    if whole := [series for series in candidates if series.labels.get("cpu") in ("all", "cpu-total")]:  # and not each core
+        return whole
+    hosts = [series for series in candidates if _words(series).isdisjoint(_TOTALS | _MAXIMA | _OTHER_STATISTICS)]
+    means = [series for series in candidates if not _words(series).isdisjoint(_MEANS)]
+    maxima = [series for series in candidates if not _words(series).isdisjoint(_MAXIMA)]
+    totals = [series for series in candidates if _words(series).isdisjoint(_OTHER_STATISTICS) or parse_query(series.name)]
+    if selected := hosts or means or maxima or totals:
+        return selected
+    raise InputError(
+        f"{candidates[0].source}: {listed(map(label_of, candidates))} is not the mean CPU use: export the average, or name "
+        "the series with --series to plan from it"
+    )
+
+
+def _busy_percent(series: Series, highest: float, observation: Observation, finding_log: FindingLog) -> Series:
+    """Return a host's use in percent. `highest` is the highest value of all hosts, because one of them may be idle."""
+    scale = _percent_per_unit(series, highest, observation)
+    values = scale * series.values
+    outside = np.flatnonzero((values < 100 - PERCENT_MAX) | (values > PERCENT_MAX))
+    if len(outside):
+        raise InputError(
+            f"{series.source}: {label_of(series)} is {values[outside[0]]:,.6g} % at {format_time(series.times_s[outside[0]])}, "
+            "but a machine's CPU use is from 0 to 100 %: divide a sum over cores or machines by their number"
+        )
+    if _is_idle(series):
+        what = f"{title_of(series)} is the idle share: the rest up to 100 % is taken as the use"
+        if not any(finding.what == what for finding in finding_log.findings()):
+            finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, series.source)
+        values = 100 - values
+    return replace(series, unit="%", values=np.clip(values, 0, 100))
+
+
+def _percent_per_unit(series: Series, highest: float, observation: Observation) -> float:
+    """Return 1 for a percentage, and 100 for a ratio. Raises InputError if the data do not say which it is."""
+    title = title_of(series)
+    unit = series.unit.lower()
+    if (series.name, title) in observation.stated and unit in SHARE_UNITS:
+        return SHARE_UNITS[unit]
+    words = _words(series)
+    if unit == "ratio" or "ratio" in words:
+        return 100.0
+    is_scaled_query = parse_query(title) is not None and re.search(r"\b100\s*[-*]|\*\s*100\b", title) is not None
+    is_named_percent = "%" in title or is_scaled_query or not _PERCENT_WORDS.isdisjoint(words)
+    is_percent = unit in SHARE_UNITS or (not unit and is_named_percent)
+    if 0 <= highest <= RATIO_MAX:  # a spreadsheet stores 60 % as 0.6, also below a header that says "%"
+        question = f"Is its highest value, {highest:.4g}, {100 * highest:.4g} % or {highest:.4g} %?"
+        raise InputError(
+            f"{series.source}: {label_of(series)} may be a ratio or a percentage. {question} "
+            "Add --csv unit=ratio if 1 is a full CPU, or --csv unit=% if 100 is"
+        )
+    if not is_percent:
+        raise InputError(
+            f"{series.source}: {label_of(series)} does not state that it is in percent. Is its highest value, {highest:,.6g}, a "
+            "percentage of the CPU? Add --csv unit=% if it is. If it counts requests, add --peak-cpu with the CPU "
+            "percentage at their peak"
+        )
+    return 1.0
+
+
+def _step_s(series: Series) -> float:
+    return float(np.median(np.diff(series.times_s))) if len(series.times_s) > 1 else 0.0
+
+
+def _mean_of_hosts(hosts: Sequence[Series], machines: int, is_named: bool, finding_log: FindingLog) -> Series:
+    """Return the hosts' total use, divided by the number of those that still run at the end."""
+    source = hosts[0].source
+    step_s = max(map(_step_s, hosts))
+    end_s = max(host.times_s[-1] for host in hosts)
+    running = sum(host.times_s[-1] >= end_s - 2 * GAP_STEPS * step_s for host in hosts)  # the last samples may be late
+    names = listed(map(label_of, hosts))
+    if running != machines:
+        are_hosts = len({without_host(title_of(host)) for host in hosts}) == 1
+        if not are_hosts and not is_named:
+            raise InputError(
+                f"{source} has {running} series, {names}, but --machines is {machines}: if each is a machine, "
+                f"write --machines {running}; otherwise name the CPU's series with --series"
+            )
+        what = f"the data end with {counted(running, 'host')}, but --machines is {machines}: each is taken to use their mean"
+        finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, source)
+    if step_s and any(not np.array_equal(host.times_s, hosts[0].times_s) for host in hosts):  # each samples by its own clock
+        hosts = [drop_missing(resample(host, step_s, "mean").series) for host in hosts]
+    sum_log = FindingLog()
+    total = sum_series(hosts, sum_log)
+    finding_log.add(FindingKind.FORMAT, Severity.NOTE, f"each of {len(hosts)} series is taken as a machine: {names}", source)
+    finding_log.extend(finding for finding in sum_log.findings() if finding.severity is not Severity.NOTE)
+    mean = replace(total, values=total.values / running)
+    busiest = max(hosts, key=lambda host: host.values.max())
+    if busiest.values.max() > mean.values.max() + UNEVEN_PERCENT:
+        what = f"{label_of(busiest)} reaches {busiest.values.max():.0f} %, but the mean of all only {mean.values.max():.0f} %"
+        advice = "if the machines do different work, plan each kind by itself, as with --series 'web-*'"
+        finding_log.add(FindingKind.FORMAT, Severity.WARNING, what, source, advice)
+    return mean
+
+
+def _saturation(hosts: Sequence[Series]) -> str:
+    full = [(host, host.times_s[host.values >= FULL_PERCENT]) for host in hosts if host.values.max() >= FULL_PERCENT]
+    if not full:
+        return ""
+    host, times = max(full, key=lambda pair: pair[1][-1])
+    which = "the CPU" if len(hosts) == 1 else f"the CPU of {label_of(host)}"
+    highest = f"{host.values.max():.0f} %"
+    return f"{which} reached {highest}, and was about full in {counted(len(times), 'sample')}, last at {format_time(times[-1])}"

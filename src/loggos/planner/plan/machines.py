@@ -1,0 +1,66 @@
+"""Plans how many machines like the present ones are needed, from their number and their CPU use.
+
+The load is the mean CPU use of the present machines, in percent: 4 machines at 60 % do the work of 2.4 full ones. In that unit
+a machine serves 100 / 4, and the ordinary planner does the rest.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.planner.plan.make import Plan, plan_text
+from loggos.planner.plan.quick_intent import quick_intent
+from loggos.planner.types import Estimate
+
+MACHINES_MAX: Final = 1_000  # leaves room for growth within the planner's limit on members
+_PERCENTAGE: Final = re.compile(r"\s*(\d+(?:[.,]\d+)?|\.\d+)\s*(%)?\s*", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Machines:
+    """The present machines. `peak` is their mean CPU use in percent at today's peak, and `price` is that of one for a month.
+
+    `saturation` is a clause on when a CPU was full, or "". `origin` is a sentence on how the CPU use was derived, or "".
+    """
+
+    count: int
+    peak: float
+    price: float | None = None
+    saturation: str = ""
+    origin: str = ""
+
+
+def check_count(count: int) -> None:
+    """Raise InputError if `count` is not a number of machines that can be planned from."""
+    if not 1 <= count <= MACHINES_MAX:
+        raise InputError(f"--machines {count}: write the number of machines that share the load, from 1 to {MACHINES_MAX:,}")
+
+
+def parse_percentage(text: str) -> float:
+    """Return the number in "60" or "60%". Raises InputError, also for a bare number such as 0.6, which may be a ratio."""
+    found = _PERCENTAGE.fullmatch(text)
+    percent = float(found[1].replace(",", ".")) if found else 0.0
+    if found is None or not 0 < percent <= 100:
+        raise InputError(f"--peak-cpu {text}: write the machines' mean CPU use, above 0 and at most 100 %, such as 60%")
+    if percent <= 1 and not found[2]:
+        ways = f"--peak-cpu {100 * percent:g}% or --peak-cpu {percent:g}%"
+        raise InputError(f"--peak-cpu {text}: this may be a ratio or a percentage: write {ways}")
+    return percent
+
+
+def plan_machines(machines: Machines, months: float, forecast: Estimate | None = None, source: str = "") -> Plan:
+    """Return the plan for the `forecast` peak within `months`, or without one for today's peak. Raises InputError.
+
+    A falling forecast does not lower the plan, because the machines must also serve today.
+    """
+    peak = machines.peak
+    expected = Estimate(peak, peak, peak)
+    if forecast is not None:
+        expected = Estimate(max(forecast.value, peak), max(forecast.low, peak), max(forecast.high, peak), forecast.level)
+    intent = quick_intent(100 / machines.count, 1.0 if machines.price is None else machines.price, months, lead_days=0)
+    plan = plan_text(intent, "--machines", expected, source or "the stated peak")
+    assert isinstance(plan, Plan), "enough machines serve any load"
+    return plan
