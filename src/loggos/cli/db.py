@@ -45,14 +45,14 @@ def ls(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> 
 
 @db_app.command()
 def show(name: _Name, cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -> None:
-    """Show a database's health, its instances, its slowest statements, and the times to which it can be restored.
+    """Show a database's health, instances, blocked and slowest statements, and the times to which it can be restored.
 
     Example: loggos db show notes.db
     """
     view = find_database(status_client(cluster), name)
     slowest = slowest_statements(cluster, view)
     if as_json:
-        text.print_json({**asdict(view), "statements": slowest.statements})
+        text.print_json({**asdict(view), "statements": slowest.statements, "locks": slowest.locks})
     else:
         print(*db_output.lines(view, slowest), sep="\n")
 

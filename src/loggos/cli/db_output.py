@@ -7,9 +7,11 @@ from typing import Final
 
 from loggos.base.sizes import format_size
 from loggos.cli.fleet import text
-from loggos.fleet.managed.views import Activity, DatabaseView, Statements
+from loggos.fleet.managed.views import Activity, DatabaseView, LockSession, Statements
 
 COLUMNS: Final = ("name", "state", "instances", "primary", "lag", "last base backup", "size")
+_LOCK_COLUMNS: Final = ("session", "client", "state", "transaction", "waited", "blocked by", "statement")
+_BLOCKERS_SHOWN: Final = 3
 
 
 def _size(count: int | None) -> str:
@@ -46,6 +48,8 @@ def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
     queues = [(each.name, f"{each.jobs:,}", f"{each.stalled_s:,} s" if each.stalled_s else "") for each in view.queues or ()]
     if queues:
         yield from ("", *text.table(("queue", "backlog", "none taken for"), queues))
+    if slowest.locks:
+        yield from ("", *text.table(_LOCK_COLUMNS, list(map(_lock_cells, slowest.locks))))
     statements = [(_ms(each.mean_s), _ms(each.max_s), f"{each.calls:,}", each.text) for each in slowest.statements]
     if statements:
         yield from ("", *text.table(("mean", "longest", "calls", "slowest statements"), statements))
@@ -56,12 +60,23 @@ def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
         yield from ("", text.wrapped(notice, "! "))
 
 
+def _lock_cells(each: LockSession) -> tuple[str, ...]:
+    if not each.pid:
+        return "0", "", each.state, "", "", "", ""
+    blockers = [str(pid) for pid in each.blocked_by[:_BLOCKERS_SHOWN]]
+    if len(each.blocked_by) > _BLOCKERS_SHOWN:
+        blockers.append("…")
+    waited = f"{each.waited_s:.0f} s" if blockers else ""
+    return str(each.pid), each.client, each.state, f"{each.open_s:.0f} s", waited, ", ".join(blockers), each.text
+
+
 def _facts(view: DatabaseView) -> Iterator[tuple[str, str]]:
     activity = view.activity or Activity()
     yield "used by", ", ".join(view.used_by) or "nothing"
     yield "last test commit", _moment(view.wrote_ms) if view.wrote_ms else ""
     yield "size", _size(activity.data_bytes)
     yield "connections", activity.connections_text
+    yield "held by", ", ".join(f"{each.service}: {each.count}" for each in view.connections if each.count)
     yield "commits", "" if activity.commits_per_s is None else f"{activity.commits_per_s:,.1f}/s"
     if view.has_archive:
         yield "earliest restore", _moment(view.archive.earliest_ms)

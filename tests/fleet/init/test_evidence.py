@@ -81,6 +81,7 @@ def test_an_application_is_found_however_it_is_made(tmp_path, files, command):
 def test_a_project_that_is_deployed_with_postgres_gets_it_and_is_migrated(tmp_path, files):
     file, _ = drafted(tmp_path, FLASK | files | {"Procfile": "web: gunicorn site:app"})
     assert "postgres" in file and file["application"]["release"] == "flask --app site:app db upgrade"
+    assert file["application"]["release_lock_timeout"] == "5s"
 
 
 def test_an_address_beside_a_port_is_the_host(tmp_path):

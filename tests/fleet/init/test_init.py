@@ -66,7 +66,12 @@ def test_app_json_is_translated_and_the_rest_is_named(tmp_path):
         "healthchecks": {"web": [{"type": "startup", "path": "/up"}, {"type": "liveness", "path": "/live"}]},
     }
     file, draft = drafted(tmp_path, {"Procfile": "web: a", "app.json": json.dumps(manifest), "Aptfile": "", "package.json": ""})
-    assert file["application"] == {"name": "shop", "build": "m collectstatic", "release": "m migrate"}
+    assert file["application"] == {
+        "name": "shop",
+        "build": "m collectstatic",
+        "release": "m migrate",
+        "release_lock_timeout": "5s",
+    }
     assert file["defaults"]["env"]["WEB_CONCURRENCY"] == "5"
     assert file["service"]["web"].items() >= {"replicas": 3, "ready": "/up", "live": "/live"}.items()
     assert file["task"] == {"cron-1": {"command": "report", "cron": "@daily"}}

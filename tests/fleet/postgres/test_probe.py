@@ -1,10 +1,11 @@
 """The probe, against a plain PostgreSQL."""
 
 import os
+import shlex
 import shutil
 import subprocess
 import tempfile
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from loggos.fleet.postgres import evidence
 from loggos.fleet.postgres.credentials import Credentials
 from loggos.fleet.postgres.damage import damaged_files
+from loggos.fleet.postgres.locks import lock_finding, read_lock_sessions
 from loggos.fleet.postgres.logins import Logins
 from loggos.fleet.postgres.probe import ROUND_S, WRITE_S, Probe
 from loggos.fleet.postgres.programs import DatabaseError, installed_versions
@@ -70,8 +72,8 @@ class Plain:
     def admin(self, text):
         return self.server.sql(f"SET default_transaction_read_only = off; SET synchronous_commit = local;\n{text}", 60)
 
-    def connect(self):
-        return psycopg.connect(host="127.0.0.1", port=self.server.port, user="app", password="owner", autocommit=True)
+    def connect(self, **options):
+        return psycopg.connect(host="127.0.0.1", port=self.server.port, user="app", password="owner", autocommit=True, **options)
 
     def until(self, *kinds, is_proven=True):
         """Check until the report has exactly these problems, and return it."""
@@ -170,6 +172,55 @@ def test_the_last_connection_is_left_to_the_application(db):
     for each in held:
         each.close()
     db.until()
+
+
+@pytest.mark.slow
+def test_the_holder_of_all_connections_is_named_and_can_be_closed_as_advised(db):
+    with ExitStack() as stack:
+
+        def is_full():
+            with suppress(psycopg.OperationalError):
+                stack.enter_context(closing(db.connect(application_name="it's `mine`")))
+            return db.probe.reader.counters("app").connections >= 22
+
+        wait_for(is_full)
+        for found in db.until(evidence.UNUSABLE, "database_connections", is_proven=False).findings:
+            assert '"it_s _mine_" as app holds 21 (21 idle)' in found.cause
+        assert db.admin(shlex.split(found.remedy.split("`")[1])[-1]) == "21"
+        db.until()
+
+
+@pytest.mark.slow
+def test_a_queue_behind_a_migration_is_traced_to_its_root_and_advisory_locks_are_not(db):
+    def start(name, statement):
+        connection = stack.enter_context(closing(db.connect(application_name=name)))
+        connection.pgconn.send_query(statement.encode())
+        pid = connection.info.backend_pid
+        wait_for(lambda: db.admin(f"SELECT wait_event_type FROM pg_stat_activity WHERE pid = {pid}") == "Lock")
+        return pid
+
+    with ExitStack() as stack:
+        report = stack.enter_context(closing(db.connect()))
+        report.execute("CREATE TABLE orders (id int); SELECT pg_advisory_lock(1)")
+        report.execute("BEGIN; SELECT 'secret' FROM orders")
+        start("shop.worker task 1", "SELECT pg_advisory_lock(1)")
+        assert not read_lock_sessions(db.server)
+        migration = start("shop.release task 2", "ALTER TABLE orders ADD note text DEFAULT 'secret'")
+        query = start("shop.web task 3", "TABLE orders")
+        holder = report.info.backend_pid
+        listed = [(each.pid, each.blocked_by, each.text) for each in read_lock_sessions(db.server)]
+        assert listed == [
+            (holder, (), "BEGIN; SELECT ? FROM orders"),
+            (migration, (holder,), "ALTER TABLE orders ADD note text DEFAULT ?"),
+            (query, (migration,), "TABLE orders"),
+        ]
+        found = wait_for(lambda: (each := db.until()).blockage and each.blockage.roots and each)
+        assert (found.activity.lock_waiters, found.blockage.head.pid, found.blockage.behind) == (2, migration, 1)
+        assert "secret" not in repr(found)
+        remedy = lock_finding(db.name, found.blockage, "shop.release", has_lock_timeout=False).remedy
+        db.admin(shlex.split(remedy.split("`")[1])[-1])
+        wait_for(lambda: not db.until().activity.lock_waiters and not db.last.blockage)
+    db.admin("DROP TABLE public.orders")
 
 
 @pytest.mark.slow

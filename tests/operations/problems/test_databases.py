@@ -15,6 +15,7 @@ from tests.fleet.machine.test_volumes import running
 ROOT = "/loggos/postgres/api"
 WRITTEN = 1 << 30
 STANDBY = {"role": "replica", "state": "running", "replication_state": "streaming", "replay_lsn": WRITTEN}
+BLOCKAGE = {"waiting": 1, "lasted_s": 40, "roots": [{"pid": 7}], "head": {"pid": 8}}
 HEALTHY = {
     "9/leader": "replica-2",  # of a scope from before a restore
     "10/leader": "replica-0",
@@ -99,6 +100,9 @@ def finding(kind):
         (1, finding("database_unusable"), 0, "ready", []),  # from its time as the primary
         (0, finding("database_commits_waiting"), 0, "read-only", ["database_commits_waiting"]),
         (0, finding("database_slot"), 0, "ready", ["database_slot"]),
+        (0, {"blockage": BLOCKAGE}, 0, "blocked", ["database_locks"]),
+        (0, {"blockage": BLOCKAGE}, 100, "unknown", ["database_unchecked"]),
+        (1, {"blockage": BLOCKAGE}, 0, "ready", []),
         (0, finding("of_a_later_release"), 0, "ready", []),
         (2, finding("database_damaged"), 0, "damaged", ["database_damaged"]),
         (2, finding("database_damaged"), 100, "damaged", ["database_damaged", "database_unchecked"]),

@@ -20,7 +20,9 @@ from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.fit import with_proxy
 from loggos.fleet.api.views import Applied, Submission
+from loggos.fleet.impact.connections import UNIT, connection_warnings
 from loggos.fleet.impact.release import ReleaseFit, release_fit
+from loggos.fleet.impact.results import Impact
 from loggos.fleet.impact.wording import ONE_NODE, summary
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
@@ -100,10 +102,16 @@ def fit_lines(fit: ReleaseFit) -> Iterator[str]:
     if fit.rollout is not None and not fit.rollout.fits:
         effect = "an old replica may stop before its successor is ready" if fit.rollout.unplaced else "other tasks are evicted"
         yield from _failure(f"The rollout's extra replica does not fit, so {effect}", fit.rollout)
-    if fit.impact is not None and not holds:
+    if fit.impact is not None:
+        yield from (wrapped(each, "  ") for each in connection_warnings(fit.impact))
+    if fit.impact is not None and not holds and not _fails_only_in_rollout(fit.impact):
         yield wrapped(f"Afterwards, even without the loss of a node, {summary(fit.impact)}.")
     else:
         yield from _losses(fit)
+
+
+def _fails_only_in_rollout(impact: Impact) -> bool:
+    return not impact.failures and {each.unit for each in impact.exceeded} == {UNIT}
 
 
 def _losses(fit: ReleaseFit) -> Iterator[str]:

@@ -6,6 +6,7 @@ import sys
 import time
 from contextlib import suppress
 from http import HTTPStatus
+from math import inf
 from typing import Final
 
 import msgspec
@@ -18,11 +19,18 @@ from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Details, Finding, LogCursor, ReleaseView
 from loggos.fleet.code.request import BUILD
+from loggos.fleet.managed.views import LOCKS
+from loggos.fleet.specs import lock_timeout
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.operations.workloads.logs import last_lines, read_logs
 
 OUTPUT_WAIT_MS: Final = 300  # between two reads of a running command's output
 READS_MAX: Final = 100  # in a row: enough for all that a node keeps, and a command that floods its log cannot outlast --timeout
+BLOCKAGE_CHECK_S: Final = 5.0  # between two checks whether a running release command is blocked, or blocks queries
+_GAVE_UP: Final = (
+    "It gave up waiting for a lock that another transaction held, so that queries would not queue behind it. Apply again once"
+    f" that has ended, or raise `{lock_timeout.KEY}`."
+)
 
 
 def application_details(api: FleetClient, name: str, *, retry_s: float = 0, **arguments: int) -> ApplicationDetails:
@@ -111,6 +119,8 @@ def failure_output(api: FleetClient, release: ReleaseView) -> list[str]:
 def print_failure(release: ReleaseView, output: list[str]) -> None:
     """Print why a release has failed."""
     advice = f"See all of its output with `loggos fleet logs {release.failed_workload} --task {release.log_task}`."
+    if release.command == "failed" and lock_timeout.has_expired(output):
+        advice = f"{_GAVE_UP} {advice}"
     finding = Finding("failed_release", f"Release {release.number} failed: {release.failure}", advice if output else "")
     print("", *text.finding_lines(finding, output), sep="\n")
 
@@ -129,6 +139,7 @@ class _Report:
         self._built_by: tuple[str, int] | None = None
         self._knows_builder = False
         self._cause: list[str] = []
+        self._next_check_s = time.monotonic() + BLOCKAGE_CHECK_S
 
     def update(self, application: ApplicationView, release: ReleaseView) -> None:
         if release.state in ("waiting", "preparing"):
@@ -140,6 +151,8 @@ class _Report:
             except AdminError as error:
                 self.is_reading = False
                 warn(f"the release's output is not shown: {error}")
+        if release.command == "active" and time.monotonic() >= self._next_check_s:
+            self._show_blockage()
         if release.state in ("rolling", "reverting"):
             self._announce(release, release.failure and f"{release.failed_workload} failed")
         if release.state in ("rolling", "reverting", "done"):
@@ -169,6 +182,16 @@ class _Report:
             self._step = step
             self._progress.erase()
             print(text.fitted(step), flush=True)
+
+    def _show_blockage(self) -> None:
+        """Print once that a lock blocks the queries of a database. The long poll has no such findings."""
+        self._next_check_s = time.monotonic() + BLOCKAGE_CHECK_S
+        with suppress(AdminError):
+            statuses = application_details(self._api, self._name).application.workloads
+            for finding in (each for status in statuses for each in status.findings if each.kind == LOCKS):
+                self._next_check_s = inf
+                self._progress.erase()
+                print(*text.finding_lines(finding), sep="\n", flush=True)
 
     def _follow_builder(self, release: ReleaseView) -> None:
         """Turn to the task that has claimed the build, since the first one may only be waiting for it."""

@@ -31,7 +31,7 @@ _COLOURS: Final = {
     **dict.fromkeys(("ready", "succeeded", "scheduled", "running", "done", "streaming"), "green"),
     **dict.fromkeys(("rolling", "pending", "starting", "unready", "draining", "stopping", "degraded", "reverted"), "yellow"),
     **dict.fromkeys(("unknown", "waiting", "preparing", "releasing", "removing", "maintenance"), "yellow"),
-    **dict.fromkeys(("failed", "reverting", "lost", "down", "read-only", "failing", "damaged"), "red"),
+    **dict.fromkeys(("failed", "reverting", "lost", "down", "read-only", "failing", "damaged", "blocked"), "red"),
 }
 
 

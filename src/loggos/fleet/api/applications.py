@@ -12,8 +12,8 @@ from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs, allows, commit,
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
 from loggos.fleet.api.choices import ChoiceApi, OfApplication
-from loggos.fleet.api.closed_ports import with_closed_ports
 from loggos.fleet.api.environments import promotable
+from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.maintenance import MaintenanceCheck
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
 from loggos.fleet.rules.releases import revert_target
@@ -88,7 +88,7 @@ class ApplicationApi:
             await asyncio.sleep(WATCH_PAUSE_S)
         if arguments.wait_ms:  # a long poll follows only the tables
             return details
-        workloads = await with_closed_ports(self._context, details.application.workloads)
+        workloads = await with_live_findings(self._context, details.application.workloads)
         (view,) = await self._maintenance.with_evidence([msgspec.structs.replace(details.application, workloads=workloads)])
         return msgspec.structs.replace(details, application=view)
 

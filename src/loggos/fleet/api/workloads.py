@@ -24,8 +24,8 @@ from loggos.fleet.api.admission import (
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
-from loggos.fleet.api.closed_ports import with_closed_ports
 from loggos.fleet.api.environments import Variation
+from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
@@ -155,7 +155,7 @@ class WorkloadApi:
             return listing
         holds = await holds_of(self._context, [each.name for each in listing.workloads])
         statuses = [with_hold(one, holds.get(one.name)) for one in listing.workloads]
-        return msgspec.structs.replace(listing, workloads=await with_closed_ports(self._context, statuses))
+        return msgspec.structs.replace(listing, workloads=await with_live_findings(self._context, statuses))
 
     def _listing(self, call: Call, names: frozenset[str]) -> Listing:
         machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()
@@ -174,7 +174,7 @@ class WorkloadApi:
         due_ms = next_due(cron, zone, wall_ms) if is_scheduled else 0
         details = details_of(rows, wall_ms, next_due_wall_ms=due_ms or 0, is_current=call.is_current)
         holds = await holds_of(self._context, [rows.name])
-        (status,) = await with_closed_ports(self._context, [with_hold(details.status, holds.get(rows.name))])
+        (status,) = await with_live_findings(self._context, [with_hold(details.status, holds.get(rows.name))])
         return msgspec.structs.replace(details, status=status)
 
     async def _revisions(self, call: Call, arguments: Named) -> list[RevisionDetails]:

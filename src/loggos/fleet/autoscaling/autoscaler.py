@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.agent.holds import HOLDS, Hold
+from loggos.fleet.autoscaling.connections import ConnectionBudget
 from loggos.fleet.autoscaling.decisions import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
 from loggos.fleet.autoscaling.limits import limit_of
 from loggos.fleet.autoscaling.loads import counted_load, load_of
@@ -83,6 +84,7 @@ class Autoscaler:
         self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
         self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
         self._read_s = 0.0
+        self._connections = ConnectionBudget(context)
         context.answer(HOLDS, str, self._answer_holds)
         context.env.spawner.spawn(self._run(), "autoscaler")
         context.env.spawner.spawn(self._keep_reading(), "autoscaler readings")
@@ -114,6 +116,7 @@ class Autoscaler:
 
     async def _check(self) -> None:
         context = self._context
+        await self._connections.refresh(workload for workload, _ in self._services())
         samples, missing = await latest_samples(context)
         agents = [row.node for row in context.machine.nodes if row.is_live]
         brokers = [one.node for one in context.members.registrations if one.kind == DATA and one.state is RegistrationState.LIVE]
@@ -125,7 +128,7 @@ class Autoscaler:
         self._scaled = {}
         unknown_since_s = {name: since_s for name, (since_s, _, _) in self._unknown.items()}
         self._unknown = {}
-        commands = []
+        commands: list[Scale] = []
         for workload, rule in self._services():
             key = (workload.name, workload.revision)
             scaled = self._scaled[key] = earlier.get(key) or _Scaled(context.machine.spec_of(workload))
@@ -137,7 +140,7 @@ class Autoscaler:
             elif gap := demand.gap if isinstance(demand, Demand) else demand:
                 self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)
             known = self._follow(workload, rule, demand, measured, values) if isinstance(demand, Demand) else None
-            if command := scaled.window.decide(workload, rule, known, now_s):
+            if command := scaled.window.decide(workload, self._connections.narrowed(workload, rule, commands), known, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
 
@@ -182,6 +185,7 @@ class Autoscaler:
                 factor = min(load.arrived / load.served, FACTOR_MAX)
                 demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
         limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
+        limit = self._connections.limit(workload, rule, demand) or limit
         scaled.note_limit(limit, demand.total if rule.signal is Signal.LAG else None, self._checked_s)
         return demand
 
@@ -215,14 +219,15 @@ class Autoscaler:
             return
         self._read_s = context.env.clock.monotonic()
         self._counts, _ = await ask_all(context, lambda node: context.ask(node, TRAFFIC, names, dict[str, Traffic]))
-        commands = []
+        commands: list[Scale] = []
         for workload, rule in self._by_objective():
             added = Traffic()
             for node, counts in self._counts.items():
                 before = earlier.get(node, {}).get(workload.name)
                 if before is not None and workload.name in counts and before.has_queue:
                     added = added.plus(counts[workload.name].since(before))
-            if command := self._meet_surge(workload, rule, added, self._read_s - earlier_s):
+            narrowed = self._connections.narrowed(workload, rule, commands)
+            if command := self._meet_surge(workload, narrowed, added, self._read_s - earlier_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))
 

@@ -13,14 +13,15 @@ from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.logs import read_retention
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import each as list_of
-from loggos.fleet.fleet_file.values import parse_command, parse_name, parse_text
+from loggos.fleet.fleet_file.values import parse_command, parse_duration, parse_name, parse_text
 from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.rules.secret_variables import is_variable, variable_problem
+from loggos.fleet.specs import lock_timeout
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.fleet.specs.workloads import RELEASE, LogRetention, SecretRef, WorkloadSpec, scoped
 
 PAGE_KEYS: Final = ("maintenance_page", "error_page")  # in the order of the fields of Pages; pages.py reads them
-APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables", "logs", *PAGE_KEYS)
+APPLICATION_KEYS: Final = ("name", "release", lock_timeout.KEY, "build", "build_variables", "logs", *PAGE_KEYS)
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
 APPLICATION_CHARS_MAX: Final = 30  # leaves half of a full name to a workload or secret
 DERIVED_CHARS_MAX: Final = 45  # of an environment or a preview of such an application
@@ -35,6 +36,7 @@ class ApplicationTable:
     build: tuple[str, ...] = ()
     build_variables: tuple[str, ...] | None = None
     logs: LogRetention | None = None
+    lock_timeout_ms: int = 0  # of the release command
 
     def tables(self, kind: str, written: dict[str, Section]) -> dict[str, Section]:
         """Return the tables of the services or tasks. The release command is one of the tasks."""
@@ -48,6 +50,8 @@ class ApplicationTable:
             if "assets" in section:
                 raise section.error("assets", "only an application keeps its earlier releases: add [application], or remove it")
             return spec
+        if self.lock_timeout_ms and section is self.release:
+            spec = lock_timeout.with_lock_timeout(spec, self.lock_timeout_ms)
         secrets = tuple(self._own_secret(each, spec, section) for each in spec.secrets)
         spec = replace(spec, inherits_secrets="secrets" not in section)
         parent = spec.parent and scoped(self.name, spec.parent)
@@ -97,7 +101,17 @@ def read_application(root: Section, defaults: Section) -> ApplicationTable:
     if "name" not in section:
         raise section.error("", 'the key name is missing: add one, such as name = "shop"')
     name = section.get("name", parse_application_name, "")
-    return ApplicationTable(name, _release_table(section, defaults), *_read_build(section), logs=read_retention(section))
+    release = _release_table(section, defaults)
+    lock_timeout_ms = section.get(lock_timeout.KEY, _parse_lock_timeout, 0)
+    if lock_timeout_ms and release is None:
+        raise section.error(lock_timeout.KEY, "the application has no release command: add one, or remove this key")
+    return ApplicationTable(name, release, *_read_build(section), read_retention(section), lock_timeout_ms)
+
+
+def _parse_lock_timeout(value: object) -> int:
+    if (timeout_ms := parse_duration(value)) > lock_timeout.SETTING_MS_MAX:
+        raise InputError("is more than the 24 days that PostgreSQL allows: use less, or 0 for no limit")
+    return timeout_ms
 
 
 def _read_build(section: Section) -> tuple[tuple[str, ...], tuple[str, ...] | None]:

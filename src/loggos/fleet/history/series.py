@@ -31,6 +31,8 @@ DATABASE_METRICS: Final = {
     "connections_max": "connections",
     "commits": "1/s",
     "slowest_statement": "s",
+    "lock_waiters": "sessions",
+    "refused_connections": "1/s",
 }
 # Of a machine. A stall is the share of the time in which some work waited; that of the CPU includes the steal time.
 PRESSURE_METRICS: Final = {
@@ -44,6 +46,7 @@ PRESSURE_METRICS: Final = {
 }
 # Of a job queue, which is named REDIS/QUEUE in the scope "service", because agents of Loggos 0.23 reject any further scope.
 BACKLOG_METRICS: Final = {"backlog": "jobs", "stalled": "s"}
+REPLICA_CONNECTIONS: Final = "replica_connections"  # of a service: the most that one replica has to one PostgreSQL
 # A query returns these only if it names them.
 NAMED_ONLY: Final = (
     *SIZING_METRICS,
@@ -90,6 +93,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "dropped_lines": "1/s",  # of its tasks' output; a step without any has no point
         **DATABASE_METRICS,
         **BACKLOG_METRICS,
+        REPLICA_CONNECTIONS: "connections",
     },
     "topic": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "records_in": "1/s", "records_out": "1/s", "size": "bytes"},
     "group": {"lag": "records", "partitions": "partitions"},
@@ -115,7 +119,8 @@ class Key(NamedTuple):
     @property
     def is_of_one_replica(self) -> bool:
         """Whether the highest of the nodes' values counts, and not their sum."""
-        return self.metric in ("replica_cpu", "replica_memory", "replica_peak", "throttled", *DATABASE_METRICS, *BACKLOG_METRICS)
+        of_busiest = ("replica_cpu", "replica_memory", "replica_peak", "throttled", REPLICA_CONNECTIONS)
+        return self.metric in (*of_busiest, *DATABASE_METRICS, *BACKLOG_METRICS)
 
 
 class Resolution(NamedTuple):

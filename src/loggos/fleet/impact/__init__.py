@@ -6,6 +6,7 @@ engine.py     `what_if`, which joins the parts below, and the machines that a lo
 cluster.py    the quorum, partitions and blocks
 services.py   services, databases and volumes
 limits.py     measured use and headroom against capacity
+connections.py  the replicas' connections against what their databases allow
 evidence.py   whether a service is known to hold the load
 release.py    the result of a dry run
 wording.py    an impact in sentences

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.impact.cluster import data_effects, drained, grown, lost_data, promoted, quorum_effect
+from loggos.fleet.impact.connections import connection_limits, rollout_limits
 from loggos.fleet.impact.evidence import fate_until_moved, load_fate
 from loggos.fleet.impact.inputs import ADDED_MAX, ClusterState, Member, NodeSize, Scenario
 from loggos.fleet.impact.limits import autoscaled, by_urgency, node_limits, service_limits
@@ -75,6 +76,7 @@ def released(state: ClusterState, after: Tables, changed: Collection[str]) -> Cl
     before, now = (Counter(task.workload for task in wanted_replicas(tables, {})) for tables in (state.tables, after))
     headrooms = {name: replace(one, is_outdated=one.is_outdated or name in changed) for name, one in state.headrooms.items()}
     carried = state.carried or _counts(state, 1)
+    state = replace(state, rolled=frozenset(changed).intersection(before))
     return replace(state, tables=after, changed=frozenset(changed).union(now - before), headrooms=headrooms, carried=carried)
 
 
@@ -146,11 +148,12 @@ def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] |
     placed = place_without(state.tables, absent, counts, has_quorum=has_quorum)
     services = _replicas(placed, specs, _blocked(state.tables, absent, counts, placed) if has_quorum else Counter())
     limits = node_limits(state, placed.after.nodes, services, scenario.load)
+    limits += rollout_limits(state, services, is_loss=bool(without))
     own: dict[str, Effect] = {}
     for name, replicas in services.items():
         own[name] = service_effect(replicas, has_quorum=has_quorum, is_removal=scenario.is_removal)
         if replicas.serving:
-            found = list(service_limits(state, replicas, scenario.load))
+            found = [*service_limits(state, replicas, scenario.load), *connection_limits(state, services, name)]
             limits += found
             fates = [(own[name].fate, own[name].why), load_fate(state, services, name, found, scenario.load)]
             fates += [] if scenario.is_removal else [fate_until_moved(state, replicas, scenario.load)]

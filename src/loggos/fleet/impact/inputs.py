@@ -60,6 +60,13 @@ class Use(msgspec.Struct, frozen=True):
     replicas: int = 0
 
 
+class ConnectionUse(msgspec.Struct, frozen=True):
+    """A database's connections at its busiest: those of one replica of each service that uses it, and all `others`."""
+
+    per_replica: dict[str, float]
+    others: float
+
+
 class Miss(msgspec.Struct, frozen=True):
     """How a service misses its objective at present. `summary` is a clause. A miss that `is_grave` is a problem."""
 
@@ -86,6 +93,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     is_complete: bool = True  # False if the tables could not be read
     taken: dict[int, Use] = {}  # by node: the part of its offer that programs outside Loggos use, or that is stolen
     scarce: tuple[Resource, ...] = ()  # what workloads have lacked for longer than a burst, with causes first
+    connections: dict[str, ConnectionUse] = {}  # by database
+    rolled: frozenset[str] = frozenset()  # the services whose replicas a scenario replaces
 
 
 class NodeSize(msgspec.Struct, frozen=True):

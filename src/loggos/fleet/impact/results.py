@@ -41,7 +41,7 @@ class Limit(msgspec.Struct, frozen=True):
     name: str
     used: float
     capacity: float
-    unit: Literal["cores", "MiB", "requests/s"]
+    unit: Literal["cores", "MiB", "requests/s", "connections"]
     grows: bool = True
     workload: str = ""
 
@@ -51,7 +51,7 @@ class Limit(msgspec.Struct, frozen=True):
         return self.used / max(self.capacity, 1e-9)
 
     def __str__(self) -> str:
-        digits = {"cores": 2, "MiB": 0, "requests/s": 1}[self.unit]
+        digits = {"cores": 2, "MiB": 0, "requests/s": 1, "connections": 0}[self.unit]
         return f"{self.name}: {self.used:,.{digits}f} of {self.capacity:,.{digits}f} {self.unit}"
 
 

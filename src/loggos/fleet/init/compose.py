@@ -55,6 +55,7 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     heroku.add_operations(draft, project, manifest)
     _add_variables(draft, root, project)
     _add_dyno(draft, project)
+    storage.limit_lock_waits(draft)
     heroku.warn_of_the_rest(draft, project, manifest)
     frontend = layout.find_frontend(draft, root, project) if commands else None
     is_alone = frontend is None and not (project.language == "node" and node.is_workspace(root))

@@ -12,6 +12,7 @@ from loggos.fleet.init.data_folders import VOLUME
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import COMPOSE_FILES, FOR_DEVELOPERS, Variable
+from loggos.fleet.specs import lock_timeout
 
 _POSTGRES_DRIVERS: Final = (
     "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
@@ -95,6 +96,13 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     if not has_tables and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
+
+
+def limit_lock_waits(draft: Draft) -> None:
+    """Keep the migrations of the file's PostgreSQL from waiting long for a lock, since queries would queue behind them."""
+    if draft.get("application", "release") and any(table.startswith("postgres.") for table in draft.tables):
+        comment = "a migration fails if it waits longer for a lock; the driver must read $PGOPTIONS"
+        draft.put("application", lock_timeout.KEY, lock_timeout.SUGGESTED, comment)
 
 
 def _is_redirected(draft: Draft, project: Project) -> bool:

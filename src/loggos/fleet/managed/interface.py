@@ -90,6 +90,10 @@ class Managed:
         """Return the share of any further memory that it would take for its cache."""
         return self.cache_share
 
+    def connections_max(self, spec: WorkloadSpec) -> int:
+        """Return how many connections its clients may have, or 0 if Loggos does not plan for such a limit."""
+        return 0
+
     def load_part(self, name: str) -> object:
         """Import and return a module of its package. The functions in each `managed_parts.py` give it a type."""
         return import_module(f"loggos.fleet.{self.table}.{name}")

@@ -13,6 +13,7 @@ PRIMARY: Final = "primary"
 SYNC_STANDBY: Final = "sync standby"
 STANDBY: Final = "standby"
 STREAMING: Final = "streaming"
+LOCKS: Final = "database_locks"  # the kind of the problem of blocked queries
 
 
 class InstanceView(msgspec.Struct, frozen=True):
@@ -34,6 +35,8 @@ class Activity(msgspec.Struct, frozen=True):
     connections_max: int | None = None
     commits_per_s: float | None = None
     slowest_s: float | None = None  # the highest mean time of a statement since the previous measurement
+    lock_waiters: int | None = None  # the sessions that are stuck behind a lock (postgres/locks.py)
+    refused_per_s: float | None = None  # connections
 
     @property
     def connections_text(self) -> str:
@@ -73,6 +76,26 @@ class Statement(msgspec.Struct, frozen=True):
     max_s: float
 
 
+class LockSession(msgspec.Struct, frozen=True):
+    """A session that waits for a lock, or blocks one that does. `text` is its latest statement, as in `Statement`."""
+
+    pid: int  # 0 for a prepared transaction
+    client: str
+    state: str
+    open_s: float  # the age of its transaction
+    waited_s: float
+    blocked_by: tuple[int, ...]
+    text: str
+
+
+class ServiceConnections(msgspec.Struct, frozen=True):
+    """The connections that a service has to a database: all, and those of the replica with the most."""
+
+    service: str
+    count: int
+    per_replica: int
+
+
 class RotationView(msgspec.Struct, frozen=True):
     """The latest rotation of a database's credentials. `step` is "adding", "restarting", "retiring" or "done"."""
 
@@ -88,6 +111,7 @@ class Statements(msgspec.Struct, frozen=True):
 
     statements: tuple[Statement, ...] = ()
     unavailable: str = ""
+    locks: tuple[LockSession, ...] = ()  # at this moment
 
 
 class DatabaseView(msgspec.Struct, frozen=True):
@@ -112,6 +136,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     is_rotating: bool = False  # its former credentials may still work
     suspended: tuple[str, ...] = ()  # for a restored copy: what was turned off, and how to turn it on
     queues: tuple[QueueView, ...] | None = None  # None unless its primary has measured them
+    connections: tuple[ServiceConnections, ...] = ()  # of the services in `used_by`
 
     @property
     def notices(self) -> tuple[str, ...]:
@@ -127,7 +152,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     @property
     def is_writable(self) -> bool:
         """Whether it can commit."""
-        return self.state in ("ready", "degraded", "damaged")
+        return self.state in ("ready", "degraded", "damaged", "blocked")
 
     @property
     def working(self) -> int:

@@ -43,6 +43,11 @@ def place_release(
     return ReleaseSteps(before, rollout, services, tasks, after)
 
 
+def extra_replicas(spec: WorkloadSpec, replicas: int) -> int:
+    """Return how many replicas a rollout starts before it stops any of a service's `replicas`."""
+    return 0 if _stops_first(spec) else min(spec.surge or 1, replicas)
+
+
 def _stops_first(spec: WorkloadSpec) -> bool:
     keeps_its_port = managed_of(spec).has_node_port or (spec.is_on_every_node and bool(spec.port))
     return spec.is_exclusive or bool(spec.volumes) or keeps_its_port

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -11,10 +12,12 @@ from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.keeper import TAG, socket_folder
 from loggos.fleet.postgres.names import API_USER, KEEPER, REPLICATOR, SUPERUSER, archive_bucket, member_name
-from loggos.fleet.postgres.rules import LEADER_TTL_S, SHARED_SETTINGS
+from loggos.fleet.postgres.rules import LEADER_TTL_S, MAX_CONNECTIONS, SHARED_SETTINGS
 from loggos.fleet.postgres.statements import with_library
 
 LOOP_S: Final = 1  # after a promotion, commits wait until the other standby's next loop
+# Ends the statement of a client that has gone, such as a stopped migration. PostgreSQL 14 supports that only on Linux.
+_CLIENT_CHECK: Final = {"client_connection_check_interval": "2s"} if sys.platform == "linux" else {}
 
 
 def tunable_settings(instance: Instance) -> dict[str, str]:
@@ -25,7 +28,7 @@ def tunable_settings(instance: Instance) -> dict[str, str]:
         "effective_cache_size": f"{memory_mib * 3 // 4}MB",
         "maintenance_work_mem": f"{min(memory_mib // 16, 2_048)}MB",
         "work_mem": f"{min(max(memory_mib // 256, 2), 64)}MB",
-        "max_connections": "100",
+        "max_connections": str(MAX_CONNECTIONS),
         "max_wal_size": f"{min(max(instance.size_mib // 8, 80), 8_192)}MB",
         "max_slot_wal_keep_size": f"{instance.size_mib // 4}MB",  # an absent standby must not fill the others' disks
         "wal_sender_timeout": "10s",  # commits wait this long for a synchronous standby that has vanished
@@ -39,6 +42,7 @@ def tunable_settings(instance: Instance) -> dict[str, str]:
         "timezone": "UTC",
         "log_timezone": "UTC",
         "logging_collector": "off",
+        **_CLIENT_CHECK,
         **dict(instance.postgres.settings),
     }
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
+from loggos.fleet.postgres.backends import BACKENDS, PROBE
 from loggos.fleet.postgres.evidence import Counters
 from loggos.fleet.postgres.names import DATABASE
 from loggos.fleet.postgres.programs import DatabaseError
@@ -15,7 +16,6 @@ from loggos.fleet.postgres.programs import DatabaseError
 if TYPE_CHECKING:
     from loggos.fleet.postgres.instance import Instance
 
-PROBE: Final = "loggos-probe"  # the application_name of the test commits
 _END: Final = "end of result"
 _OPTIONS: Final = (
     "-c search_path=pg_catalog -c statement_timeout=30s -c idle_session_timeout=0 -c default_transaction_read_only=off "
@@ -56,6 +56,7 @@ SELECT jsonb_build_object(
   'commits', (SELECT xact_commit FROM pg_stat_database WHERE datname = '{DATABASE}'),
   'connections', used,
   'connections_max', most,
+  'backends', {BACKENDS},
   'ages', ARRAY(SELECT ages FROM ages ORDER BY age DESC),
   'transactions', ARRAY(SELECT transactions FROM transactions),
   'slots', ARRAY(SELECT slots FROM slots ORDER BY retained_bytes DESC))

@@ -9,11 +9,16 @@ import msgspec
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.views import Activity, Finding
+from loggos.fleet.postgres.backends import Backend
+from loggos.fleet.postgres.connections import Holder, freeing_remedy, holders_of, holders_sentence
+from loggos.fleet.postgres.locks import Blockage
 from loggos.fleet.postgres.names import DATABASE, member_name
+from loggos.fleet.resources import kinds as resources
 
 REPORT_S: Final = 30  # between two reports with the same verdict
 STALE_MS: Final = 3 * REPORT_S * 1000
-CONNECTIONS_SHARE_MAX: Final = 0.8
+_CONNECTIONS_RESOURCE: Final = resources.KINDS["connections"]
+CONNECTIONS_SHARE_MAX: Final = 0.8  # a warning, before the resource is scarce
 IDLE_S_MAX: Final = 300  # for a transaction that is idle or prepared
 TRANSACTION_S_MAX: Final = 3_600
 AGE_MAX: Final = 1_500_000_000  # PostgreSQL refuses writes at about 2.1 billion
@@ -36,6 +41,8 @@ class Report(msgspec.Struct, frozen=True):
     is_proven: bool = False
     wrote_ms: int = 0
     activity: Activity | None = None
+    blockage: Blockage | None = None  # its problem is worded from the fleet's rows (status.py)
+    holders: tuple[Holder, ...] = ()
 
 
 class Age(msgspec.Struct, frozen=True):
@@ -82,6 +89,7 @@ class Counters(msgspec.Struct, frozen=True):
     ages: tuple[Age, ...]
     transactions: tuple[Transaction, ...]
     slots: tuple[Slot, ...]
+    backends: tuple[Backend, ...] = ()
 
 
 def report_znode(replica: int) -> str:
@@ -89,13 +97,12 @@ def report_znode(replica: int) -> str:
     return f"health/{member_name(replica)}"
 
 
-def counter_findings(name: str, counters: Counters) -> Iterator[Finding]:
+def counter_findings(name: str, counters: Counters, refused_per_s: float = 0.0) -> Iterator[Finding]:
     """Yield the problems that a primary's counters show, at most one of each kind."""
     psql = f"`loggos db psql {name} --admin`"
-    if counters.connections >= CONNECTIONS_SHARE_MAX * counters.connections_max:
-        cause = f"{counters.connections} of {counters.connections_max} are in use"
-        remedy = f"Shrink the applications' pools, or raise `settings.max_connections`. In {psql}, `pg_stat_activity` lists them"
-        yield Finding(_CONNECTIONS, f"Database {name} is running out of connections", cause, remedy)
+    is_refusing = refused_per_s >= _CONNECTIONS_RESOURCE.wait_min
+    if is_refusing or counters.connections >= CONNECTIONS_SHARE_MAX * counters.connections_max:
+        yield _connections_finding(name, counters, refused_per_s)
     if old := next((each for each in counters.ages if each.age > min(2 * each.freeze_age, AGE_MAX)), None):
         cause = f"The oldest in `{old.database}` has the age {old.age:,}. At about 2.1 billion, PostgreSQL refuses writes"
         remedy = f"End long transactions, and drop unused slots. Then run `VACUUM FREEZE` on `{old.database}` in {psql}"
@@ -110,6 +117,20 @@ def counter_findings(name: str, counters: Counters) -> Iterator[Finding]:
         cause = f"{consumer}, so it retains {format_size(slot.retained_bytes)} of WAL, and may keep VACUUM from removing rows"
         remedy = f"Repair its consumer, or stop that and run `SELECT pg_drop_replication_slot('{slot.name}')` in {psql}"
         yield Finding(_SLOT, f"The replication slot {slot.name} of database {name} is not being read", cause, remedy)
+
+
+def _connections_finding(name: str, counters: Counters, refused_per_s: float) -> Finding:
+    holders = holders_of(counters.backends)
+    cause = f"{counters.connections} of {counters.connections_max} are in use. {holders_sentence(holders)}"
+    if refused_per_s:
+        cause += f". It has just refused {refused_per_s:.1f} a second"
+    return Finding(_CONNECTIONS, f"Database {name} is running out of connections", cause, freeing_remedy(name, holders))
+
+
+def exhausted(name: str, counters: Counters) -> Finding:
+    """Return the problem of a database that has no connection left for the application."""
+    holders = holders_of(counters.backends)
+    return unusable(name, f"All connections are in use. {holders_sentence(holders[:1])}", freeing_remedy(name, holders))
 
 
 def _is_neglected(slot: Slot) -> bool:

@@ -17,6 +17,7 @@ from loggos.fleet.agent.node_ca import trusting
 from loggos.fleet.api.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.postgres import names
+from loggos.fleet.postgres.backends import client_name
 from loggos.fleet.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.sessions import complete_session
@@ -184,6 +185,7 @@ class DatabaseStep:
             url += f"?sslmode=verify-full&sslrootcert={quote(str(authority))}"
             launch = trusting(launch, credentials.authority())
         variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
+        variables["PGAPPNAME"] = client_name(spec, launch.task)
         files = {**launch.files, authority.name: credentials.authority().encode()}
         return replace(launch, environment={**variables, **launch.environment}, files=files)
 

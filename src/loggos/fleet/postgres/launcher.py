@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from threading import Thread
 from typing import Any, Final
 
 import msgspec
@@ -34,6 +35,7 @@ from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_b
 from loggos.fleet.postgres.postmaster import remove_stale_lock
 from loggos.fleet.postgres.probe import start_probe
 from loggos.fleet.postgres.programs import DatabaseError, run
+from loggos.fleet.postgres.refusals import Refusals
 from loggos.fleet.postgres.upgrader import Upgrader
 from loggos.fleet.postgres.upkeep import Upkeep
 from loggos.fleet.postgres.uploader import Uploader
@@ -42,6 +44,7 @@ from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import Profile, load_profile
 
 CHECK_S: Final = 1.0
+LOG_END_S: Final = 2.0  # for the last lines of the log; an orphaned backend may keep its pipe open
 _CLUSTER_CA: Final = "cluster-ca.pem"  # in the task's working directory
 
 
@@ -64,10 +67,12 @@ def main() -> int:
         _publish(instance, zookeeper)
         wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
         BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0)).start()
-        start_probe(instance, partial(_write, zookeeper))
+        probe = start_probe(instance, partial(_write, zookeeper))
         upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
         upgrader.start(instance)
-        return _supervise(instance, upkeep, upgrader, _start_patroni(instance, profile))
+        patroni = _start_patroni(instance, profile)
+        with _copying_log(patroni, probe.refusals):
+            return _supervise(instance, upkeep, upgrader, patroni)
 
 
 @contextmanager
@@ -129,7 +134,19 @@ def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Po
         zookeeper |= {"use_ssl": True, "cacert": authorities, "auth_data": {"digest": f"{profile.user}:{profile.secret}"}}
         variables |= {"SSL_CERT_FILE": authorities, "SSL_CERT_DIR": os.devnull}  # kazoo would accept any public certificate
     PATRONI_FILE.write_text(json.dumps(local_configuration(instance, zookeeper), ensure_ascii=False))
-    return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables)
+    return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables, stderr=subprocess.PIPE)
+
+
+@contextmanager
+def _copying_log(patroni: subprocess.Popen[bytes], refusals: Refusals) -> Iterator[None]:
+    """Pass on the log of Patroni and PostgreSQL. The copy has a file object of its own, whose lock cannot block the exit."""
+    sink = open(sys.stderr.fileno(), "wb", closefd=False)  # noqa: SIM115
+    copier = Thread(target=refusals.copy_log, args=(patroni.stderr, sink), daemon=True)
+    copier.start()
+    try:
+        yield
+    finally:
+        copier.join(LOG_END_S)
 
 
 def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: subprocess.Popen[bytes]) -> int:

@@ -12,20 +12,26 @@ import shutil
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from math import inf
 from threading import Thread
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 from kazoo.exceptions import KazooException
+from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.views import Activity, Finding
 from loggos.fleet.postgres import evidence
-from loggos.fleet.postgres.counters import PROBE, CounterReader
+from loggos.fleet.postgres.backends import PROBE
+from loggos.fleet.postgres.connections import holders_of
+from loggos.fleet.postgres.counters import CounterReader
 from loggos.fleet.postgres.damage import Damage
 from loggos.fleet.postgres.evidence import REPORT_S, Counters, Report
+from loggos.fleet.postgres.locks import LockWatch
 from loggos.fleet.postgres.names import DATABASE, OWNER
 from loggos.fleet.postgres.programs import DatabaseError, run
+from loggos.fleet.postgres.refusals import Refusals
 from loggos.fleet.runner.settings import LOOPBACK
 
 if TYPE_CHECKING:
@@ -33,6 +39,7 @@ if TYPE_CHECKING:
 
 ROUND_S: Final = 10
 RETRY_S: Final = 1
+SCARCE_ROUND_S: Final = 2  # while queries are blocked or connections refused, so that the problem ends soon after its cause
 TICK_S: Final = 0.25  # after which a promotion is noticed
 WRITE_S: Final = 3_600
 WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
@@ -90,9 +97,8 @@ class Writer:
         name = self._instance.name
         if self._attempt is None:
             if counters.connections + 1 >= counters.connections_max:
-                remedy = "Close some, or raise `settings.max_connections`"
                 is_full = counters.connections >= counters.connections_max
-                self.failure = evidence.unusable(name, "All connections are in use", remedy) if is_full else None
+                self.failure = evidence.exhausted(name, counters) if is_full else None
                 self.is_retrying = False
                 return
             self._began_s = now_s
@@ -155,6 +161,8 @@ class Probe:
 
     def __init__(self, instance: Instance, task: int, address: tuple[str, int], wait_s: float = WAIT_S) -> None:
         self.reader = CounterReader(instance)
+        self.refusals = Refusals()
+        self._locks = LockWatch()
         self._instance = instance
         self._task = task
         self._writer = Writer(instance, address, wait_s)
@@ -178,11 +186,17 @@ class Probe:
         self._measure(counters, now_s)
         writer.check(counters, now_s)
         failure = self._full_disk() or writer.failure
-        findings = (*self._damage.findings(), *filter(None, [failure]), *evidence.counter_findings(self._instance.name, counters))
-        return Report(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, self._activity)
+        refused_per_s = self.refusals.rate(now_s)
+        of_counters = evidence.counter_findings(self._instance.name, counters, refused_per_s)
+        findings = (*self._damage.findings(), *filter(None, [failure]), *of_counters)
+        blockage = self._locks.observe(counters.backends, now_s)
+        waits = {"lock_waiters": self._locks.stuck, "refused_per_s": refused_per_s}
+        activity = replace(self._activity or Activity(), connections=counters.connections, **waits)
+        holders = holders_of(counters.backends)
+        return Report(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, activity, blockage, holders)
 
     def watch(self, publish: Callable[[Report], None]) -> NoReturn:
-        """Check for ever. A report is published if its verdict differs, and after REPORT_S as a sign of life."""
+        """Check for ever. A report is published if its verdict differs, after ROUND_S if it has waits, or after REPORT_S."""
         verdict: object = None
         published_s = 0.0
         failure = ""
@@ -191,12 +205,13 @@ class Probe:
             was_standby = self._is_standby()
             try:
                 report = self.check(now_s)
-                found = (report.is_proven, [each.kind for each in report.findings])
-                if found != verdict or now_s - published_s >= REPORT_S:
+                found = _verdict(report)
+                if found != verdict or now_s - published_s >= (ROUND_S if _has_waits(report) else REPORT_S):
                     publish(report)
                     verdict = found
                     published_s = now_s
-                pause_s = RETRY_S if self._writer.is_retrying else ROUND_S
+                round_s = SCARCE_ROUND_S if _is_scarce(report) else ROUND_S
+                pause_s = RETRY_S if self._writer.is_retrying else round_s
             except (DatabaseError, KazooException, OSError) as error:
                 if verdict is not None and str(error) != failure:
                     logger.warning("the health check has no result: %s", error)
@@ -229,7 +244,24 @@ class Probe:
         self._activity = Activity(counters.data_bytes, counters.connections, counters.connections_max, rate, slowest_s)
 
 
-def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> None:
+def _has_waits(report: Report) -> bool:
+    return report.activity is not None and bool(report.activity.lock_waiters or report.activity.refused_per_s)
+
+
+def _is_scarce(report: Report) -> bool:
+    if (activity := report.activity) is None:
+        return False
+    is_full = (activity.connections or 0) >= (activity.connections_max or inf)
+    return is_full or _has_waits(report)
+
+
+def _verdict(report: Report) -> object:
+    """Return what must be published at once if it changes. A remedy names the sessions that hold a lock."""
+    roots = report.blockage and [each.pid for each in report.blockage.roots]
+    return report.is_proven, [each.kind for each in report.findings], roots, _has_waits(report)
+
+
+def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> Probe:
     """Publish the first report of this process's task, and then check in the background until the process ends."""
     port = os.environ.get("LOGGOS_STABLE_PORT")  # an agent of 0.15 sets none
     address = (LOOPBACK, int(port)) if port else (instance.server.host, instance.server.port)
@@ -240,3 +272,4 @@ def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -
 
     publish(probe.first_report())
     Thread(target=probe.watch, args=(publish,), daemon=True).start()
+    return probe

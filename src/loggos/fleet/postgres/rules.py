@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 VERSION_MIN: Final = 14
@@ -10,6 +11,8 @@ UPGRADE_LEVEL: Final = 7  # launchers of earlier releases refuse data whose vers
 LEADER_TTL_S: Final = 20  # of Patroni's leader lock, and the least that it accepts
 RETENTION_DAYS: Final = 7
 ARCHIVE_TIMEOUT_S: Final = 45  # the longest that a commit waits for its WAL segment to be closed
+MAX_CONNECTIONS: Final = 100  # PostgreSQL's default, like the two below
+_RESERVED: Final = {"superuser_reserved_connections": 3, "reserved_connections": 0}
 REPLICAS_MAX: Final = 7  # each standby needs one of the primary's 10 WAL senders, and another while it is cloned
 # Patroni takes these only from ZooKeeper, because they must be the same on all instances. It ignores a value below the minimum.
 SHARED_MINIMUMS: Final = {
@@ -41,6 +44,16 @@ def setting_problem(name: str, value: str) -> str:
     if name in SHARED_MINIMUMS and not (re.fullmatch("[0-9]{1,9}", value) and int(value) >= SHARED_MINIMUMS[name]):
         return f"must be a whole number of at least {SHARED_MINIMUMS[name]}"
     return ""
+
+
+def client_connections(settings: Mapping[str, str]) -> int:
+    """Return how many connections a database with these settings allows before it admits only the superuser."""
+
+    def number(name: str, default: int) -> int:
+        value = settings.get(name, "")
+        return int(value) if re.fullmatch("[0-9]{1,9}", value) else default
+
+    return number("max_connections", MAX_CONNECTIONS) - sum(number(name, default) for name, default in _RESERVED.items())
 
 
 def version_change_problem(name: str, present: int, wanted: int) -> str:

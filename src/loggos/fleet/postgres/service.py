@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
 from loggos.fleet.postgres.role_rules import role_problem
-from loggos.fleet.postgres.rules import RETENTION_DAYS, version_change_problem
+from loggos.fleet.postgres.rules import RETENTION_DAYS, client_connections, version_change_problem
 from loggos.fleet.postgres.setting_losses import settings_loss
 
 if TYPE_CHECKING:
@@ -77,6 +77,9 @@ class _Postgres(Managed):
 
     def growing_share(self, spec: WorkloadSpec) -> float:
         return 0.0 if spec.postgres and "shared_buffers" in dict(spec.postgres.settings) else self.cache_share
+
+    def connections_max(self, spec: WorkloadSpec) -> int:
+        return client_connections(dict(spec.postgres.settings) if spec.postgres else {})
 
 
 POSTGRES: Final = _Postgres()

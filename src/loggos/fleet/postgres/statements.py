@@ -1,4 +1,4 @@
-"""The slowest statements of a database, from pg_stat_statements."""
+"""The slowest statements of a database, from pg_stat_statements, and the removal of a statement's constants."""
 
 from __future__ import annotations
 

@@ -15,12 +15,17 @@ from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
-from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
+from loggos.fleet.managed.views import LOCKS, PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
+from loggos.fleet.postgres.connections import service_connections
 from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
+from loggos.fleet.postgres.locks import lock_finding
 from loggos.fleet.postgres.names import SUSPENDED_ZNODE, WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
 from loggos.fleet.rules.managed_parts import Trouble, Znodes
 from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.specs.lock_timeout import has_lock_timeout
+from loggos.fleet.specs.workloads import RELEASE, Kind, scoped
+from loggos.fleet.state.applications import scope_of
 from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
 
 if TYPE_CHECKING:
@@ -29,7 +34,8 @@ if TYPE_CHECKING:
 LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
 PROMOTION_MS: Final = 30_000  # after which an only instance that has the leader lock, and is still no primary, is down
 UNCHECKED: Final = "database_unchecked"
-_STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", UNCHECKED: "unknown"}  # the worst first
+# The worst first.
+_STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", LOCKS: "blocked", UNCHECKED: "unknown"}
 T = TypeVar("T")
 
 
@@ -109,7 +115,29 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     )
     state = _state(found, workload, scope, wall_ms)
     found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
-    return found if state == "stopped" else _with_evidence(found, *_reports(fleet, tree, found, wall_ms))
+    if state == "stopped":
+        return found
+    reports, stale = _reports(fleet, tree, found, wall_ms)
+    if (primary := found.primary) and primary.replica in reports and primary.replica not in stale:
+        report = reports[primary.replica] = _with_lock_finding(fleet, name, reports[primary.replica])
+        if report.holders:  # an earlier release's probe reports none
+            found = replace(found, connections=service_connections(report.holders, _replicas_of(fleet, found.used_by)))
+    return _with_evidence(found, reports, stale)
+
+
+def _with_lock_finding(fleet: FleetTables, name: str, report: Report) -> Report:
+    if report.blockage is None:
+        return report
+    command = fleet.workloads.get(scoped(scope_of(name), RELEASE))
+    has_timeout = command is not None and has_lock_timeout(fleet.spec_of(command))
+    finding = lock_finding(name, report.blockage, command.name if command else "", has_lock_timeout=has_timeout)
+    return replace(report, findings=(finding, *report.findings))
+
+
+def _replicas_of(fleet: FleetTables, names: tuple[str, ...]) -> dict[str, int]:
+    """Return how many replicas run, for those of the workloads that are services."""
+    services = (name for name in names if fleet.spec_of(fleet.workloads[name]).kind is Kind.SERVICE)
+    return {name: sum(task.state is TaskState.RUNNING for task in fleet.open_tasks_of(name)) for name in services}
 
 
 def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, Report], list[int]]:

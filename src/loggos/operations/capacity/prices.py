@@ -23,8 +23,8 @@ from loggos.fleet.impact.results import Verdict
 from loggos.fleet.impact.wording import losses_sentence, outcome
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode
-from loggos.operations.capacity.state import COVERED_MIN_S, RECENT_S
-from loggos.operations.capacity.usage import HOUR_S, Usage, services_of
+from loggos.operations.capacity.state import COVERED_MIN_S
+from loggos.operations.capacity.usage import HOUR_S, RECENT_S, Usage, services_of
 
 LABEL: Final = "price"
 EVERY_NODE: Final = 0

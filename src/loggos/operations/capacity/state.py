@@ -9,20 +9,19 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.api.forecasts import DAY_S
-from loggos.fleet.history.series import Key
-from loggos.fleet.impact.inputs import ClusterState, Holdings, Miss, Use
+from loggos.fleet.history.series import REPLICA_CONNECTIONS, Key
+from loggos.fleet.impact.inputs import ClusterState, ConnectionUse, Holdings, Miss, Use
 from loggos.operations.capacity.headroom import headrooms
 from loggos.operations.capacity.outside_use import taken_from_offers
-from loggos.operations.capacity.usage import LATEST_S, Usage, read_usage, services_of
+from loggos.operations.capacity.usage import LATEST_S, RECENT_S, Usage, database_users, read_usage, services_of
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
     from loggos.client.fleet.api import FleetClient
 
-RECENT_S: Final = 7 * DAY_S  # within which the busiest hour counts
 COVERED_MIN_S: Final = 60  # of an hour; in less, the start of a replica would pass for its use
 LATEST_MIN_S: Final = 20  # of samples; their median leaves out a start
+OWN_CONNECTIONS: Final = 4  # to a database: two of Patroni, the probe's, and that of its test commit
 
 
 def read_state(fleet: FleetClient, admin: Callable[[], AdminClient]) -> ClusterState:
@@ -54,9 +53,30 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
     misses = {each.service: Miss(each.summary, bool(each.burn)) for each in usage.standings if each.state == "missed"}
     batch = Use(max(batch_milli, 0), max(batch_mib, 0))
     state = ClusterState(inputs.tables, members, holdings, use, batch, headrooms(usage), misses)
-    state = msgspec.structs.replace(state, taken=taken_from_offers(usage))
+    state = msgspec.structs.replace(state, taken=taken_from_offers(usage), connections=_connections(usage))
     scarce = tuple(each for each in usage.resources.resources if each.is_lasting and not each.is_of_node)
     return msgspec.structs.replace(state, is_current=inputs.is_current, missing=tuple(usage.missing), scarce=scarce)
+
+
+def _connections(usage: Usage) -> dict[str, ConnectionUse]:
+    """Return the use of each database's connections, if those of a service were measured."""
+    found = {}
+    for name, users in database_users(usage.inputs.tables).items():
+        total = _use(usage, name, "connections")
+        others = dict(total)
+        per_replica = {}
+        for user in users:
+            replicas = _use(usage, user, "replicas")
+            measured = _use(usage, user, REPLICA_CONNECTIONS)
+            # The metric is that of the database to which a replica has the most connections, which may be another.
+            own = {at: min(count, total[at] / max(replicas.get(at, 0), 1)) for at, count in measured.items() if at in total}
+            for at, count in own.items():
+                others[at] -= count * replicas.get(at, 0)
+            if own:
+                per_replica[user] = max(own.values())
+        if per_replica:
+            found[name] = ConnectionUse(per_replica, max(median_low(others.values()), OWN_CONNECTIONS))
+    return found
 
 
 def _hours(usage: Usage, key: Key) -> dict[int, float]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
@@ -14,7 +15,8 @@ from loggos.client.admin_api import AdminError
 from loggos.fleet.api.forecasts import DAY_S, HISTORY_DAYS, PlanInputs
 from loggos.fleet.history.api import History
 from loggos.fleet.history.merge import Point, Series
-from loggos.fleet.history.series import Key
+from loggos.fleet.history.series import REPLICA_CONNECTIONS, Key
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.placement.tables import Tables
@@ -35,6 +37,8 @@ OUTSIDE_METRICS: Final = ("cpu_total", "foreign_cpu", "steal", "memory_total", "
 OUTSIDE_S: Final = 7 * DAY_S
 SERVICE_METRICS: Final = ("cpu", "memory", "replicas", "requests", "in_flight")
 RECENT_METRICS: Final = (*SERVICE_METRICS, "errors", "latency_p50", "latency_p99")
+CONNECTION_METRICS: Final = ("connections", REPLICA_CONNECTIONS)
+RECENT_S: Final = 7 * DAY_S  # within which the busiest hour counts
 LATEST_S: Final = 300  # whose use counts like that of an hour
 
 Points = dict[Key, list[Point]]
@@ -63,6 +67,13 @@ def services_of(tables: Tables) -> dict[str, WorkloadSpec]:
     active = {(task.workload, task.revision) for task in tables.tasks if task.is_active}
     revisions = sorted((one for one in tables.revisions if (one.workload, one.number) in active), key=lambda one: one.number)
     return dict(sorted({one.workload: one.spec for one in revisions if one.spec.kind is Kind.SERVICE}.items()))
+
+
+def database_users(tables: Tables) -> dict[str, list[str]]:
+    """Return the services that use each database whose connections are limited."""
+    specs = services_of(tables)
+    limited = (name for name, spec in specs.items() if managed_of(spec).connections_max(spec))
+    return {name: [user for user, spec in specs.items() if name in spec.uses] for name in limited}
 
 
 def replica_counts(tables: Tables) -> Counter[str]:
@@ -105,6 +116,11 @@ def read_usage(api: FleetClient, *, with_services: bool = True) -> Usage:
         usage.hourly.update(query(scope="service", names=[name], metrics=SERVICE_METRICS, **whole))
         since_s = RECENT_SAMPLES * usage.sample_s if Key("service", name, "requests") in usage.hourly else LATEST_S
         usage.recent.update(query(scope="service", names=[name], metrics=RECENT_METRICS, since_s=since_s))
+    for name, users in database_users(usage.inputs.tables).items():
+        of_database = {"scope": "service", "names": [name, *users], "metrics": CONNECTION_METRICS}
+        with suppress(AdminError):  # an agent of Loggos 0.23 rejects the metric
+            usage.hourly.update(query(**of_database, since_s=RECENT_S, step_s=HOUR_S))
+            usage.recent.update(query(**of_database, since_s=LATEST_S))
     return usage
 
 

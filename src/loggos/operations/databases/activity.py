@@ -1,4 +1,4 @@
-"""What a database does: its measurements for the agent's history, and the route for its slowest statements."""
+"""What a database does: its measurements for the agent's history, and the route for its statements."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from msgspec.structs import astuple
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.databases import DATABASE_VIEWS
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.history.series import DATABASE_METRICS, Backlogs, Key
+from loggos.fleet.history.series import DATABASE_METRICS, REPLICA_CONNECTIONS, Backlogs, Key
 from loggos.fleet.managed.registry import is_database
-from loggos.fleet.managed.views import PAGE, DatabaseList, QueueView, Statements
+from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, LockSession, QueueView, Statements
 from loggos.node.api import Arguments, Call, Route
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from loggos.fleet.postgres.launch import DatabaseStep
 
 READ_S: Final = 10.0
+TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos fleet why` soon shows its end
 
 
 class Named(Arguments, frozen=True):
@@ -41,6 +43,7 @@ class StatementsApi:
         self.routes: Routes = {"db.statements": Route(FleetRight.VIEW, Named, self._statements)}
 
     async def _statements(self, call: Call, arguments: Named) -> Statements:
+        from loggos.fleet.postgres.locks import read_lock_sessions
         from loggos.fleet.postgres.statements import slowest_statements
 
         rows = find_rows(self._agent.machine, call, arguments.name)
@@ -49,13 +52,16 @@ class StatementsApi:
             return Statements()
         if not allows(call.principal, FleetRight.EXEC, rows.name):
             return Statements(unavailable="The slowest statements are shown only to users with the grant `exec` on the database.")
+        locks: tuple[LockSession, ...] = ()
         try:
             async with self._reading:
-                return Statements(tuple(await asyncio.to_thread(slowest_statements, await self._databases.server(task))))
+                server = await self._databases.server(task)
+                locks = tuple(await asyncio.to_thread(read_lock_sessions, server))
+                return Statements(tuple(await asyncio.to_thread(slowest_statements, server)), locks=locks)
         except (LoggosError, OSError) as error:
             remedy = f"install pg_stat_statements on every node, and run `loggos fleet restart {rows.name}`"
             reason = remedy if "pg_stat_statements" in str(error) else error
-            return Statements(unavailable=f"The slowest statements cannot be read: {reason}.")
+            return Statements(unavailable=f"The slowest statements cannot be read: {reason}.", locks=locks)
 
 
 class ActivityReader:
@@ -65,12 +71,14 @@ class ActivityReader:
         self.values: dict[Key, float] = {}
         self.backlogs: Backlogs = {}
         self._agent = agent
+        self._views: tuple[DatabaseView, ...] = ()
+        agent.answer(DATABASE_VIEWS, list[str], self._answer_views)
         agent.env.spawner.spawn(self._run(), "database activity")
 
     async def _run(self) -> None:
         agent = self._agent
         while True:
-            await asyncio.sleep(READ_S)
+            await asyncio.sleep(TROUBLED_READ_S if any(each.problems for each in self._views) else READ_S)
             listed = DatabaseList((), is_current=False)
             if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
                 with suppress(LoggosError, OSError):  # the history then has a gap
@@ -78,6 +86,10 @@ class ActivityReader:
             queues = job_queues_of(listed, agent.config.id)
             self.values = series_of(listed, agent.config.id) | queue_series(queues)
             self.backlogs = {redis: {each.name: each.jobs for each in own} for redis, own in queues.items()}
+            self._views = listed.databases
+
+    async def _answer_views(self, names: list[str]) -> list[DatabaseView]:
+        return [each for each in self._views if each.name in names]
 
     def _read(self) -> DatabaseList:
         from loggos.client.admin_api import AdminClient
@@ -92,13 +104,15 @@ class ActivityReader:
 
 def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
     """Return the values that `node` records."""
-    return {
-        Key("service", view.name, metric): value
-        for view in listed.databases
-        if view.activity and view.primary and view.primary.node == node
-        for metric, value in zip(DATABASE_METRICS, astuple(view.activity), strict=True)
-        if value is not None
-    }
+    values: dict[Key, float] = {}
+    for view in listed.databases:
+        if view.activity and view.primary and view.primary.node == node:
+            measured = zip(DATABASE_METRICS, astuple(view.activity), strict=True)
+            values |= {Key("service", view.name, metric): value for metric, value in measured if value is not None}
+            for each in view.connections:
+                key = Key("service", each.service, REPLICA_CONNECTIONS)
+                values[key] = max(values.get(key, 0), each.per_replica)
+    return values
 
 
 def job_queues_of(listed: DatabaseList, node: int) -> dict[str, tuple[QueueView, ...]]:

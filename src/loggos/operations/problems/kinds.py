@@ -63,6 +63,7 @@ KINDS: Final = {
     "database_commits_waiting": Kind("fleet", _CRITICAL, BLIP_S, "workload"),
     "database_damaged": Kind("fleet", _CRITICAL, AT_ONCE, "workload"),
     "database_unchecked": Kind("fleet", _WARNING, REBOOT_S, "workload"),
+    "database_locks": Kind("fleet", _WARNING, BLIP_S, "workload"),
     "database_connections": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_wraparound": Kind("fleet", _WARNING, REPAIR_S, "workload"),
     "database_long_transaction": Kind("fleet", _WARNING, REPAIR_S, "workload"),

@@ -24,6 +24,7 @@ _KINDS_BY_SECTION: Final = {
         "replica_waiting",
     ),
     "the-database-is-slow-or-has-too-many-connections": (
+        "database_locks",
         "database_connections",
         "database_long_transaction",
         "database_wraparound",

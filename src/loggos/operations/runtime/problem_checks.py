@@ -101,7 +101,8 @@ class ProblemChecks:
         views = []
         for workload in sorted(fleet.workloads, key=lambda each: each.name):
             if may_view(workload.name) and (view := self._database(workload)):
-                views.append(replace(view, used_by=tuple(filter(may_view, view.used_by))))
+                connections = tuple(each for each in view.connections if may_view(each.service))
+                views.append(replace(view, used_by=tuple(filter(may_view, view.used_by)), connections=connections))
         return DatabaseList(tuple(views), is_current)
 
     def _database(self, workload: Workload) -> DatabaseView | None:

@@ -1,0 +1,38 @@
+"""Counts the connections that PostgreSQL refuses at a limit. It has no statistic for them, and only logs each one."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from contextlib import suppress
+from typing import IO, Final
+
+WINDOW_S: Final = 10  # over which the rate is taken
+LINE_BYTES_MAX: Final = 64 << 10  # a longer line is copied in pieces
+_REFUSAL: Final = re.compile(rb"FATAL:  (\w{5}: )?(remaining connection slots|sorry, too many clients|too many connections for)")
+
+
+class Refusals:
+    """One thread runs `copy_log`, and another calls `rate`."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._readings: deque[tuple[float, int]] = deque()  # the first is the latest one that is at least WINDOW_S old
+
+    def copy_log(self, source: IO[bytes], sink: IO[bytes]) -> None:
+        """Pass PostgreSQL's log on until it ends, and count the refusals in it."""
+        while line := source.readline(LINE_BYTES_MAX):
+            if _REFUSAL.search(line):
+                self._count += 1
+            with suppress(OSError):  # PostgreSQL would block if nothing read its log
+                sink.write(line)
+                sink.flush()
+
+    def rate(self, now_s: float) -> float:
+        """Return the recent refusals per second, given a monotonic time."""
+        readings = self._readings
+        readings.append((now_s, self._count))
+        while len(readings) > 1 and readings[1][0] <= now_s - WINDOW_S:
+            readings.popleft()
+        first_s, first_count = readings[0]
+        return (readings[-1][1] - first_count) / max(now_s - first_s, WINDOW_S)
