@@ -36,6 +36,7 @@ JOBS = {
         "fleet-simulator": ("fleet/simulation/", "fleet/machine/", "fleet/controller/"),
         "databases": ("fleet/postgres/",),
         "failovers": ("fleet/postgres/test_failovers",),
+        "busy-machine": ("fleet/test_busy_machine",),
         "recoveries": ("fleet/postgres/test_recovery", "fleet/postgres/test_drill", "fleet/postgres/test_base_backups"),
         "interruptions": ("operations/offsite/test_interruptions",),
         "operations": ("operations/",),

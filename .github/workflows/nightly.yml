@@ -28,6 +28,7 @@ jobs:
           - fleet-simulator
           - databases
           - failovers
+          - busy-machine
           - recoveries
           - interruptions
           - operations

@@ -53,6 +53,15 @@ def test_only_the_runners_own_settings_outdate_it(files, tmp_path):
     assert not (tmp_path / RUNNER).exists() and RUNNER not in (tmp_path / NODE).read_text()
 
 
+def test_the_node_comes_before_its_runner_and_an_earlier_priority_restarts_no_task(files, tmp_path):
+    installation.write_units(units_of(files), tmp_path)
+    runner = (tmp_path / RUNNER).read_text()
+    assert {"CPUWeight=1000", "OOMScoreAdjust=-500"} <= set((tmp_path / NODE).read_text().splitlines())
+    assert {"CPUWeight=500", "OOMScoreAdjust=-500"} <= set(runner.splitlines())
+    (tmp_path / RUNNER).write_text(runner.replace("CPUWeight=500", "CPUWeight=50").replace("OOMScoreAdjust=-500\n", ""))
+    assert not installation.is_runner_outdated(units_of(files), tmp_path)
+
+
 def test_a_systems_units_are_exempt_from_needrestart(files, tmp_path):
     installation.write_units(units_of(files), tmp_path / "etc/systemd/system")
     setting = (tmp_path / "etc/needrestart/conf.d/loggos.conf").read_text().splitlines()[-1]

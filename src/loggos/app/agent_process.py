@@ -111,7 +111,8 @@ class AgentProcess(NodeChild):
         self.security = self.secure(log)
         agent = Agent(config, section, self.env, log, machine, self.members, self.security.access, runner, registration)
         monitor = NodeMonitor(agent, self._offer, self.disk_shortage)
-        self.RECONCILER(agent, monitor, self.create_probe(), self.task_environment(), self.launch_steps(agent))
+        starvation = runner.starved_s if isinstance(runner, RunnerClient) else None
+        self.RECONCILER(agent, monitor, self.create_probe(), self.task_environment(), self.launch_steps(agent), starvation)
         components = self.components(agent)
         components += self.host_components(agent, components)
         routes = {name: route for component in components for name, route in getattr(component, "routes", {}).items()}

@@ -208,6 +208,10 @@ class ChildProcess(Protocol):
         """Kill the process immediately."""
         ...
 
+    def starved_s(self) -> float:
+        """Return for how long the process has waited for a CPU since the first such call."""
+        ...
+
 
 class ProcessLauncher(Protocol):
     """Starts the child processes of a node. Each has its own data directory inside the node's."""

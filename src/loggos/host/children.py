@@ -24,6 +24,7 @@ from loggos import __released__, __version__
 from loggos.base.interfaces import Program, Spawner
 from loggos.host.signals import describe_exit_code
 from loggos.lib.hangs import HEARTBEAT, HangDetector
+from loggos.lib.starvation import StarvationMeter
 
 CHILD_OUTPUT_BYTES_KEPT: Final = 4 << 10  # the end of a child's output; its last line gives the reason for its exit
 RELEASE: Final = f"{__version__} of {__released__}"
@@ -48,6 +49,7 @@ class HostChildProcess:
 
     def __init__(self, process: asyncio.subprocess.Process | PreforkedChild, blocked_s: float = BLOCKED_S) -> None:
         self._detector = HangDetector(process.pid, blocked_s, may_compute=True)
+        self._starvation = StarvationMeter()
         self._process = process
         self._output = b""
         self._exited = asyncio.Event()
@@ -95,6 +97,10 @@ class HostChildProcess:
     def kill(self) -> None:
         """Kill the process with SIGKILL."""
         self._signal(signal.SIGKILL)
+
+    def starved_s(self) -> float:
+        """Return for how long the process has waited for a CPU since the first such call."""
+        return self._starvation.read([self.pid])
 
     def _signal(self, number: signal.Signals) -> None:
         if not self._exited.is_set():

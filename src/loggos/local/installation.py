@@ -150,8 +150,13 @@ def _needrestart_files(directory: Path) -> list[Path]:
 
 
 def is_runner_outdated(units: Units, directory: Path) -> bool:
-    """Return whether the runner's installed unit differs from the one in `units`."""
-    return _read(directory / RUNNER) != units.texts().get(RUNNER, "")
+    """Return whether the runner's installed unit differs from the one in `units`, in more than its priority."""
+    return _without_priority(_read(directory / RUNNER)) != _without_priority(units.texts().get(RUNNER, ""))
+
+
+def _without_priority(unit: str) -> list[str]:
+    """A runner can do without these settings until its next start, so they are no reason to restart its tasks."""
+    return [line for line in unit.splitlines() if not line.startswith(("CPUWeight=", "OOMScoreAdjust="))]
 
 
 def restart(units: Units, directory: Path, *, keeps_tasks: bool) -> None:

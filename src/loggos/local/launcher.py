@@ -36,6 +36,7 @@ from loggos.app.services.files import FilesNodeService
 from loggos.app.services.registry import client_ports
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.stopping import NODE_STOP_S
+from loggos.fleet.runner.priorities import take_precedence
 from loggos.host.processes import signal_tree
 from loggos.host.signals import describe_exit_code, stop_signals
 from loggos.local import OWNER_VARIABLE
@@ -118,6 +119,9 @@ class ClusterSupervisor:
 
         `announce` receives the nodes' addresses and pids once every node that can start is serving.
         """
+        has_fleet = any("fleet" in child.config.services for child in self.children)
+        if has_fleet and self.owner is None:  # a benchmark, which owns its cluster, must not favour it
+            take_precedence()
         handlers = {number: signal.signal(number, self.interrupt) for number in stop_signals()}
         try:
             self.start()

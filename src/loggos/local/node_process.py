@@ -26,6 +26,7 @@ from loggos.base.errors import ConfigError, DamageError, ExitCode, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, VOTERS_MAX
 from loggos.base.polling import seconds_until_tick
 from loggos.base.stopping import NODE_STOP_S
+from loggos.fleet.runner.priorities import take_precedence
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.disk import make_directory
 from loggos.host.environment import FailureHandler, HostEnvironment
@@ -318,6 +319,8 @@ def run_node(
             code = await process.main()
         return EXIT_MOVED if process.has_moved else code
 
+    if "fleet" in config.services:
+        take_precedence()
     try:
         check_no_unused_import(Path(config.data) / FIRST_LOCAL_NODE)
         located = locate(config)

@@ -6,7 +6,8 @@
     loggos-runner.service    the runner and the tasks, so that restarting the node restarts no task
 
 They start in this order and stop in the reverse, so a task can use its node until it has exited. The runner has half of the
-node's CPU weight (F10), since neither niceness nor the runner's cgroups count between units.
+node's CPU weight (F10), since neither niceness nor the runner's cgroups count between units. Both outweigh other units, which
+have 100. The OOM killer takes other programs before either, and each task sets a score of its own (fleet/runner/priorities.py).
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ WatchdogSec=60
 WatchdogSignal=SIGKILL
 KillMode=mixed
 OOMPolicy=continue
+OOMScoreAdjust=-500
 LimitNOFILE=65536
 AmbientCapabilities=CAP_NET_BIND_SERVICE
 NoNewPrivileges=yes
@@ -72,6 +74,7 @@ User={user}
 ReadWritePaths={writable}
 RestartSec=2
 TimeoutSec=90
+CPUWeight=1000
 UMask=0077
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 LockPersonality=yes
@@ -110,7 +113,7 @@ ReadWritePaths={directory}
 RestartSec=1
 TimeoutSec=90
 Delegate=yes
-CPUWeight=50
+CPUWeight=500
 TasksMax=infinity
 """
 _FIREWALL: Final = """\

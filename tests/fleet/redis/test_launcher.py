@@ -1,21 +1,27 @@
 """The launcher with the real Redis and Valkey, as plain processes."""
 
+import os
 import shutil
 import signal
 import socketserver
 import subprocess
 import threading
-from contextlib import ExitStack, suppress
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import msgspec
+import psutil
 import pytest
 
-from loggos.fleet.redis.connection import RedisError
-from loggos.fleet.redis.election import Report
+from loggos.fleet.redis.connection import Connection, RedisError
+from loggos.fleet.redis.election import DOWN_AFTER_S, STARVED_DOWN_AFTER_S, Report
 from loggos.fleet.redis.instance import Member
 from loggos.fleet.redis.names import SNAPSHOT
 from loggos.fleet.redis.volume import read_record
-from tests.fleet.redis.group import HOST, REDIS, SERVERS, needs_redis, running_group
+from loggos.fleet.runner.cgroups import own_directories
+from tests.fleet.redis.group import HOST, REDIS, SERVERS, exchange, needs_redis, running_group
+from tests.fleet.runner.harness import may_use_cgroups
 from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
 
@@ -222,6 +228,52 @@ def test_a_failed_primary_is_replaced_and_an_empty_one_wipes_nothing(tmp_path, p
         group.kill(*({0, 1, 2} - {alone := group.primary()}))
         wait_for(lambda: not group.passes(alone, "primary"))
         wait_for(lambda: _is_rejected(group, alone))
+
+
+@contextmanager
+def _starved(pid):
+    """Let a process share a thousandth of a core with a busy loop."""
+    own = own_directories(Path("/proc/self"))["cpu"]
+    cgroup = own / f"loggos-starved-{os.getpid()}"
+    with ExitStack() as stack:
+        cgroup.mkdir()
+        stack.callback(cgroup.rmdir)
+        (cgroup / "cpu.cfs_period_us").write_text("1000000")
+        (cgroup / "cpu.cfs_quota_us").write_text("1000")
+        busy = stack.enter_context(subprocess.Popen(["sh", "-c", "while :; do :; done"]))
+        stack.callback(busy.kill)
+        stack.callback((own / "cgroup.procs").write_text, str(pid))
+        stack.callback((cgroup / "cpu.cfs_quota_us").write_text, "-1")
+        for member in busy.pid, pid:
+            (cgroup / "cgroup.procs").write_text(str(member))
+        yield
+
+
+def _down_after_s(group, replica):
+    sentinel = Connection(HOST, group.members[replica].sentinel_port, None, "root", timeout_s=120)
+    return int(exchange(sentinel, lambda each: each.fields("SENTINEL", "MASTER", "main"))["down-after-milliseconds"]) // 1_000
+
+
+@needs_redis
+def test_a_starved_primary_stays_and_is_still_replaced_when_it_stops(tmp_path):
+    if not may_use_cgroups():
+        pytest.skip("this user may not create cgroups")
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        primary = group.primary()
+        standbys = {0, 1, 2} - {primary}
+        term = group.report(primary).term
+        server = psutil.Process(int(exchange(group.connect(primary), lambda redis: redis.fields("INFO"))["process_id"]))
+        with _starved(server.pid):
+            wait_for(lambda: {_down_after_s(group, each) for each in standbys} == {STARVED_DOWN_AFTER_S}, "patient Sentinels")
+            time.sleep(2 * DOWN_AFTER_S)
+        group.put("b")
+        assert {group.report(each).term for each in group.processes} == {term}
+
+        server.suspend()
+        group.primary(*standbys)
+        server.resume()
 
 
 def _is_rejected(group, replica):

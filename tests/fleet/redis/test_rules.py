@@ -13,11 +13,17 @@ from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.impact.engine import what_if
 from loggos.fleet.impact.inputs import Scenario
-from loggos.fleet.redis.election import EMPTY, PATIENCE_S, Position, Report, may_claim
+from loggos.fleet.redis.election import BUSY_S, DOWN_AFTER_S, EMPTY, PATIENCE_S, Position, Report, down_after_s, may_claim
 from loggos.fleet.redis.instance import Instance, Member
 from tests.fleet.export.test_application import NOTES, variables_of
 from tests.fleet.export.test_export import objects_of
 from tests.fleet.impact.test_engine import cluster
+
+
+def test_sentinel_waits_longer_only_around_starvation():
+    assert down_after_s(None, BUSY_S) == down_after_s(Report(), BUSY_S) == DOWN_AFTER_S
+    assert DOWN_AFTER_S < down_after_s(None, 0) == down_after_s(Report(), 0) < PATIENCE_S  # or no standby could be promoted
+    assert down_after_s(Report(is_starved=True), 0) > PATIENCE_S
 
 
 def spec_of(keys=""):

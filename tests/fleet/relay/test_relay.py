@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.agent.probes import UNSTEADY, Check, NetworkProbe, parse_check
 from loggos.fleet.postgres.service import POSTGRES
-from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, UNANSWERED_MAX, URGENT_CHECK_S, Service
+from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, TIMEOUTS_MAX, UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop
 
@@ -124,6 +124,34 @@ def test_a_silent_primary_keeps_its_connections_until_it_has_a_successor_or_stay
         last = await rig.connect(two)
         for _ in range(UNANSWERED_MAX):
             await rig.answer(two, "it did not answer")
+        await assert_reset(*last)
+
+    run(scenario)
+
+
+@pytest.mark.slow
+def test_a_slow_primary_without_a_successor_keeps_its_connections_for_a_bounded_time():
+    timeout = "127.0.0.1:1 did not answer within 5 s"
+
+    async def scenario(rig):
+        one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
+        rig.service.update([one, two])
+
+        async def time_out(target, checks):
+            for _ in range(checks):
+                rig.service._check_all()
+                await rig.answer(target, timeout)
+
+        await rig.answer(one, "")
+        kept, deposed = [await rig.connect(one) for _ in range(2)]
+        await time_out(one, UNANSWERED_MAX)
+        await rig.answer(one, "")
+        await assert_echoes(*kept)
+        await time_out(one, UNANSWERED_MAX)
+        await rig.answer(two, "")
+        await assert_reset(*deposed)
+        last = await rig.connect(two)
+        await time_out(two, TIMEOUTS_MAX)
         await assert_reset(*last)
 
     run(scenario)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from loggos.base.interfaces import Environment
 from loggos.base.limits import PROCESS_RESTART_MS_MAX, PROCESS_RESTART_MS_MIN, PROCESS_STEADY_MS
-from loggos.node.registrations.supervisor import ProcessSupervisor
+from loggos.node.registrations.supervisor import PROCESS_HANG_MS, ProcessSupervisor
 from loggos.sim.environment.hosts import SimEnvironment
 from tests.waiting import until
 
@@ -73,6 +76,31 @@ def test_a_process_that_ends_is_started_again_later_each_time_until_one_has_run_
     assert delays == [*doubled, PROCESS_RESTART_MS_MIN, 2 * PROCESS_RESTART_MS_MIN]
     assert {(line["event"], line["why"]) for line in logged} == {("process ended", "its program came to its end")}
     assert judge.ended_lives == given and len(dict.fromkeys(given)) == len(given)
+
+
+@pytest.mark.parametrize("starved_share", [0, 0.5, 0.95])
+def test_a_fenced_process_is_killed_after_its_own_time_without_its_starvation(starved_share: float) -> None:
+    async def lifetime_s() -> float:
+        killed = asyncio.Event()
+
+        async def start(*_: object) -> object:
+            return SimpleNamespace(wait=killed.wait, kill=killed.set, starved_s=lambda: starved_share * loop.time())
+
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        clock = SimpleNamespace(monotonic=loop.time)
+        spawner = SimpleNamespace(spawn=lambda coroutine, name: loop.create_task(coroutine))
+        env: Any = SimpleNamespace(clock=clock, spawner=spawner, children=SimpleNamespace(start=start))
+        env.entropy = SimpleNamespace(below=lambda _: 1)
+        detector: Any = SimpleNamespace(is_fenced=lambda *_: True, process_exited=lambda *_: None)
+        supervisor = ProcessSupervisor(env, detector, "data", runs_as_instructed, lambda _: b"", lambda event, **fields: None)
+        running = loop.create_task(supervisor.run())
+        await killed.wait()
+        running.cancel()
+        return loop.time() - began_s
+
+    with SimEnvironment(1) as sim:
+        assert sim.run(lifetime_s(), limit_s=1_000) == pytest.approx(PROCESS_HANG_MS / 1000 / (1 - starved_share), rel=0.21)
 
 
 def test_a_start_that_never_ends_is_killed_and_a_slow_one_gets_more_time() -> None:

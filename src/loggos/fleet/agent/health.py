@@ -1,14 +1,19 @@
-"""Decides whether a running task is ready, and whether it hangs. probes.py sends the requests; patience.py allows for load."""
+"""Decides whether a running task is ready, and whether it hangs. probes.py sends the requests; patience.py allows for load.
+
+All timeouts here run on the task's clock, which leaves out the time for which the task is starved of CPU.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from typing import Final
 
 from loggos.fleet.agent.patience import Load, PatientCheck
 from loggos.fleet.agent.probes import Check, Checks, Probe, is_timeout
+from loggos.lib.task_clock import TaskClock, task_timeout
 
 STAYED_UP_S: Final = 1.0  # a service without a check is ready after this time, so that one that fails at once never is
 FIRST_PAUSE_S: Final = 0.05  # between the first probes of a start; it grows to UNREADY_PAUSE_S
@@ -17,6 +22,7 @@ UNREADY_PAUSE_S: Final = 1.0
 READY_PAUSE_S: Final = 2.0
 PRIMARY_PAUSE_S: Final = 1.0
 FAILURES_MAX: Final = 3  # probes in a row that a task must fail to be unpublished, or to count as hung
+FAILING_S_MIN: Final = 3.0  # that the failures of `live` must span; their pauses are longer, unless the task is starved
 
 
 class HealthCheck:
@@ -26,11 +32,18 @@ class HealthCheck:
     """
 
     def __init__(
-        self, probe: Probe, ports: Mapping[str, int], on_change: Callable[[], None], is_ready: bool, problem: str
+        self,
+        probe: Probe,
+        ports: Mapping[str, int],
+        on_change: Callable[[], None],
+        is_ready: bool,
+        problem: str,
+        clock: TaskClock | None = None,
     ) -> None:
         self._probe = probe
         self._ports = ports
         self._on_change = on_change
+        self.clock = clock or TaskClock(asyncio.get_running_loop().time)
         self.is_ready = is_ready
         self.problem = problem
         self.last_problem = problem  # it stays after a recovery
@@ -41,7 +54,7 @@ class HealthCheck:
         self._patient_checks: list[PatientCheck] = []
 
     def is_silent_since(self, time_s: float) -> bool:
-        """Return whether the task is excused as busy, but has given no sign of life since this time."""
+        """Return whether the task is excused as busy, but has given no sign of life since this time on its clock."""
         return any(each.silent_since_s is not None and each.silent_since_s < time_s for each in self._patient_checks)
 
     async def follow_readiness(self, checks: Checks, load: Load) -> None:
@@ -74,16 +87,22 @@ class HealthCheck:
     async def follow_liveness(self, check: Check, start_s: float, load: Load) -> None:
         """Check the task until cancelled. Failures count once it has been both ready and live, or after `start_s`."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(start_s):
+            async with task_timeout(start_s, self.clock):
                 while not self.is_ready or await self._run(check):  # noqa: ASYNC110 (it polls)
                     await asyncio.sleep(UNREADY_PAUSE_S)
         failures = 0
+        failing_since_s = 0.0
         with self._patiently(check, load) as patient:
             while True:
                 await asyncio.sleep(READY_PAUSE_S)
                 problem = await patient.problem()
                 failures = failures + 1 if problem else 0
-                hang = problem if failures >= FAILURES_MAX or patient.has_run_out else ""
+                if failures == 1:
+                    failing_since_s = self.clock.monotonic()
+                if problem:
+                    self.clock.watch()  # a starved task may also answer with an error, as Patroni does when its loop is late
+                keeps_failing = failures >= FAILURES_MAX and self.clock.monotonic() - failing_since_s >= FAILING_S_MIN
+                hang = problem if keeps_failing or patient.has_run_out else ""
                 if hang != self.hang:
                     self.hang = hang
                     self._on_change()
@@ -99,7 +118,7 @@ class HealthCheck:
 
     @contextmanager
     def _patiently(self, check: Check, load: Load) -> Iterator[PatientCheck]:
-        patient = PatientCheck(check, self._run, load)
+        patient = PatientCheck(check, self._run, load, self.clock)
         self._patient_checks.append(patient)
         try:
             yield patient
@@ -107,7 +126,7 @@ class HealthCheck:
             patient.stop()
 
     async def _run(self, check: Check) -> str:
-        return await self._probe.problem(self._ports[check.port], check)
+        return await self._probe.problem(self._ports[check.port], replace(check, clock=self.clock))
 
     def _set(self, problem: str) -> None:
         if (self.is_ready, self.problem) != (not problem, problem):

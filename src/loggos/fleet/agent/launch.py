@@ -11,9 +11,10 @@ from typing import Final
 from loggos.base.errors import LoggosError
 from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.runner.arguments import expand
-from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.interface import Launch, Priority
 from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, TASKS_ACCOUNT
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
 from loggos.fleet.state.table_rows import Task
 
 WARNINGS_PER_LEASE: Final = 15  # an exclusive task gets its stop signal this fraction of its lease before it is killed
@@ -37,6 +38,15 @@ def account_of(spec: WorkloadSpec) -> str:
     if spec.application:
         return APPLICATION_PREFIX + spec.application
     return spec.acts_as if spec.acts_as in BUILT_IN else TASKS_ACCOUNT
+
+
+def priority_of(spec: WorkloadSpec) -> Priority:
+    """Return a workload's place on a busy machine. A person waits for a session or a release command, and it may hold locks."""
+    managed = managed_of(spec)
+    if managed.is_database or managed.serves_routes:
+        return "critical"
+    is_interactive = spec.session is not None and not spec.session.is_drill
+    return "service" if spec.kind is Kind.SERVICE or is_interactive or is_release_command(spec) else "batch"
 
 
 def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: Mapping[str, str], proxy_port: int) -> Launch:
@@ -81,6 +91,7 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         port=port if is_service or spec.needs_port or port else None,
         ports=spec.ports,
         uses=spec.uses,
+        priority=priority_of(spec),
         restarts=is_service,
         run_ms=spec.timing.run_ms,
         warning_ms=spec.timing.lease_ms // WARNINGS_PER_LEASE if spec.is_exclusive else 0,

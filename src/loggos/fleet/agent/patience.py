@@ -6,7 +6,7 @@ A check waits for a worker as a request does, so a timeout alone proves nothing.
 - A sign of life shows that it does that work. Either most of its requests succeed, or it answers a *late check*, which is a copy
   of the check that waits for as long as the replica's queue takes. Only late checks show progress once the visitors have left.
 
-A replica with work has hung when it has given no sign of life for its patience.
+A replica with work has hung when it has given no sign of life for its patience. That runs on the task's clock, as do the checks.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from loggos.base.interfaces import Clock, Spawner
+from loggos.base.interfaces import Spawner
 from loggos.fleet.agent.probes import Check, is_timeout
 from loggos.fleet.rules.trials import Sample
+from loggos.lib.task_clock import TaskClock
 
 PATIENCE_S_MIN: Final = 60.0  # the default `request_timeout`, within which a slow page has to respond
 PATIENCE_S_MAX: Final = 300.0  # a longer `request_timeout` is meant for streams
@@ -34,7 +35,6 @@ class Load:
     """What a check needs in order to allow for a replica's load. `requests` returns the counts since its previous call."""
 
     requests: Callable[[], Awaitable[Sample]]
-    clock: Clock
     spawner: Spawner
     patience_s: float = PATIENCE_S_MIN
 
@@ -59,10 +59,11 @@ class _Wait:
 class PatientCheck:
     """One check of one replica, whose timeouts are excused while the replica is busy. Call `stop` when done with it."""
 
-    def __init__(self, check: Check, run_check: RunCheck, load: Load) -> None:
+    def __init__(self, check: Check, run_check: RunCheck, load: Load, clock: TaskClock) -> None:
         self._check = check
         self._run_check = run_check
         self._load = load
+        self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._wait: _Wait | None = None
         self.has_run_out = False  # the last problem is a whole patience without a sign of life, and needs no repetition
@@ -76,14 +77,14 @@ class PatientCheck:
     async def problem(self) -> str:
         """Run the check once, and return why the replica fails it, or "" if it passes or is busy."""
         if self._wait is None:
-            self._wait = _Wait(self._load.clock.monotonic(), self._loop.call_later(LATE_PAUSE_S, self._send_late_check))
+            self._wait = _Wait(self._clock.monotonic(), self._loop.call_later(LATE_PAUSE_S, self._send_late_check))
         wait = self._wait
         problem = await self._run_check(self._check)
         if not is_timeout(problem):
             self.stop()
             return problem
         is_serving = self._take_counts(wait, await self._load.requests())
-        self.has_run_out = wait.has_work and self._load.clock.monotonic() - wait.alive_s >= self._load.patience_s
+        self.has_run_out = wait.has_work and self._clock.monotonic() - wait.alive_s >= self._load.patience_s
         if self.has_run_out:
             return f"{problem}, and has passed no check for {self._load.patience_s:g} s"
         return "" if is_serving or wait.has_work else problem
@@ -111,7 +112,7 @@ class PatientCheck:
         return is_serving
 
     def _note_life(self, wait: _Wait) -> None:
-        wait.alive_s = self._load.clock.monotonic()
+        wait.alive_s = self._clock.monotonic()
         wait.balance = 0
 
     def _send_late_check(self) -> None:

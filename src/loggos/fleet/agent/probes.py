@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 from urllib.parse import quote, unquote, urljoin, urlsplit
@@ -14,6 +14,7 @@ from loggos.base.addresses import join_address
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.uses import split_check
 from loggos.fleet.specs.workloads import READY_TCP
+from loggos.lib.task_clock import TaskClock, task_timeout
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.routes import ANY_HOST, Route, split_route
 
@@ -52,6 +53,7 @@ class Check:
     is_tls: bool = False
     text: str = ""  # that the response's body must contain
     steady_pattern: str = ""  # the problem is UNSTEADY if the body passes, but does not match this
+    clock: TaskClock | None = field(default=None, compare=False)  # on which `timeout_s` runs, instead of real time
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +140,7 @@ class NetworkProbe:
     async def _attempt(self, port: int, check: Check, method: str) -> str:
         address = join_address(self._host, port)
         try:
-            async with asyncio.timeout(check.timeout_s):
+            async with task_timeout(check.timeout_s, check.clock):
                 if check.target != READY_TCP:
                     return await self._http_problem(port, replace(check, host=check.host or address), method)
                 _, writer = await asyncio.open_connection(self._host, port)

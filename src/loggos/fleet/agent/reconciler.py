@@ -26,12 +26,13 @@ from loggos.fleet.agent.launch import LaunchError, LaunchStep, first_launch
 from loggos.fleet.agent.leases import TaskLeases
 from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
 from loggos.fleet.agent.probes import Probe, checks_of
-from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
+from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_problem, recorded_report, report_of
+from loggos.fleet.agent.starvation import ReadTaskStarvation, StarvationWatch
 from loggos.fleet.agent.tally import load_of
 from loggos.fleet.agent.trial import FRONT_PAGE, front_page_problem, keep_trying
 from loggos.fleet.rules.dependencies import is_coming_up, why_unavailable
 from loggos.fleet.rules.releases import commit_of_task
-from loggos.fleet.rules.start_failures import is_node_failure
+from loggos.fleet.rules.start_failures import PREPARE_MS_MAX, is_node_failure
 from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, RunnerUnavailableError, TaskStatus
 from loggos.fleet.specs.uses import WAITS_FOR
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
@@ -67,13 +68,14 @@ class _Tracked:
     ending: LastExit | None = None  # why it has ended, if the runner does not know
     start: tuple[int, int] | None = None  # the pid and the restarts of the start that `health` checks
     health: HealthCheck | None = None
+    starvation: StarvationWatch | None = None  # while the runner has processes of it
     checking: list[asyncio.Task[None]] = field(default_factory=list)
 
 
 class Reconciler:
     """Runs the tasks that are placed on this node. Tests override its decisions to plant bugs.
 
-    `environment` has the variables that all tasks get.
+    `environment` has the variables that all tasks get. `read_starvation` is None where the runner is simulated.
     """
 
     LEASES: type[TaskLeases] = TaskLeases
@@ -85,6 +87,7 @@ class Reconciler:
         probe: Probe,
         environment: Mapping[str, str],
         steps: Sequence[LaunchStep],
+        read_starvation: ReadTaskStarvation | None = None,
     ) -> None:
         self.agent = agent
         self.leases = self.LEASES(agent)
@@ -92,6 +95,7 @@ class Reconciler:
         self._probe = probe
         self._environment = environment
         self._steps = steps
+        self._read_starvation = read_starvation
         self._tracked: dict[int, _Tracked] = {}
         self._status: RunnerStatus | None = None  # None if it may be out of date
         self._strays_since_s: float | None = None  # since when the runner has had a stray that has not ended
@@ -168,7 +172,8 @@ class Reconciler:
 
     def _report(self, task: Task, status: TaskStatus, tracked: _Tracked) -> Action | None:
         """Return the action that reports a change of the task, if there is one and it is due."""
-        report = report_of(task, status, tracked.health)
+        is_starved = tracked.starvation is not None and tracked.starvation.is_excused
+        report = report_of(task, status, tracked.health, is_starved)
         known = tracked.reported if tracked.reported and tracked.reported.epoch == task.epoch else recorded_report(task)
         if report == known:
             return None
@@ -208,7 +213,9 @@ class Reconciler:
             self._strays_since_s = self.agent.env.clock.monotonic()
         for task_id in {**own, **statuses, **self._tracked}:
             tracked = self._tracked.setdefault(task_id, _Tracked())
+            self._measure_starvation(own.get(task_id), statuses.get(task_id), tracked)
             self._check_health(own.get(task_id), statuses.get(task_id), tracked)
+            self._follow_start(own.get(task_id), statuses.get(task_id), tracked)
             if task_id in acting:
                 self._cancel_needless_launch(own.get(task_id), tracked)
             elif task_id not in own and task_id not in statuses:
@@ -225,6 +232,26 @@ class Reconciler:
         self._status = None if self._wake.is_set() else status
         return status
 
+    def _measure_starvation(self, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> None:
+        if task is not None and status is not None and status.phase != "ended":
+            if tracked.starvation is None:
+                tracked.starvation = StarvationWatch(self.agent.env, task.id, self._read_starvation, self._wake.set)
+        elif tracked.starvation is not None:
+            tracked.starvation.stop()
+            tracked.starvation = None
+
+    def _follow_start(self, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> None:
+        """Follow the deadline that the controller has for a replica that is not ready."""
+        if task is None or status is None or tracked.starvation is None:
+            return
+        is_ready = tracked.health is not None and tracked.health.is_ready
+        if is_ready or task.run or not task.is_active:
+            tracked.starvation.set_deadline(0)
+        elif status.phase == "preparing":
+            tracked.starvation.set_deadline(PREPARE_MS_MAX)
+        else:
+            tracked.starvation.set_deadline(self.agent.machine.spec_of(task).timing.start_ms)
+
     def _check_health(self, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> None:
         """Keep the checks running for the present start of a task's command, if it is a service or has a port."""
         is_running = status is not None and status.phase == "running" and not self.is_stray(task)
@@ -235,13 +262,14 @@ class Reconciler:
             tracked.checking.pop().cancel()
         tracked.start = start
         tracked.health = None
-        if task is None or status is None or start is None:
+        if task is None or status is None or start is None or tracked.starvation is None:
             return
         spec = self.agent.machine.spec_of(task)
         if spec.kind is Kind.SERVICE or status.port:
             is_known = start == (task.pid, task.restarts)
-            known = (task.is_ready, task.health) if is_known else (False, "")
-            health = tracked.health = HealthCheck(self._probe, {"": status.port, **dict(status.ports)}, self._wake.set, *known)
+            known = (task.is_ready, recorded_problem(task)) if is_known else (False, "")
+            ports = {"": status.port, **dict(status.ports)}
+            health = tracked.health = HealthCheck(self._probe, ports, self._wake.set, *known, tracked.starvation.clock)
             checks = checks_of(self.agent.machine, task)
             loops = [health.follow_readiness(checks, load_of(self.agent, task, status.port))]
             if checks.live is not None and not task.run:

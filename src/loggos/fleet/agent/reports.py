@@ -10,16 +10,18 @@ from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.runner.interface import TaskStatus
 from loggos.fleet.specs.workloads import Ports
 from loggos.fleet.state.commands import PortsReport, Report
-from loggos.fleet.state.table_rows import Cause, Exit, Task
+from loggos.fleet.state.table_rows import STARVED, Cause, Exit, Task
 
 DETAIL_CHARACTERS_MAX: Final = 400  # of a text that a task's row stores
 REPORT_BURST: Final = 8  # reports of one task that may follow each other at once; a normal start needs two
 REPORT_INTERVAL_S: Final = 5.0  # between further ones, so that a task that flaps does not flood the log
+_STARVED_SUFFIX: Final = f", and {STARVED}"
 
 
-def report_of(task: Task, status: TaskStatus, health: HealthCheck | None) -> Report:
+def report_of(task: Task, status: TaskStatus, health: HealthCheck | None, is_starved: bool) -> Report:
     """Return the report of the epoch that has adopted `task`. `health` is None unless its command is running."""
     last = status.exit
+    problem = health.problem if health is not None else ""
     report = Report(
         task.node,
         task.epoch,
@@ -27,13 +29,22 @@ def report_of(task: Task, status: TaskStatus, health: HealthCheck | None) -> Rep
         pid=status.pid or task.pid,
         port=status.port or task.port,
         is_ready=health is not None and health.is_ready,
-        health=health.problem[:DETAIL_CHARACTERS_MAX] if health is not None else "",
+        health=_marked(problem) if is_starved else problem[:DETAIL_CHARACTERS_MAX],
         restarts=status.restarts,
         oom_kills=status.oom_kills,
         exit=Exit(Cause[last.ending.upper()], last.code, last.detail[:DETAIL_CHARACTERS_MAX], last.wall_ms) if last else None,
         has_ended=status.phase == "ended",
     )
     return _extended(report, status.ports or task.ports, health is not None and health.is_primary)
+
+
+def _marked(problem: str) -> str:
+    return problem[: DETAIL_CHARACTERS_MAX - len(_STARVED_SUFFIX)] + _STARVED_SUFFIX if problem else STARVED
+
+
+def recorded_problem(task: Task) -> str:
+    """Return why the row of `task` says that it is not ready, without the mark of starvation."""
+    return task.health.removesuffix(_STARVED_SUFFIX).removesuffix(STARVED)
 
 
 def recorded_report(task: Task) -> Report:

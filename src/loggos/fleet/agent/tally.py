@@ -114,4 +114,4 @@ def load_of(context: Agent, task: Task, port: int) -> Load:
     if not timeout_ms and proxy is not None:
         timeout_ms = machine.spec_of(proxy).silence_ms
     requests = ReplicaRequests(context, task, port)
-    return Load(requests.since_last_call, context.env.clock, context.env.spawner, patience_s(timeout_ms))
+    return Load(requests.since_last_call, context.env.spawner, patience_s(timeout_ms))

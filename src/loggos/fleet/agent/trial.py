@@ -2,6 +2,7 @@
 
 Each second, the replica is compared with the old ones in two ways: by its users' requests, as all nodes' proxies count them, and
 by its front page, which needs no users. Nothing is stored, so an agent that restarts begins the trial again.
+A trial runs on the replica's clock, which leaves out the time for which it is starved of CPU.
 """
 
 from __future__ import annotations
@@ -31,12 +32,14 @@ from loggos.fleet.rules.trials import (
 from loggos.fleet.specs.workloads import READY_TCP
 from loggos.fleet.state.commands import EndTrial
 from loggos.fleet.state.table_rows import RolloutState, Task
+from loggos.lib.task_clock import task_timeout
 
 FRONT_PAGE: Final = "front_page"  # the request between agents for `front_page_problem`
 ROUND_S: Final = 1.0
 EXTENSION_S: Final = 20.0  # of a doubtful trial; longer than HUNG_MS
 PAGE_FAILURES_MIN: Final = 3  # in a row, over at least PAGE_FAILING_S
 PAGE_FAILING_S: Final = 4.0
+STARVED_SHARE: Final = 0.75  # of a trial, from which late answers are blamed on the machine; a busy replica waits less
 
 
 async def front_page_problem(context: Agent, probe: Probe, task_id: int) -> str:
@@ -56,12 +59,16 @@ async def front_page_problem(context: Agent, probe: Probe, task_id: int) -> str:
 async def keep_trying(context: Agent, probe: Probe, task_id: int, health: HealthCheck) -> None:
     """Try one start of a replica until it has passed. After a failure it gets another trial, unless it is reverted."""
     may_repeat = True
+    excused_s = 0.0  # the length of the trials that were repeated for starvation, on the replica's clock
     while (task := context.machine.tasks.get(task_id)) is not None and task.is_on_trial and task.is_active:
         if not task.is_ready or not health.is_ready:
             await context.changed(ROUND_S)
             continue
         trial = Trial(context, probe, task, health)
         failure = await trial.run()
+        if failure and trial.was_late_for_starvation and excused_s < EXTENSION_S:
+            excused_s += max(trial.own_s, ROUND_S)
+            continue
         if failure and may_repeat and await trial.recovers_from_flood():
             may_repeat = False
             continue
@@ -90,11 +97,26 @@ class Trial:
         may_revert = workload.rollout is RolloutState.ROLLING and workload.stable not in (0, task.revision)
         may_revert |= can_fail_release(machine, task)  # which may have added or renamed the service
         self._is_compared = may_revert and (bool(self._old) or is_strict(self._spec))
-        self._front_page = checks_of(machine, task).front_page
+        front_page = checks_of(machine, task).front_page
+        self._front_page = front_page and replace(front_page, clock=health.clock)
         self._page = self._front_page if self._is_compared else None
         self._page_failures_s: list[float] = []
         self._old_page_works = False
         self._has_page_timed_out = False
+        self._was_late = False  # its users' requests have failed it, and not by errors
+        self._began_s = self._now_s()
+        self._starved_before_s = health.clock.starved_s
+
+    @property
+    def own_s(self) -> float:
+        """The time since the trial began, on the replica's clock."""
+        return self._now_s() - self._began_s
+
+    @property
+    def was_late_for_starvation(self) -> bool:
+        """Whether the replica has failed only by late answers, and has waited for a CPU for most of the trial."""
+        starved_s = self._health.clock.starved_s - self._starved_before_s
+        return self._was_late and starved_s > STARVED_SHARE * (starved_s + self.own_s)
 
     async def run(self) -> str:
         """Return how the replica has failed, as the end of a sentence about it, or "" once it has passed."""
@@ -104,6 +126,7 @@ class Trial:
         deadline_s = steady_since_s + needed_s + self._spec.timing.start_ms / 1000
         lapses = self._health.lapses
         while True:
+            self._health.clock.watch()
             if not self._health.is_ready or self._health.lapses != lapses:
                 lapses = self._health.lapses
                 steady_since_s = self._now_s()
@@ -130,7 +153,7 @@ class Trial:
         if self._front_page is None or not (self._tally.was_overloaded and was_only_late):
             return False
         with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S_MIN):
+            async with task_timeout(PATIENCE_S_MIN, self._health.clock):
                 check = replace(self._front_page, expects="response", timeout_s=PATIENCE_S_MIN)
                 return not await self._probe.problem(self._task.port, check)
         return False
@@ -146,12 +169,14 @@ class Trial:
         if not self._is_compared or not self._spec.routes:
             return ""
         tally = self._tally
-        tally.add(await reports_of(self._context, self._task.workload), self._now_s())
+        tally.add(await reports_of(self._context, self._task.workload), self._context.env.clock.monotonic())
         if not self._old:
             return lone_failure(tally.new)
         gets_its_share = not self._spec.is_sticky  # otherwise the old replicas keep their visitors
         is_pace_due = is_final and gets_its_share
-        return traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_pace_due else "")
+        failure = traffic_failure(tally.new, tally.old, is_final=is_final) or (pace_failure(tally.pace) if is_pace_due else "")
+        self._was_late = bool(failure) and tally.new.failed < FINAL_MIN
+        return failure
 
     async def _page_failure(self) -> str:
         if self._page is None:
@@ -183,4 +208,4 @@ class Trial:
         return join_address(node.offer.host, task.port) if node is not None else ""
 
     def _now_s(self) -> float:
-        return self._context.env.clock.monotonic()
+        return self._health.clock.monotonic()

@@ -247,7 +247,9 @@ def _full_reason(rows: WorkloadRows, task: Task) -> str:
 
 def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
     cause = None if task.is_ready else _why_not_ready(spec, task)
-    if cause is not None:
+    if task.is_starved:
+        yield Finding("starting", f"Starting slowly on a busy machine: {task.health}.", is_problem=False, tasks=(task.id,))
+    elif cause is not None:
         yield cause
     elif task.state is TaskState.PLACED:
         what = "Building its environment, or starting." if spec.code or spec.image else "Starting."

@@ -98,7 +98,7 @@ class Replicas:
             return f"{REPLACED} {step.workload.revision}"
         # The failed revision serves until this replica is ready, and nothing else would restart it if it hangs.
         is_in_the_way = self._serves_outdated and self._is_ailing(task) and not task.volumes  # it may be recovering its data
-        if is_in_the_way and step.has_passed(task.unready_ms + step.spec.timing.start_ms):
+        if is_in_the_way and step.is_late(task, task.unready_ms, step.spec.timing.start_ms):
             return "it stayed unready during a revert"
         if task.renewal:
             return task.renewal

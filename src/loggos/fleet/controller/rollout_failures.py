@@ -8,12 +8,12 @@ from loggos.fleet.controller.numbered import next_to_update, update_obstacle
 from loggos.fleet.controller.replicas import Replicas, State
 from loggos.fleet.controller.step import Step, describe_exit
 from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.start_failures import PREPARE_MS_MAX
 from loggos.fleet.rules.trials import CRASHED
 from loggos.fleet.rules.volumes import why_waiting
 from loggos.fleet.state.table_rows import Cause, RolloutState, Task, TaskState
 
 RESTARTS_MAX: Final = 3  # of a replica during its rollout; a crash loop need not wait for `start_ms` to be reverted
-PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages
 NODE_WAIT_MS: Final = 15 * 60_000  # for an unavailable node that an update needs, on top of `start_ms`; enough for a reboot
 
 
@@ -84,12 +84,12 @@ def start_failure(step: Step, task: Task) -> str:
         return ""
     if task.state is TaskState.PLACED:
         # The node may be building the environment. With `start_ms` as the limit, a slow build would revert a good revision.
-        is_late = step.has_passed(task.since_ms + PREPARE_MS_MAX)
+        is_late = step.is_late(task, task.since_ms, PREPARE_MS_MAX)
         return f"did not start within {PREPARE_MS_MAX // 60_000} minutes" if is_late else ""
     if task.restarts >= RESTARTS_MAX and task.token > step.workload.rollout_index:
         return f"was restarted {task.restarts} times, and last {describe_exit(task)}"
     start_ms = step.spec.timing.start_ms
-    if not step.has_passed(max(task.unready_ms, step.machine.nodes[task.node].changed_ms) + start_ms):
+    if not step.is_late(task, max(task.unready_ms, step.machine.nodes[task.node].changed_ms), start_ms):
         return ""
     cause = f"it {describe_exit(task)}" if task.exit else task.health
     return f"was not ready within {start_ms / 1000:g} s{cause and ': '}{cause}"

@@ -13,6 +13,7 @@ from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.controller_commands import CreateTasks, Lose, NewTask, Retire, RetireInTurn
 from loggos.fleet.state.table_rows import Cause, FleetNode, Task, TaskState, Workload
+from loggos.lib.starvation import STRETCH_MAX
 
 RECHECK_MS: Final = 5_000  # for a workload that waits for room, which the rows of other workloads hold
 
@@ -36,6 +37,11 @@ class Step:
         if self.now_ms < deadline_ms:
             self.wake_ms = deadline_ms if self.wake_ms is None else min(self.wake_ms, deadline_ms)
         return self.now_ms >= deadline_ms
+
+    def is_late(self, task: Task, since_ms: int, limit_ms: int) -> bool:
+        """Return whether a replica has missed a deadline of its start, which is longer while its agent reports it as starved."""
+        stretch = STRETCH_MAX if task.is_starved else 1
+        return self.has_passed(since_ms + stretch * limit_ms)
 
     def recheck(self) -> None:
         """Run again soon, even if none of this workload's rows changes."""
@@ -61,7 +67,7 @@ class Step:
             return True
         if not self.is_short_of_disk(task) or task.run or not task.unready_ms:
             return False
-        is_failing = task.restarts > 0 or self.has_passed(task.unready_ms + self.spec.timing.start_ms)
+        is_failing = task.restarts > 0 or self.is_late(task, task.unready_ms, self.spec.timing.start_ms)
         return is_failing and self.fits(self.spec, self.open_nodes(self.spec))
 
     def is_short_of_disk(self, task: Task) -> bool:

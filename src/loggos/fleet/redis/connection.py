@@ -14,6 +14,7 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.redis import names
 from loggos.fleet.redis.election import LEASE_S, Report
 from loggos.fleet.redis.instance import Instance, secret_path
+from loggos.lib.task_clock import TaskClock, task_timeout
 
 REPORT: Final = "report"
 SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
@@ -34,13 +35,22 @@ def trusting(instance: Instance, authority: str = "") -> ssl.SSLContext | None:
 
 
 class Connection:
-    """Connects on demand, and again after a failure. It serves one caller at a time."""
+    """Connects on demand, and again after a failure. It serves one caller at a time. `timeout_s` runs on `clock`, if given."""
 
-    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, *login: str, timeout_s: float = LEASE_S) -> None:
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None,
+        *login: str,
+        timeout_s: float = LEASE_S,
+        clock: TaskClock | None = None,
+    ) -> None:
         self.address = (host, port)
         self._tls = tls
         self._login = login
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
+        self._clock = clock
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     def close(self) -> None:
@@ -75,7 +85,7 @@ class Connection:
     @asynccontextmanager
     async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with task_timeout(self.timeout_s, self._clock):
                 if self._streams is None:
                     self._streams = await asyncio.open_connection(*self.address, ssl=self._tls)
                     if self._login:

@@ -24,6 +24,12 @@ from loggos.fleet.redis.instance import Instance
 DOWN_AFTER_S: Final = 5  # of silence, after which Sentinel replaces a primary
 LEASE_S: Final = 3  # for which a report confirms a term; a primary that is cut off stops before it is replaced
 PATIENCE_S: Final = 15  # without a primary, for Sentinel or an absent member, before an instance claims a term
+# Sentinel waits longer if Redis is starved of CPU (starvation.py).
+STARVED_DOWN_AFTER_S: Final = 60  # while the primary's launcher reports that
+BUSY_DOWN_AFTER_S: Final = (
+    PATIENCE_S - LEASE_S
+)  # afterwards, and if that launcher is silent; a standby can still be promoted then
+BUSY_S: Final = 30  # for which that lasts
 _EPOCHS_AHEAD: Final = 1_000  # of the elections that Sentinel may be attempting
 
 
@@ -65,6 +71,7 @@ class Report(msgspec.Struct):
     needs_majority: bool = False  # it leads, and does not write alone
     is_linked: bool = False  # its Redis hears from the primary of `term`
     is_standby: bool = False  # it is in sync, and Sentinel may promote it
+    is_starved: bool = False  # its Redis has recently waited for a CPU much of the time
     users: tuple[str, ...] = ()  # of the application
     # The rest is for the status.
     obstacle: str = ""  # why no instance claims a term
@@ -76,6 +83,13 @@ class Report(msgspec.Struct):
     limit_bytes: int = 0  # at which writes fail, or 0 if it evicts keys instead
     connections: int = 0
     queues: tuple[QueueView, ...] | None = None  # only in the znode, because the launcher's port asks for no password
+
+
+def down_after_s(primary: Report | None, calm_s: float) -> int:
+    """Return how long Sentinel waits for a silent primary, if neither that nor the local Redis has been starved for `calm_s`."""
+    if primary is not None and primary.is_starved:
+        return STARVED_DOWN_AFTER_S
+    return BUSY_DOWN_AFTER_S if calm_s < BUSY_S else DOWN_AFTER_S
 
 
 def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:

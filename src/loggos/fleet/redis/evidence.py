@@ -60,7 +60,8 @@ async def keep_testing(replica: Replica) -> None:
             report.write_failure = ""
             await asyncio.sleep(STEP_S)
             continue
-        connection = Connection(replica.host, own_port(), replica.tls, *next(iter(replica.instance.logins.items())))
+        login = next(iter(replica.instance.logins.items()))
+        connection = Connection(replica.host, own_port(), replica.tls, *login, clock=replica.clock)
         try:
             await connection.call("SET", "loggos:test", "", "PX", 1)
             report.wrote_ms = time_ns() // 1_000_000

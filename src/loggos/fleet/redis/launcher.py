@@ -23,11 +23,12 @@ from loggos.fleet.redis.evidence import Publish, keep_publishing, keep_testing, 
 from loggos.fleet.redis.instance import Instance, own_port, secret_path
 from loggos.fleet.redis.queues import QueueWatch, keep_measuring
 from loggos.fleet.redis.replica import STEP_S, Replica
+from loggos.fleet.redis.starvation import keep_clock, keep_reporting, keep_sentinel_patient
 from loggos.host.process_role import show_role
 
 logger = logging.getLogger("loggos.redis")
 
-HUNG_S: Final = 60.0  # without an answer from Redis
+HUNG_S: Final = 60.0  # without an answer from Redis, on its clock
 IDLE_S: Final = 10.0
 SYNC_S: Final = 1.0  # as often as Redis syncs its AOF
 
@@ -60,7 +61,8 @@ class Launcher:
         watch = QueueWatch()
         reporting = (keep_testing(replica), keep_measuring(replica, watch), keep_publishing(replica, watch, publish))
         loops = (*map(replica.listen, others), *reporting, self._keep_syncing())
-        tasks = list(map(asyncio.create_task, loops))
+        starvation = (keep_clock(replica), keep_reporting(replica), keep_sentinel_patient(replica))
+        tasks = list(map(asyncio.create_task, (*starvation, *loops)))
         try:
             while not self._is_stopping:
                 for ended in filter(asyncio.Task.done, tasks):
@@ -119,7 +121,7 @@ class Launcher:
         passes = {
             "/primary": replica.is_serving,
             "/ready": replica.is_serving or replica.report.is_standby,
-            "/live": monotonic() - replica.answered_s < HUNG_S,
+            "/live": replica.clock.monotonic() - replica.answered_s < HUNG_S,
         }
         return passes.get(check, False)
 

@@ -17,6 +17,7 @@ from loggos.fleet.redis import names
 from loggos.fleet.redis.configuration import FENCED, GROUP, sentinel_lines, server_lines, user_rules
 from loggos.fleet.redis.connection import FAILURES, Connection, RedisError, trusting
 from loggos.fleet.redis.election import (
+    BUSY_DOWN_AFTER_S,
     DOWN_AFTER_S,
     LEASE_S,
     PATIENCE_S,
@@ -30,6 +31,7 @@ from loggos.fleet.redis.election import (
 from loggos.fleet.redis.instance import Instance, local_host, own_port, volume_path
 from loggos.fleet.redis.programs import Program, cannot_load, check_version
 from loggos.fleet.redis.volume import Volume
+from loggos.lib.task_clock import TaskClock
 
 logger = logging.getLogger("loggos.redis")
 
@@ -55,13 +57,16 @@ class Replica:
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path())
-        admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password)
+        self.clock = clock = TaskClock(monotonic)  # of its Redis; starvation.py keeps it, and `down_after_s`
+        self.down_after_s: int = DOWN_AFTER_S
+        admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password, clock=clock)
         self.server = Program(admin, instance.program, "redis.conf")
-        sentinel = Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, instance.admin_password, timeout_s=1)
+        sentinel_port = own_port(names.SENTINEL_PORT)
+        sentinel = Connection(self.host, sentinel_port, self.tls, instance.admin_password, timeout_s=1, clock=clock)
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
         self.report = Report(instance.own.replica, instance.own.volume, instance.task)
         self.info: dict[str, str] = {}
-        self.answered_s = monotonic()
+        self.answered_s = clock.monotonic()
         self._peers: dict[int, tuple[float, Report]] = {}  # by replica, with the time of the request
         self._headed_s = monotonic()  # when there was last a sign of a primary
         self._serves_until_s = -inf
@@ -105,10 +110,25 @@ class Replica:
                 if member is None:
                     raise ConnectionError
                 connection = connection or Connection(member.host, member.api_port, self.tls)
-                self._peers[replica] = (monotonic(), await connection.report())
+                await self._ask(replica, connection)
             except FAILURES:
                 self._peers.pop(replica, None)
             await asyncio.sleep(STEP_S)
+
+    async def _ask(self, replica: int, launcher: Connection) -> None:
+        """Get a report, which counts only within LEASE_S. A starved launcher has longer to answer, which saves it a handshake."""
+        is_busy = self.down_after_s > DOWN_AFTER_S
+        launcher.timeout_s = BUSY_DOWN_AFTER_S if is_busy else LEASE_S
+        asked_s = monotonic()
+        expiry = asyncio.get_running_loop().call_later(LEASE_S, self._peers.pop, replica, None)
+        try:
+            report = await launcher.report()
+        finally:
+            expiry.cancel()
+        if monotonic() - asked_s < LEASE_S:
+            self._peers[replica] = (asked_s, report)
+        else:
+            self._peers.pop(replica, None)
 
     async def step(self) -> None:
         """Do what the reports call for. Raises one of FAILURES if Redis does not answer."""
@@ -116,7 +136,7 @@ class Replica:
         try:
             await self._learn_term()
             if self.server.process is None:
-                self.answered_s = monotonic()
+                self.answered_s = self.clock.monotonic()
                 self.report.users = tuple(self.instance.logins)
                 self._join()
             else:
@@ -251,7 +271,7 @@ class Replica:
         except FAILURES:
             self.report.is_linked = self.report.is_standby = False
             raise
-        self.answered_s = monotonic()
+        self.answered_s = self.clock.monotonic()
         is_named = self.volume.record.term.address == self.instance.own.address
         if not is_named or info["role"] != "master":
             await self._follow(info)

@@ -16,7 +16,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, UNSTEADY, Check, NetworkProbe, Probe, is_refusal, parse_check
+from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, UNSTEADY, Check, NetworkProbe, Probe, is_refusal, is_timeout, parse_check
 from loggos.fleet.relay.connection import Connection, reset_on_close
 from loggos.fleet.relay.encryption import TlsSession, start_session
 from loggos.fleet.relay.managed_parts import NegotiationPart, negotiation_at
@@ -31,6 +31,7 @@ CHECK_S: Final = 1.0
 CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved; each check may cost a TLS handshake
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
+TIMEOUTS_MAX: Final = 12  # in a row, about a minute, for which a primary without a successor keeps the connections that it has
 
 Grant = Callable[[int, float], None]  # gets the primary's task or 0, and for how many seconds tasks may connect straight to it
 
@@ -53,6 +54,7 @@ class _Replica:
     unreachable_s: float = -inf
     passing_since_s: float | None = None
     failures: int = 0  # of checks, in a row
+    may_be_slow: bool = False  # its last check has timed out, which a machine that is starved of CPU may cause
     checking: asyncio.Task[None] | None = None
     checked_s: float = -inf
     asked_s: float = -inf
@@ -208,6 +210,7 @@ class Service:
                 replica.passing_since_s = replica.passing_since_s or replica.checked_s
             elif is_refusal(problem) or replica.failures >= UNANSWERED_MAX:
                 replica.passing_since_s = None
+            replica.may_be_slow = is_timeout(problem) and replica.failures < TIMEOUTS_MAX
             self._choose_primary()
             self._renew_lease()
             _pulse(replica.has_verdict)
@@ -232,12 +235,15 @@ class Service:
     def _choose_primary(self) -> None:
         passing = (each for each in self._replicas.values() if each.passing_since_s is not None)
         primary = max(passing, key=lambda each: each.passing_since_s or 0.0, default=None)
+        for replica in self._replicas.values():
+            keeps_connections = replica is primary or (primary is None and replica.may_be_slow)
+            is_concerned = primary is not None or bool(replica.target.primary)  # a revision may lack the check
+            if is_concerned and not keeps_connections:
+                replica.disconnect()
         if primary is self._primary:
             return
         logger.info("the primary of %s is %s", self.name, f"task {primary.target.task}" if primary else "unknown")
         self._primary = primary
-        for replica in self._replicas.values():
-            replica.disconnect()
         _pulse(self._changed)
 
 

@@ -7,6 +7,7 @@ is tried on other nodes, and the workload is blamed only when none is left. The 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from loggos.fleet.rules.constraints import is_open_to
 from loggos.fleet.rules.room import Room, can_restart_gang
@@ -14,6 +15,8 @@ from loggos.fleet.rules.volumes import VolumeLayout
 from loggos.fleet.specs.bounds import MOVES_MAX
 from loggos.fleet.state.table_rows import Cause, Exit, Task
 from loggos.fleet.state.tables import FleetTables
+
+PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages
 
 
 def failed_nodes(tasks: Iterable[Task]) -> tuple[int, ...]:

@@ -7,6 +7,7 @@ import os
 import sys
 
 from loggos.fleet.runner.interface import RunnerStartError
+from loggos.fleet.runner.priorities import weigh_session
 from loggos.fleet.runner.server import RunnerExistsError, serve
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.lib.time_slices import DEFAULT_SLICE_NS, request_time_slice
@@ -15,6 +16,8 @@ from loggos.lib.time_slices import DEFAULT_SLICE_NS, request_time_slice
 def main() -> None:
     """Run the runner whose `RunnerSettings.command` this is, and exit with 1 if it cannot start."""
     settings = RunnerSettings(**json.loads(sys.argv[1]))
+    if os.getsid(0) == os.getpid():
+        weigh_session()
     if settings.is_detached and os.fork():
         os._exit(0)
     request_time_slice(DEFAULT_SLICE_NS)  # or the tasks would inherit the short slice of a node that starts its runner

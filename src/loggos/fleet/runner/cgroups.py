@@ -2,6 +2,7 @@
 
     OWN/loggos-KEY/             all tasks of one runner, which together get less CPU than the node (F10)
     OWN/loggos-KEY/task-ID/
+    OWN/loggos-KEY/task-ID-build/    its `prepare`, which is outside its limits
     OWN/loggos-KEY-runner/      version 2 only: the runner and its shims, since a cgroup with controllers may hold no process
 
 KEY depends only on the runner's directory, so a runner finds what its predecessor has left.
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.priorities import process_weight
 from loggos.fleet.runner.processes import read_process, send_signal
 
 QUOTA_PERIOD_US: Final = 100_000  # the kernel's default
@@ -67,6 +69,10 @@ class Cgroup(ABC):
     def child(self, name: str) -> Self:
         """Return a cgroup beneath this one, without creating it."""
         return type(self)({controller: path / name for controller, path in self.directories.items()})
+
+    def for_build(self) -> Self:
+        """Return the cgroup beside a task's in which its `prepare` runs, without creating it."""
+        return type(self)({controller: path.with_name(f"{path.name}-build") for controller, path in self.directories.items()})
 
     def children(self) -> list[Self]:
         """Return the cgroups directly beneath this one."""
@@ -327,10 +333,11 @@ def claim_cgroup(name: str, proc: Path = Path("/proc/self")) -> Cgroup | None:
                     directories[""] = own[""] / name
             tasks = CgroupV1(directories)
             tasks.create()
+            tasks.set_weight(round(TASKS_WEIGHT_MILLI * process_weight()))  # it competes with processes, whose niceness counts
         elif "" in own:
             tasks = _claim_v2(CgroupV2.at(own[""]), name)
-        if tasks is not None:
-            tasks.set_weight(TASKS_WEIGHT_MILLI)
+            if tasks is not None:
+                tasks.set_weight(TASKS_WEIGHT_MILLI)
     except OSError:
         if tasks is not None:
             tasks.remove()

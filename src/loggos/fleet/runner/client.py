@@ -147,6 +147,14 @@ class RunnerClient:
         result = await self._call("programs", with_io=with_io)
         return Programs(**known_fields(Programs, result)) if result else None
 
+    async def starved_s(self, task: int) -> float | None:
+        """Return a task's total starvation (lib/starvation.py), or None if the runner is too old or cannot be reached."""
+        try:
+            total_s: float | None = await self._call("starved", task=task)
+        except RunnerUnavailableError:
+            return None
+        return total_s
+
     async def relay(self, services: Mapping[str, Message]) -> dict[str, dict[str, int]]:
         """Serve the addresses of exactly these services (relay.py), and return the local ports of each."""
         return dict(await self._call("relay", services=services))

@@ -29,4 +29,5 @@ def launch_beside(helper: Launch, running: Launch, port: int) -> Launch:
         ports=(),
         restarts=False,
         logs=None,
+        priority=helper.priority,
     )

@@ -13,6 +13,7 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.runner.settings import TASKS_ACCOUNT
 
 Phase = Literal["preparing", "running", "backoff", "stopping", "ended"]
+Priority = Literal["critical", "service", "batch"]  # priorities.py
 Ending = Literal["exited", "stopped", "out_of_memory", "not_started", "lease_expired", "timed_out", "lost"]
 
 DISK_LIMIT_EXCEEDED: Final = "it exceeded its disk limit"  # begins the detail of a task that was killed for it
@@ -111,6 +112,7 @@ class Launch:
     is_unprivileged: bool = False  # the command does not run as root, even if the runner's other tasks do
     uses: tuple[str, ...] = ()  # the names of the tasks that a runner which shuts down stops only after this one
     logs: LogSource | None = None
+    priority: Priority = "service"  # of `command`; `prepare` has a lower one
 
 
 @dataclass(frozen=True, slots=True)

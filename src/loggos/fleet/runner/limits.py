@@ -13,18 +13,10 @@ from typing import Final
 
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.priorities import BUILD_CPU_MILLI, build_priority, weight_milli
 from loggos.fleet.runner.processes import descendants, proportional_bytes, read_process, send_signal
 
 POLL_MS: Final = 1_000
-NICENESS: Final = 5  # on a busy CPU a task's process gets a third of the time of one of the node's (F10)
-OOM_SCORE_ADJUSTMENT: Final = 800  # when the host runs out of memory, the kernel kills tasks before the node (F10)
-
-
-def yield_to_node() -> None:
-    """Make the calling process less important than the node, for both CPU and memory."""
-    os.nice(NICENESS)
-    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:
-        file.write(b"%d" % OOM_SCORE_ADJUSTMENT)
 
 
 def measure(shim: int, cgroup: Cgroup | None) -> tuple[int, int]:
@@ -54,8 +46,17 @@ class Limiter:
         self.has_too_many_processes = False
         if cgroup is not None:
             cgroup.create()
-            cgroup.set_weight(launch.cpu_milli)
+            cgroup.set_weight(weight_milli(launch.priority, launch.cpu_milli))
             cgroup.limit(launch)
+
+    def cgroup_for(self, is_preparing: bool) -> Cgroup | None:
+        """Return the cgroup that a process enters. That of `prepare` has a weight, but no limits. Raises OSError."""
+        if self.cgroup is None or not is_preparing:
+            return self.cgroup
+        build = self.cgroup.for_build()
+        build.create()
+        build.set_weight(weight_milli(build_priority(self._launch.priority), BUILD_CPU_MILLI))
+        return build
 
     def allow_start(self) -> None:
         """Prepare for a start of the command."""

@@ -23,6 +23,7 @@ from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.direct.routes import Routes
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.ports import PortPool
+from loggos.fleet.runner.priorities import weigh_session
 from loggos.fleet.runner.protocol import Message, encode, take_messages
 from loggos.fleet.runner.settings import LOOPBACK, RELAY_ACCOUNT
 from loggos.lib.hangs import CHECKS, HeartbeatPipe
@@ -182,6 +183,7 @@ class RelayProcess:
     def _exec(self, control: socket.socket, account: Account | None) -> NoReturn:
         try:
             os.setsid()
+            weigh_session()
             for number in signal.SIGTERM, signal.SIGINT, signal.SIGHUP:  # it must outlast the tasks at a shutdown
                 signal.signal(number, signal.SIG_IGN)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())

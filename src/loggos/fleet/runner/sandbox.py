@@ -20,7 +20,7 @@ from loggos.fleet.runner.containers import SYSTEM_PATH, Container, mount_point
 from loggos.fleet.runner.interface import VOLUME_MISSING, Launch
 from loggos.fleet.runner.kernel import DeadMansSwitch, fork_with_signals_blocked
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.limits import yield_to_node
+from loggos.fleet.runner.priorities import build_priority, yield_to_node
 from loggos.fleet.runner.session import SessionStreams
 from loggos.fleet.runner.settings import IDS
 from loggos.fleet.runner.trees import removal_steps
@@ -143,7 +143,7 @@ class Sandbox:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         self._connect_streams(is_preparing)
-        yield_to_node()
+        yield_to_node(build_priority(self._launch.priority) if is_preparing else self._launch.priority)
         if cgroup is not None:
             cgroup.enter()
         launch = self._launch

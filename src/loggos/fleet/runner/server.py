@@ -322,6 +322,8 @@ class Server:
                 result = self._supervisor.relay.update(request["services"])
             case "features":
                 result = FEATURES
+            case "starved":
+                result = self._supervisor.starved_s(int(request["task"]))
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
             case "programs":

@@ -389,7 +389,7 @@ class Shim:
         try:
             self._limiter.allow_start()
             self._peaks.begin()
-            pid = self._sandbox.spawn(is_preparing, None if is_preparing else self._cgroup, switch, writer)
+            pid = self._sandbox.spawn(is_preparing, self._limiter.cgroup_for(is_preparing), switch, writer)
         except OSError as error:
             switch.release()
             os.close(reader)

@@ -33,6 +33,7 @@ from loggos.fleet.runner.limits import measure, measure_pressure
 from loggos.fleet.runner.log_calls import LogCalls
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.ports import PortPool
+from loggos.fleet.runner.priorities import weigh_session
 from loggos.fleet.runner.processes import descendants, reap, send_signal
 from loggos.fleet.runner.protocol import (
     Message,
@@ -50,6 +51,7 @@ from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
 from loggos.fleet.runner.trees import remove_tree
 from loggos.fleet.runner.volumes import Volumes
 from loggos.lib.hangs import CHECKS, HangDetector
+from loggos.lib.starvation import StarvationMeter
 
 FORGOTTEN_MAX: Final = 500  # batch tasks whose use waits for the next sample
 _STATUS_FILE: Final = "status.json"
@@ -75,8 +77,14 @@ class _Task:
     shutdown_grace_ms: int | None = None  # once a shutdown has stopped it
     detector: HangDetector | None = None  # of its shim
     has_hung: bool = False
+    starvation: StarvationMeter = field(default_factory=StarvationMeter)
     cleanup: Iterator[None] | None = None  # the remaining steps after its shim has died
     final: TaskStatus | None = None  # the shim's last report, which is published once the shim has exited
+
+
+def _destroy_with_build(cgroup: Cgroup) -> bool:
+    is_build_gone = cgroup.for_build().destroy()
+    return cgroup.destroy() and is_build_gone
 
 
 class Supervisor:
@@ -158,6 +166,13 @@ class Supervisor:
                     pressure = measure_pressure(task.shim, task.cgroup, memory_bytes)
         measured = {"ceiling_bytes": 0, **task.measured} if IS_LINUX else task.measured
         return Usage(task.status.task, task.cpu_ms, memory_bytes, *pressure, task.status.oom_kills, **measured)
+
+    def starved_s(self, number: int) -> float | None:
+        """Return for how long a task has been starved of CPU since the first such call, or None if it has no processes."""
+        task = self._live.get(number)
+        if task is None or not task.shim:
+            return None
+        return task.starvation.read(process.pid for process in descendants(task.shim))
 
     def container_support(self) -> ContainerSupport:
         """Return what the containers of this runner can do."""
@@ -313,7 +328,7 @@ class Supervisor:
         for process in orphans:
             send_signal(process, signal.SIGKILL)
         for task in [task for task in self._live.values() if not task.shim]:
-            is_cgroup_gone = task.cgroup is None or task.cgroup.destroy()
+            is_cgroup_gone = task.cgroup is None or _destroy_with_build(task.cgroup)
             if is_cgroup_gone and not orphans:
                 task.cleanup = task.cleanup or self._cleanup_steps(task)
                 next(task.cleanup, None)
@@ -362,12 +377,13 @@ class Supervisor:
             gc.freeze()  # keeps the runner's pages shared, and its objects from closing descriptors that the shim has reused
             signal.set_wakeup_fd(-1)
             os.setsid()
+            weigh_session()
             close_descriptors(keep=[control.fileno(), self._shims_lock])
             runner = os.getppid()
             hidden = [*self._hidden, *(Path(path).resolve() for path in launch.hidden)]
             Shim(launch, task.status.port, control, self._layout, task.cgroup, hidden, task.account).run()
             if task.cgroup is not None and self._cgroup is not None:
-                task.cgroup.destroy()
+                _destroy_with_build(task.cgroup)
                 if os.getppid() != runner:
                     self._cgroup.remove()  # succeeds for the last shim of a runner that has died
         finally:

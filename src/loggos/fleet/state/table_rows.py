@@ -11,6 +11,7 @@ from loggos.base.table import Record
 from loggos.fleet.specs.workloads import Pairs, Ports, WorkloadSpec
 
 HUNG: Final = "its liveness check failed: "  # begins the `stop_reason` of such a replica
+STARVED: Final = "it waits for a CPU"  # ends the `health` of a replica whose start gets more time (agent/starvation.py)
 
 
 class NodeOffer(Record, frozen=True):
@@ -290,6 +291,11 @@ class Task(Record, frozen=True):
     def is_hung(self) -> bool:
         """Whether it was stopped for failing its liveness check."""
         return self.stop_reason.startswith(HUNG)
+
+    @property
+    def is_starved(self) -> bool:
+        """Whether its start is late because its machine is busy."""
+        return self.health.endswith(STARVED)
 
     @property
     def is_published(self) -> bool:

@@ -2,6 +2,7 @@
 
 The backoff is reset once the process has stayed up for a while. A process that the cluster has fenced, and that does not register
 again, is considered hung and is killed. So is one that never finishes starting, although its event loop may run.
+Neither limit counts the time for which the process waits for a CPU: its successor would need far more.
 """
 
 from __future__ import annotations
@@ -95,10 +96,21 @@ class ProcessSupervisor:
     async def _kill_if_hung(self, child: ChildProcess, incarnation: int) -> None:
         fenced_ms = 0
         awaited_ms = 0
+        last_starved_s = 0.0
+        owed_s = 0.0
         while fenced_ms < PROCESS_HANG_MS and awaited_ms < self._start_limit_ms:
             await asyncio.sleep(seconds_until_tick(self._env.clock, PROCESS_CHECK_MS))
-            fenced_ms = fenced_ms + PROCESS_CHECK_MS if self._failure_detector.is_fenced(self._kind, incarnation) else 0
-            awaited_ms = awaited_ms + PROCESS_CHECK_MS if self._is_awaited() else 0
+            is_fenced = self._failure_detector.is_fenced(self._kind, incarnation)
+            is_awaited = self._is_awaited()
+            if is_fenced or is_awaited:
+                starved_s = child.starved_s()
+                owed_s = owed_s + starved_s - last_starved_s if fenced_ms or awaited_ms else 0.0
+                last_starved_s = starved_s
+                if owed_s >= PROCESS_CHECK_MS / 1000:  # a whole check's worth of starvation, so this one is not counted
+                    owed_s -= PROCESS_CHECK_MS / 1000
+                    continue
+            fenced_ms = fenced_ms + PROCESS_CHECK_MS if is_fenced else 0
+            awaited_ms = awaited_ms + PROCESS_CHECK_MS if is_awaited else 0
         if awaited_ms >= self._start_limit_ms:
             self._why_killed = f"it did not start within {awaited_ms // 1000} s, and was killed"
             self._start_limit_ms *= 2

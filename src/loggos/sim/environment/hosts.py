@@ -167,6 +167,9 @@ class SimChild:
     def kill(self) -> None:
         self.end("killed")
 
+    def starved_s(self) -> float:
+        return 0.0
+
     def orphan(self) -> None:
         """Make this simulated child process exit after a short delay, because its parent has died.
 
