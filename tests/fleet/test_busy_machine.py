@@ -105,7 +105,7 @@ class Clients:
         self._numbers = itertools.count()
         self._is_over = threading.Event()
         stack.callback(self._is_over.set)
-        query(self.url, "CREATE TABLE written (number int)")
+        query(self.url, "CREATE TABLE IF NOT EXISTS written (number int)")
         threading.Thread(target=self._write_rows, daemon=True).start()
         threading.Thread(target=asyncio.run, args=[self._write_members()], daemon=True).start()
         for proxy in fleet.proxies:
@@ -132,8 +132,8 @@ class Clients:
                     self.written["shop.db"][number] = sent_s
 
     def _redis(self):
-        host, port, *login = (self.variables[f"REDIS_{part}"] for part in ("HOST", "PORT", "USER", "PASSWORD"))
-        tls = ssl.create_default_context(cafile=self.variables["REDIS_CA_FILE"])
+        host, port, *login = (self.variables[f"QUEUE_{part}"] for part in ("HOST", "PORT", "USER", "PASSWORD"))
+        tls = ssl.create_default_context(cafile=self.variables["QUEUE_CA_FILE"])
         return closing(Connection(host, int(port), tls, *login, timeout_s=60))
 
     async def _write_members(self):
@@ -193,6 +193,7 @@ def test_slow_is_not_dead_and_a_stopped_primary_is(tmp_path):
         fleet.ready("proxy", 3)
         clients = Clients(stack, fleet)
         before = identities(fleet, clients)
+        last_task = max(task["id"] for task in fleet.tasks("shop.web"))
 
         for _ in range(BUSY_PROCESSES):
             stack.enter_context(process_on_two_cores(["sh", "-c", "while :; do :; done"], signal.SIGKILL))
@@ -208,7 +209,8 @@ def test_slow_is_not_dead_and_a_stopped_primary_is(tmp_path):
 
         assert identities(fleet, clients) == before
         web = fleet.tasks("shop.web")
-        assert len(web) == 4 and not any(task["restarts"] for task in web), web
+        assert [task["state"] for task in web if task["id"] > last_task] == ["ready", "ready"], web
+        assert not any(task["restarts"] or "liveness" in task["exit"] for task in web), web
         wait_for(lambda: clients.pages[-1] == (200, "second"), "the second release")
         assert set(clients.pages) == {(200, "first"), (200, "second")}
         logs = [path.read_text() for path in (tmp_path / "data").glob("*/node.log")]
