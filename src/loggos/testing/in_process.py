@@ -38,6 +38,10 @@ class InProcessChild:
 
     kill = stop
 
+    def starved_s(self) -> float:
+        """Return 0, because the task waits for a CPU only together with its node."""
+        return 0.0
+
 
 class InProcessChildren:
     """Starts a test node's child programs as asyncio tasks instead of processes. It implements `interfaces.ProcessLauncher`.
