@@ -21,6 +21,7 @@ from loggos.base.addresses import bracketed
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.account_sweeper import sweep_accounts
 from loggos.fleet.agent.agent import ZOOKEEPER, Agent
+from loggos.fleet.agent.ballast import keep_ballast
 from loggos.fleet.agent.calls import Routes
 from loggos.fleet.agent.config import API, fleet_section
 from loggos.fleet.agent.endpoints import Endpoints
@@ -78,6 +79,7 @@ from loggos.operations.logs.archive import TopicArchive
 from loggos.operations.logs.shipper import LogShipper
 from loggos.operations.workloads.bucket_launch import BucketStep
 from loggos.operations.workloads.destruction import Destroyer
+from loggos.operations.workloads.disk_reporter import keep_reporting_disk
 from loggos.operations.workloads.history import history_components
 from loggos.operations.workloads.measure_host import MeasureHost
 from loggos.operations.workloads.removal_api import RemovalApi
@@ -166,6 +168,8 @@ class AgentProcess(NodeChild):
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
         databases = self._database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
         upgrades = UpgradeApi(agent, self._database_archives)
+        agent.env.spawner.spawn(keep_ballast(agent, self.private_directory), "ballast")
+        agent.env.spawner.spawn(keep_reporting_disk(agent, runner, self.private_directory), "disk reporter")
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
         others = [self.log_search, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]

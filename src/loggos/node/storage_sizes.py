@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.errors import ConfigError, OutOfSpaceError
 from loggos.base.limits import (
     DISK_RESERVE_BYTES,
     LOG_TAIL_BYTES,
-    RESERVE_VOLUME_SHARE,
     SEGMENT_BYTES,
     SEGMENT_VOLUME_SHARE,
     SNAPSHOT_JOURNAL_BYTES,
@@ -45,7 +45,7 @@ def fit_to_volume(sizes: StorageSizes, volume_bytes: int, data: str) -> StorageS
         sizes,
         segment_bytes=min(sizes.segment_bytes, volume_bytes // SEGMENT_VOLUME_SHARE),
         snapshot_journal_bytes=min(sizes.snapshot_journal_bytes, volume_bytes // SNAPSHOT_JOURNAL_VOLUME_SHARE),
-        disk_reserve_bytes=min(sizes.disk_reserve_bytes, volume_bytes // RESERVE_VOLUME_SHARE),
+        disk_reserve_bytes=min(sizes.disk_reserve_bytes, DiskLadder.of(volume_bytes).log),
     )
 
 

@@ -174,3 +174,19 @@ async def test_the_etags_of_multipart_uploads_come_from_md5(play):
         part = f"<Part><PartNumber>1</PartNumber><ETag>{digest.hexdigest()}</ETag></Part>"
         await play.ok("POST", target, f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
         assert (await play.ok("HEAD", "/box/k")).headers["etag"] == f'"{md5(digest.digest()).hexdigest()}-1"'
+
+
+@s3_story()
+async def test_a_full_disk_takes_archived_wal_until_only_the_logs_space_is_left(play):
+    await play.ok("PUT", "/postgres.db")
+    device = play.host(1).device
+    device.faults.quota_bytes -= device.free_bytes() - (500 << 20)
+    await play.until(lambda: play.machine.blocks.stores[1].is_full)
+    for key in ("/box/1/wals/a.gz", "/postgres.db/1/base/data.tar"):
+        assert b"No space left" in (await play.s3("PUT", key, b"refused")).body
+    for content in (b"", b"small", bytes(20_000)):
+        await play.ok("PUT", "/postgres.db/1/wals/a.gz", content)
+        assert (await play.ok("GET", "/postgres.db/1/wals/a.gz")).body == content
+    device.faults.quota_bytes -= device.free_bytes() - (90 << 20)
+    await asyncio.sleep(1)
+    assert b"No space left" in (await play.s3("PUT", "/postgres.db/1/wals/b.gz", b"refused")).body

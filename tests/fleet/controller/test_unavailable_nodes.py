@@ -14,6 +14,8 @@ from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.runner.settings import HANDOVER_MS
 from loggos.fleet.specs.bounds import MOVES_MAX
+from loggos.fleet.specs.levels import FULL_DISK_LEVEL
+from loggos.fleet.specs.workloads import Session
 from loggos.fleet.state.commands import Offer, Renew, Withhold
 from loggos.fleet.state.table_rows import Cause, Condition, Exit, RolloutState, RunState, TaskState
 from tests.fleet.machine.world import OFFER, WALL_MS, Host, World, batch, service
@@ -24,7 +26,7 @@ NO_RUNC = Exit(Cause.NOT_STARTED, detail="runc is not installed")
 class Fleet(World):
     def place(self):
         if scheduler := next((node for node in self.machine.nodes if node.is_live), None):
-            for command in decide(Tables.of(self.machine), self.now_ms, scheduler.node, scheduler.epoch):
+            for command in decide(Tables.of(self.machine), self.now_ms, scheduler.node, scheduler.epoch, self.level):
                 self.do(command)
 
     def where(self, *names):
@@ -272,6 +274,20 @@ def test_a_crash_uses_no_retry_only_on_a_full_disk(is_disk_full):
     world.hosts[1].processes[1].exit = Exit(Cause.EXITED, 1)
     world.run(3)
     assert world.status("job").state == ("running" if is_disk_full else "failed")
+
+
+@pytest.mark.parametrize(
+    ("level", "nodes", "node"), [(FULL_DISK_LEVEL, 1, 1), (FULL_DISK_LEVEL, 2, 2), (FULL_DISK_LEVEL - 1, 1, 0)]
+)
+def test_a_session_on_a_database_takes_a_node_with_a_low_disk_if_there_is_no_other(level, nodes, node):
+    world = Fleet(nodes)
+    world.level = level
+    world.apply(service("db", count=1), ticks=3)
+    world.report(1, Condition.LOW_DISK)
+    world.apply(batch("psql", command="work", uses=("db",), is_temporary=True, session=Session("db", is_admin=True)), ticks=2)
+    world.apply(batch(command="work", uses=("db",)), ticks=2)
+    (session,), (other,) = (world.machine.open_tasks_of(name) for name in ("psql", "job"))
+    assert (session.node, other.node) == (node, 2 if nodes == 2 else 0)
 
 
 def test_a_task_behind_a_hung_runner_is_not_ready_and_the_next_agent_does_not_keep_it():

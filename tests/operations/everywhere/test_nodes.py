@@ -257,7 +257,7 @@ def test_a_check_has_a_bug_until_the_node_is_upgraded(tmp_path):
     source = tmp_path / "source"
     shutil.copytree(Path(loggos.__file__).parent, source / "loggos")
     with (source / "loggos/operations/problems/nodes.py").open("a") as module:
-        module.write("FREE_SHARE_MIN = None\n")
+        module.write("status_problems = None\n")
     cluster = ProcessCluster(tmp_path, 1)
     cluster[1].source = source
     with started(cluster) as watch:

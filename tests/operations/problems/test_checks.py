@@ -17,6 +17,7 @@ from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.state.table_rows import Cause, Exit, RolloutState, Run, RunState, Secret, TaskState
 from loggos.operations.checks.capacity import capacity_problems
 from loggos.operations.problems import nodes, security
+from loggos.operations.problems.disks import disk_problems
 from loggos.operations.problems.grouping import Found, flattened, folded, grouped, outages
 from loggos.operations.problems.kinds import KINDS, REBOOT_S, problem
 from loggos.operations.problems.messages import NodeReport
@@ -126,7 +127,7 @@ def test_a_client_finds_divergence_and_crash_loops_of_an_older_node():
 
 @pytest.mark.parametrize(("free_mib", "size_mib", "count"), [(11_000, 100_000, 0), (9_000, 100_000, 1), (130, 600, 1)])
 def test_a_disk_is_reported_before_it_rejects_data(free_mib, size_mib, count):
-    assert len(list(nodes.disk_problems(1, free_mib << 20, size_mib << 20, ""))) == count
+    assert len(list(disk_problems(1, free_mib << 20, size_mib << 20, "", None))) == count
 
 
 def test_a_single_node_is_not_under_replicated_but_can_lose_a_block():

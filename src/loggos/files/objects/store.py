@@ -34,6 +34,7 @@ from loggos.files.objects import keys
 from loggos.files.objects.writing import Body, ObjectWriter, check_current
 from loggos.files.path_grants import PathGrants
 from loggos.files.service import FileService
+from loggos.protocols.wal_archive import is_archived_wal
 from loggos.security.grants import Operation
 
 
@@ -236,7 +237,7 @@ class ObjectStore:
             metadata = ObjectMetadata(found.md5 or self.unique_etag(), headers, found.algorithm, found.checksum)
             return PutObject(by, path, self.creation, condition, metadata, b"")
 
-        return await ObjectWriter(self.files, self.creation, check, describe).write(source)
+        return await ObjectWriter(self.files, self.creation, check, describe, is_archived_wal(bucket, key)).write(source)
 
     async def copy(
         self,

@@ -43,9 +43,20 @@ async def check_current(files: FileService, check: Callable[[], Result]) -> Resu
 
 
 class ObjectWriter:
-    """Writes one body. `check(size)` raises FilesError if the log would reject that many bytes, which ends the upload early."""
+    """Writes one body. `check(size)` raises FilesError if the log would reject that many bytes, which ends the upload early.
 
-    def __init__(self, files: FileService, creation: CreateOptions, check: Callable[[int], None], describe: Describe) -> None:
+    With `uses_reserve`, the body may take the space that full disks keep for the writes that free space.
+    """
+
+    def __init__(
+        self,
+        files: FileService,
+        creation: CreateOptions,
+        check: Callable[[int], None],
+        describe: Describe,
+        uses_reserve: bool = False,
+    ) -> None:
+        self._uses_reserve = uses_reserve
         self._files = files
         self._creation = creation
         self._check = check
@@ -57,7 +68,8 @@ class ObjectWriter:
         await self._check_size(body.content_length or 0)
         first_size = min(files.SIZES.packet_payload, self._creation.block_size)
         chunks, size = await body.take(first_size)
-        if size == first_size:
+        needs_own_block = size > 0 and self._uses_reserve and files.pipelines.lacks_space(self._creation.replication)
+        if size == first_size or needs_own_block:
             return await self._stream(body, chunks, size)
         change = self._describe(size)
         if size:
@@ -74,7 +86,7 @@ class ObjectWriter:
         lease = await files.sender.prepare(AcquireLease())
         files.object_leases.add(lease)
         try:
-            writer = BlockWriter(files, lease, self._creation.replication, self._creation.block_size)
+            writer = BlockWriter(files, lease, self._creation.replication, self._creation.block_size, self._uses_reserve)
             while size:
                 is_last = size < writer.next_write_size
                 await self._check_size(writer.size + size)

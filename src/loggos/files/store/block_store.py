@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.interfaces import Buffer, Disk, File
-from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, DISK_RESERVE_BYTES, RESERVE_VOLUME_SHARE
 from loggos.files.limits import HANDLES_MAX
 
 DIRECTORY: Final = "blocks"
@@ -50,8 +50,8 @@ class BlockStore:
         self.held: dict[int, None] = {}
         self.arrived: dict[int, None] = {}
         self.capacity = self.free = 0  # in bytes, excluding the reserve
-        self.compaction_reserve = 0  # the part of the reserve that compaction may use
-        self.compaction_free = 0  # bytes that compaction may still write
+        self.compaction_reserve = 0  # the part of the reserve that compaction and archived WAL may use
+        self.compaction_free = 0  # bytes that these may still write
         self.is_full = False
         self._handles: dict[int, _Handle] = {}  # least recently used first
         self._changes = 0  # counts replacements and removals, to detect one during an open
@@ -77,14 +77,12 @@ class BlockStore:
         """
         free = await self._disk.free_bytes()
         volume = await self._disk.volume_bytes()
-        reserve = min(BULK_RESERVE_BYTES, volume // BULK_RESERVE_DIVISOR)
-        log_reserve = min(DISK_RESERVE_BYTES, volume // RESERVE_VOLUME_SHARE)  # Below this, the log rejects writes.
-        unreserved = free - reserve
-        self.capacity = volume - reserve
-        self.free = max(unreserved, 0)
-        self.compaction_reserve = (reserve - log_reserve) * 3 // 4
-        self.compaction_free = max(unreserved + self.compaction_reserve, 0)
-        self.is_full = self.free <= (reserve // 8 if self.is_full else 0)
+        ladder = DiskLadder.of(volume)
+        self.capacity = volume - ladder.reserve
+        self.free = max(free - ladder.reserve, 0)
+        self.compaction_reserve = ladder.reserve - ladder.freeing
+        self.compaction_free = max(free - ladder.freeing, 0)
+        self.is_full = self.free <= (ladder.margin if self.is_full else 0)
 
     def _reserve_space(self, size: int, uses_reserve: bool = False) -> None:
         fits = size <= self.compaction_free if uses_reserve else not self.is_full and size <= self.free
@@ -110,7 +108,7 @@ class BlockStore:
     ) -> None:
         """Write the buffers `chunks` to a block's file durably.
 
-        `keep_cached` keeps the data in the page cache. `uses_reserve` lets compaction use the space that is reserved on a full
+        `keep_cached` keeps the data in the page cache. `uses_reserve` lets a write that frees space use the reserve of a full
         disk.
         """
         self._reserve_space(sum(map(len, chunks)), uses_reserve)

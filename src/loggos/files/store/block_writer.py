@@ -18,11 +18,12 @@ class BlockWriter:
     Pass `write` exactly `next_write_size` bytes each time except the last, then call `finish`. Both methods raise FilesError.
     """
 
-    def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:
+    def __init__(self, files: FileService, lease: int, replication: int, block_size: int, uses_reserve: bool = False) -> None:
         self._files = files
         self._lease = lease
         self._replication = replication
         self._block_size = min(block_size, BLOCK_BYTES_MAX)
+        self._uses_reserve = uses_reserve
         self._pipeline: WritePipeline | None = None
         self.extents = b""  # the extents of the committed blocks
         self.size = 0
@@ -46,7 +47,8 @@ class BlockWriter:
         The current block is finalized when it is full or one of its replicas has failed.
         """
         if self._pipeline is None:
-            self._pipeline = await self._files.pipelines.begin(self._lease, self._files.SIZES.piece, self._replication)
+            files = self._files
+            self._pipeline = await files.pipelines.begin(self._lease, files.SIZES.piece, self._replication, self._uses_reserve)
         expected = self._pipeline.length
         start = await self._pipeline.write(chunks, size, self._is_long)
         assert start == expected, "a short packet was not the last"

@@ -17,7 +17,7 @@ from typing import ClassVar
 
 from loggos.base.interfaces import Buffer
 from loggos.files.blocks import placement
-from loggos.files.blocks.table_rows import AdminState
+from loggos.files.blocks.table_rows import AdminState, DataNode
 from loggos.files.change_sender import ChangeSender
 from loggos.files.commands import AllocateBlock, CommitBlock, SealBlock
 from loggos.files.context import BLOCKS, FilesContext, address_of
@@ -152,16 +152,31 @@ class PipelineFactory:
             found += [node for node in voters if node not in stores and node not in found]
         return found
 
-    async def begin(self, lease: int, piece: int, replication: int) -> WritePipeline:
+    def lacks_space(self, replication: int) -> bool:
+        """Return whether too few nodes take ordinary writes, and some node's disk is full."""
+        return len(self._available()) < self.min_replicas(replication) and bool(self._full())
+
+    def _available(self) -> list[DataNode]:
+        return [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
+
+    def _full(self) -> list[DataNode]:
+        reasons = self._unavailable_reasons()
+        return [store for store in self._stores if store.is_in_service and reasons.get(store.node) == DISK_FULL]
+
+    async def begin(self, lease: int, piece: int, replication: int, uses_reserve: bool = False) -> WritePipeline:
         """Allocate a block under `lease`, create its file on the nodes chosen for it, and return its write pipeline.
 
-        `piece` is the size of its checksum chunks in bytes. Raises FilesError if too few nodes are available.
+        `piece` is the size of its checksum chunks in bytes. With `uses_reserve`, full nodes are used if too few others are left.
+        Raises FilesError if too few nodes are available.
         """
         loop = self._context.env.loop
         began_s = loop.time()
+        failed: set[int] = set()  # the nodes that have refused a block of this call
         while True:
             waited_ms = (loop.time() - began_s) * 1000
-            available = [store for store in self._stores if store.accepts_replicas and not self._peers.is_excluded(store.node)]
+            available = self._available()
+            if uses_reserve and len(available) < self.min_replicas(replication):
+                available += [store for store in self._full() if store.node not in failed]
             # Waiting briefly for a starting node is cheaper than re-replicating the block afterwards.
             awaits_join = len(available) < replication and waited_ms < JOIN_WAIT_MS and self._joining()
             has_enough_nodes = len(available) >= self.min_replicas(replication)
@@ -173,10 +188,12 @@ class PipelineFactory:
                 # A drain that began meanwhile may have been found complete without this block.
                 if not any(self._stores[node].mode is AdminState.DECOMMISSION for node in holders):
                     pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
-                    await pipeline.call(BlockRequest(FrameType.CREATE, block))
+                    pipeline.uses_reserve = uses_reserve
+                    await pipeline.call(BlockRequest(FrameType.CREATE, block, uses_reserve=uses_reserve))
                     await pipeline.flush()
                     if pipeline.is_intact:
                         return pipeline
+                    failed.update(node for node in holders if node not in pipeline.holders)
                 self._sender.send(SealBlock(block))  # an open block would hold up a drain until its lease ends
             elif waited_ms >= PLACEMENT_TIMEOUT_MS or self._is_out_of_space(replication):
                 raise self.not_enough_nodes(replication)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.fleet.agent.config import FleetConfig
 from loggos.fleet.state.table_rows import NodeOffer
 from loggos.host.disk import usable_bytes
@@ -16,8 +17,7 @@ from loggos.node.config import NodeConfig
 RESERVED_CPU_MILLI: Final = 500  # for the node's own processes, but at most a quarter of the machine
 RESERVED_MEMORY_MIB: Final = 1024  # likewise
 _RESERVED_SHARE_MAX: Final = 4
-FREE_BYTES_MIN: Final = 320 << 20  # for a node to take tasks, or half of a smaller volume; unpacking code leaves 256 MiB free
-FREE_INODES_MIN: Final = 5_000  # likewise; a small Python environment has as many files
+FREE_INODES_MIN: Final = 5_000  # for a node to take tasks, or half of all; a small Python environment has as many files
 RECOVERY_FACTOR: Final = 1.25  # a disk that was short needs this much more, so that the node does not flap
 
 
@@ -81,7 +81,7 @@ def disk_shortage(directories: Iterable[str], was_short: bool, measure: Callable
         with suppress(OSError):  # a start that fails on such a directory names the error, and moves its task
             volume = measure(directory)
             free_bytes = volume.f_bavail * volume.f_frsize
-            if free_bytes < factor * min(FREE_BYTES_MIN, volume.f_blocks * volume.f_frsize // 2):
+            if free_bytes < factor * DiskLadder.of(volume.f_blocks * volume.f_frsize).tasks:
                 return f"{directory} has {free_bytes >> 20} MiB free"
             if volume.f_favail < factor * min(FREE_INODES_MIN, volume.f_files // 2):
                 return f"{directory} has {volume.f_favail} inodes free"

@@ -77,7 +77,7 @@ class Placer:
         self.rounds += 1
         self._retry_at = None
         try:
-            commands = decide(Tables.of(context.machine), self._cluster_ms(), context.config.id, context.epoch)
+            commands = decide(Tables.of(context.machine), self._cluster_ms(), context.config.id, context.epoch, context.log.level)
         except InputError as error:  # the agent must continue, so that the workload or the node can be corrected
             logger.error("cannot place tasks: %s", error)
             return

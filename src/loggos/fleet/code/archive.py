@@ -14,13 +14,13 @@ from io import BufferedIOBase
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.errors import InputError
 
 LOCK_NAME: Final = "loggos.lock"  # the locked requirements, in the user's folder and in the archive
 WHEELS_NAME: Final = ".loggos-wheels"  # the folder of vendored wheels in the archive
 BUILT_NAME: Final = ".loggos-packages"  # the folder of the packages that were built from folders and from git
 FILES_MAX: Final = 50_000  # more are a data set or an installed environment, and would slow down the start of every task
-DISK_RESERVE_BYTES: Final = 256 << 20  # stays free for the node's own data (safety rule F10)
 
 
 class Member(NamedTuple):
@@ -50,11 +50,12 @@ def file_digest(path: Path) -> str:
 
 def require_free_space(folder: Path, size_bytes: int, what: str = "code") -> None:
     """Raise InputError if the given size cannot be written to `folder` without using the node's reserve."""
-    free_bytes = shutil.disk_usage(folder).free
-    if size_bytes + DISK_RESERVE_BYTES > free_bytes:
+    _, used_bytes, free_bytes = shutil.disk_usage(folder)
+    reserve = DiskLadder.of(used_bytes + free_bytes).unpacking  # stays free for the node's own data (safety rule F10)
+    if size_bytes + reserve > free_bytes:
         raise InputError(
             f"the disk of {folder} has {free_bytes >> 20:,} MiB free, which is too little for {size_bytes >> 20:,} MiB of "
-            f"{what} and the node's reserve of {DISK_RESERVE_BYTES >> 20} MiB: free some space"
+            f"{what} and the node's reserve of {reserve >> 20} MiB: free some space"
         )
 
 

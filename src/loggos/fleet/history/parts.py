@@ -73,13 +73,18 @@ def read_parts(data: Path, layout: Layout, workloads: Mapping[str, str], volumes
     """Return the sizes of the logs and volumes, by KIND/NAME. `workloads` names the tasks. What is unreadable counts as 0."""
     kind = "volume" if _is_on_disk_of(data, layout.volumes) else SEPARATE_VOLUME
     sizes = {f"{kind}/{label}": size for label, size in volumes.items()}
-    sizes[NODE_LOGS] = _files_bytes(data, ".log")
-    sizes["log/replicated"] = _files_bytes(data / journal.DIRECTORY) + _files_bytes(data / snapshots.DIRECTORY)
+    sizes |= own_log_sizes(data)
     output: Counter[str] = Counter()
     with suppress(OSError):
         for task in os.listdir(layout.logs) if _is_on_disk_of(data, layout.logs) else ():
-            output[f"output/{workloads.get(task, '(ended tasks)')}"] += _files_bytes(layout.logs / task)
+            output[f"output/{workloads.get(task, '(ended tasks)')}"] += files_bytes(layout.logs / task)
     return {**sizes, **output}
+
+
+def own_log_sizes(data: Path) -> dict[str, int]:
+    """Return the sizes of a node's log files and of its replicated log, by KIND/NAME."""
+    replicated = files_bytes(data / journal.DIRECTORY) + files_bytes(data / snapshots.DIRECTORY)
+    return {NODE_LOGS: files_bytes(data, ".log"), "log/replicated": replicated}
 
 
 def _is_on_disk_of(data: Path, path: Path) -> bool:
@@ -88,7 +93,8 @@ def _is_on_disk_of(data: Path, path: Path) -> bool:
     return False
 
 
-def _files_bytes(directory: Path, infix: str = "") -> int:
+def files_bytes(directory: Path, infix: str = "") -> int:
+    """Return the disk space of the files in a directory whose names contain `infix`."""
     total = 0
     with suppress(OSError), os.scandir(directory) as entries:
         for entry in (each for each in entries if infix in each.name):

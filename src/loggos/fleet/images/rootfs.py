@@ -14,12 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.fleet.images.archive import ImageError
 from loggos.fleet.runner.trees import remove_tree
 
 BYTES_MAX: Final = 32 << 30  # of all layers' files; twice a large CUDA image
 ENTRIES_MAX: Final = 2_000_000  # of all layers
-FREE_BYTES_MIN: Final = 256 << 20  # are left on the disk for the node (F10)
 BLOCK_BYTES: Final = 4 << 10  # what even an empty directory or a tiny file takes on the disk
 LINKS_MAX: Final = 40  # in one path, as in Linux
 
@@ -42,7 +42,9 @@ class RootFileSystem:
         root.mkdir()
         root.chmod(0o755)
         self._root = root
-        self._bytes_max = min(bytes_max, max(shutil.disk_usage(root).free - FREE_BYTES_MIN, 0))
+        disk = shutil.disk_usage(root)
+        reserve = DiskLadder.of(disk.used + disk.free).unpacking  # is left for the node (F10)
+        self._bytes_max = min(bytes_max, max(disk.free - reserve, 0))
         self._entries_max = entries_max
         self._bytes = 0
         self._entries = 0

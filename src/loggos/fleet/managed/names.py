@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from loggos.protocols.wal_archive import ARCHIVE_PREFIX as ARCHIVE_PREFIX
+
 PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
 PROXY_COMMAND: Final = ("loggos", "proxy")
 PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `loggos proxy`
@@ -14,5 +16,4 @@ PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `log
 }
 
 
-ARCHIVE_PREFIX: Final = "postgres."  # of the bucket with a database's archive
 SEED_PREFIX: Final = ".postgres."  # before a database's name. No user can set such a secret, and no application owns it

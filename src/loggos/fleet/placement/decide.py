@@ -15,27 +15,34 @@ from loggos.fleet.placement.node_loss import schedule
 from loggos.fleet.placement.reasons import Reasons
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.placement.view import POLICY, ClusterView
+from loggos.fleet.rules.constraints import ignores_low_disk
 from loggos.fleet.rules.volumes import VolumeLayout
 from loggos.fleet.scheduler.fleet import Fleet
 from loggos.fleet.scheduler.plan import SchedulingPlan
 from loggos.fleet.scheduler.scheduler import Scheduler
 from loggos.fleet.scheduler.specs import TaskId
 from loggos.fleet.state.commands import Assignment, Evict, Explain, Place
-from loggos.fleet.state.table_rows import FleetNode, Task
+from loggos.fleet.state.table_rows import Condition, FleetNode, Task
 
 ASSIGNMENTS_MAX: Final = 32  # per command, except for a gang: bounds the time to apply it
 DETAILED_JOBS_MAX: Final = 16  # pending jobs whose reason lists what is free: bounds the entries that one change causes
 DETAILED_TASKS_MAX: Final = 3  # the tasks of each such job that get that reason
 _AT_HOME: Final = "Its volumes are on this node."
+_LOW: Final = "No node that has disk space can take this session."
 
 
-def decide(tables: Tables, now_ms: int, node: int, epoch: int) -> list[Place | Evict | Explain]:
-    """Return the commands that the agent of `node` and `epoch` should propose at the cluster time `now_ms`, urgent ones first."""
+def decide(tables: Tables, now_ms: int, node: int, epoch: int, level: int = 0) -> list[Place | Evict | Explain]:
+    """Return the commands that the agent of `node` and `epoch` should propose at the cluster time `now_ms`, urgent ones first.
+
+    `level` is the cluster's feature level.
+    """
     returning = _returning(tables)
     epochs = {each.node: each.epoch for each in tables.nodes}
     if real := [task for task in returning if task.id > 0]:
         found = (Assignment(each.id, each.term, each.node, epochs[each.node], _AT_HOME, each.devices) for each in real)
         return [Place(node, epoch, (assignment,)) for assignment in found]
+    if sessions := _sessions_on_low_disks(tables, level):
+        return [Place(node, epoch, (Assignment(each.id, each.term, each.node, epochs[each.node], _LOW),)) for each in sessions]
     cluster = ClusterView(replace(tables, tasks=(*tables.tasks, *returning)), now_ms)
     scheduler = Scheduler.of(cluster.view, POLICY)
     plan = scheduler.step((), now_ms / 1000)
@@ -59,11 +66,31 @@ def _returning(tables: Tables) -> list[Task]:
     numbered = {(each.workload, each.number) for each in tables.revisions if each.spec.volumes}
     pending = (task for task in (*tables.tasks, *tables.expected) if not task.node and (task.workload, task.revision) in numbered)
     pinned = {task.id: task for task in pending if layout.home(task.workload, task.number)}
-    if not pinned:
+    return _placed_on_usable_nodes(tables, pinned)
+
+
+def _sessions_on_low_disks(tables: Tables, level: int) -> list[Task]:
+    """Return the pending sessions on databases that only a node with a low disk can take, as if they ran there."""
+    if not any(node.condition is Condition.LOW_DISK for node in tables.nodes):
         return []
+    exempt = {(each.workload, each.number) for each in tables.revisions if ignores_low_disk(each.spec, level)}
+    pending = {task.id: task for task in tables.tasks if not task.node and (task.workload, task.revision) in exempt}
+    for task in _placed(tables, pending):
+        del pending[task.id]
+    return _placed_on_usable_nodes(tables, pending)
+
+
+def _placed_on_usable_nodes(tables: Tables, pending: dict[int, Task]) -> list[Task]:
     nodes = tuple(FleetNode(node.node, node.epoch, node.offer, is_live=node.is_usable) for node in tables.nodes)
-    _, after = schedule(replace(tables, nodes=nodes, tasks=(*(task for task in tables.tasks if task.node), *pinned.values())))
-    return [task for task in after.tasks if task.id in pinned and task.node]
+    return _placed(replace(tables, nodes=nodes), pending)
+
+
+def _placed(tables: Tables, pending: dict[int, Task]) -> list[Task]:
+    """Return those of the `pending` tasks that fit if no other task is waiting, each with its node."""
+    if not pending:
+        return []
+    _, after = schedule(replace(tables, tasks=(*(task for task in tables.tasks if task.node), *pending.values())))
+    return [task for task in after.tasks if task.id in pending and task.node]
 
 
 def _batches(cluster: ClusterView, plan: SchedulingPlan, reasons: Reasons) -> Iterator[tuple[Assignment, ...]]:

@@ -69,21 +69,29 @@ class BaseBackups:
         """Work in the background until the process ends."""
         threading.Thread(target=self._watch, daemon=True).start()
 
+    def retry(self) -> None:
+        """Repeat a failed base backup soon, because its obstacle may be gone."""
+        if self._catalog.failure:
+            self._due_s = 0.0
+
     def maintain(self, now_ms: int, wanted_ms: int = 0) -> ArchiveStatus:
         """Take a base backup if one is needed, delete what has expired, and return the result."""
         archive = self._archive
         generation = int(self._instance.scope)
+        expired_ms = now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS
         try:
             backups = archive.backups(generation)
             self._catalog = replace(status_of(backups), failure=self._catalog.failure)
             if self._needs_backup(self._newest(backups), now_ms, wanted_ms):
+                if self._catalog.failure:  # The last attempt may have lacked the space that expired backups take.
+                    archive.prune(generation, expired_ms)
                 archive.back_up(generation, self._instance.server.libpq("postgres"))
                 backups = archive.backups(generation)
             self._served_ms = wanted_ms
             if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
                 archive.record(newest, ", ".join(damaged_files(self._instance)[:NAMED_MAX]))
                 self._checked_ms = now_ms
-            archive.prune(generation, now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS)
+            archive.prune(generation, expired_ms)
             self._catalog = status_of(archive.backups(generation))
         except (DatabaseError, OSError) as error:
             logger.warning("base backups: %s", error)

@@ -24,7 +24,13 @@ from loggos.fleet.postgres.names import DATABASE, OWNER, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, run
 
 # With any schema of the owner in search_path, its functions and operators could take the place of the system's (CVE-2018-1058).
-_SETTINGS: Final = {"search_path": "", "session_authorization": SUPERUSER, "role": "none", "tcp_user_timeout": "0"}
+_SETTINGS: Final = {
+    "search_path": "",
+    "session_authorization": SUPERUSER,
+    "role": "none",
+    "tcp_user_timeout": "0",
+    "default_transaction_read_only": "off",  # so that the superuser can delete data on a full disk
+}
 _SET_BY_OWNER: Final = f"""
 SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AND lower(name) IN (
     SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase

@@ -28,6 +28,7 @@ from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.base_backups import BaseBackups
 from loggos.fleet.postgres.bootstrap import checked, ensure_data
 from loggos.fleet.postgres.configuration import local_configuration, shared_configuration
+from loggos.fleet.postgres.disk_guard import DiskGuard
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.keeper import PATRONI_FILE, Keeper
 from loggos.fleet.postgres.modules import Extensions
@@ -66,7 +67,9 @@ def main() -> int:
         instance = checked(_with_version(ensure_data(instance, zookeeper, publish), zookeeper))
         _publish(instance, zookeeper)
         wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
-        BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0)).start()
+        backups = BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0))
+        backups.start()
+        DiskGuard(instance, zookeeper, backups.retry).start()
         probe = start_probe(instance, partial(_write, zookeeper))
         upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
         upgrader.start(instance)

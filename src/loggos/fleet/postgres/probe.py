@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import shutil
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -20,13 +19,13 @@ import msgspec
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
-from loggos.base.sizes import format_size
 from loggos.fleet.managed.views import Activity, Finding
 from loggos.fleet.postgres import evidence
 from loggos.fleet.postgres.backends import PROBE
 from loggos.fleet.postgres.connections import holders_of
 from loggos.fleet.postgres.counters import CounterReader
 from loggos.fleet.postgres.damage import Damage
+from loggos.fleet.postgres.disk_guard import shortage_finding
 from loggos.fleet.postgres.evidence import REPORT_S, Counters, Report
 from loggos.fleet.postgres.locks import LockWatch
 from loggos.fleet.postgres.names import DATABASE, OWNER
@@ -44,7 +43,6 @@ TICK_S: Final = 0.25  # after which a promotion is noticed
 WRITE_S: Final = 3_600
 WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
 FAILURES_MIN: Final = 3  # in a row, because a restart or a rotation can fail one
-FREE_BYTES_MIN: Final = 32 << 20  # two WAL segments
 _SIGN_IN: Final = r"""
 SHOW default_transaction_read_only \gset
 \if :default_transaction_read_only
@@ -184,8 +182,10 @@ class Probe:
             self._activity = self._counted = None
             return self.first_report()
         self._measure(counters, now_s)
-        writer.check(counters, now_s)
-        failure = self._full_disk() or writer.failure
+        shortage = shortage_finding(self._instance)
+        if shortage is None:
+            writer.check(counters, now_s)
+        failure = shortage or writer.failure
         refused_per_s = self.refusals.rate(now_s)
         of_counters = evidence.counter_findings(self._instance.name, counters, refused_per_s)
         findings = (*self._damage.findings(), *filter(None, [failure]), *of_counters)
@@ -222,15 +222,6 @@ class Probe:
 
     def _is_standby(self) -> bool:
         return (self._instance.data / "standby.signal").exists()
-
-    def _full_disk(self) -> Finding | None:
-        """A small commit may still fit into pages that exist, while no table can grow."""
-        name = self._instance.name
-        free_bytes = shutil.disk_usage(self._instance.volume).free
-        if free_bytes >= FREE_BYTES_MIN:
-            return None
-        cause = f"The disk of its primary's volume is full: {format_size(free_bytes)} are free"
-        return evidence.unusable(name, cause, f"Enlarge that disk, or delete other data from it. See `loggos volume ls {name}`")
 
     def _measure(self, counters: Counters, now_s: float) -> None:
         if self._counted is None:

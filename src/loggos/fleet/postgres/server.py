@@ -38,7 +38,8 @@ class Server:
             "PGSSLCERT": f"{self.authority}.none",  # libpq fails if it may not look into the home directory
             "PGCLIENTENCODING": "UTF8",
             # The owner can set these for the database. With this path, the superuser runs no function of the owner.
-            "PGOPTIONS": "-c search_path=pg_catalog -c statement_timeout=0 -c role=none -c local_preload_libraries=",
+            "PGOPTIONS": "-c search_path=pg_catalog -c statement_timeout=0 -c role=none -c local_preload_libraries= "
+            "-c default_transaction_read_only=off",
         }
 
     def sql(self, text: str, timeout_s: float = 10, database: str = DATABASE) -> str:

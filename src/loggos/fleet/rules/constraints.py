@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from loggos.fleet.specs.levels import FULL_DISK_LEVEL
 from loggos.fleet.specs.workloads import LabelConstraint, WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode
 
@@ -35,6 +36,12 @@ def admits(node: FleetNode, spec: WorkloadSpec) -> bool:
 def is_open_to(node: FleetNode, spec: WorkloadSpec) -> bool:
     """Return whether a node takes a workload's tasks, if it has room."""
     return node.is_open and admits(node, spec)
+
+
+def ignores_low_disk(spec: WorkloadSpec, level: int) -> bool:
+    """Return whether a task is a session on a database, which needs hardly any disk space and can free some."""
+    session = spec.session
+    return level >= FULL_DISK_LEVEL and session is not None and not session.is_drill and session.workload in spec.uses
 
 
 def candidate_nodes(nodes: Iterable[FleetNode], spec: WorkloadSpec, failed_on: Collection[int] = ()) -> list[FleetNode]:

@@ -201,6 +201,11 @@ class RunnerClient:
         """Return the volumes that exist."""
         return [VolumeUsage(**known_fields(VolumeUsage, values)) for values in await self._call("volumes")]
 
+    async def folder_sizes(self, device: int) -> dict[str, int] | None:
+        """Continue to measure the runner's directory, and return the result if there is one (folder_sizes.py)."""
+        sizes: dict[str, int] | None = await self._call("folder_sizes", device=device)
+        return sizes
+
     async def complete_volume(self, key: str) -> None:
         """Give the volume that was filled as `key + PARTIAL` its key."""
         await self._call("complete_volume", key=key)

@@ -316,6 +316,8 @@ class Server:
                 result = self._supervisor.delete_volume(request["key"])
             case "volumes":
                 result = [asdict(usage) for usage in self._supervisor.volumes.usage(now_ms())]
+            case "folder_sizes":
+                result = self._supervisor.folder_sizes.advance(int(request["device"]))
             case "container_support":
                 result = asdict(self._supervisor.container_support())
             case "relay":

@@ -25,6 +25,7 @@ from typing import Final, NoReturn
 from loggos.fleet.runner.accounts import Account, Accounts
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.container_support import container_support
+from loggos.fleet.runner.folder_sizes import FolderSizes
 from loggos.fleet.runner.helpers import FIRST_HELPER, launch_beside
 from loggos.fleet.runner.interface import ContainerSupport, Ending, LastExit, Launch, RunnerStatus, TaskStatus, Usage, VolumeMount
 from loggos.fleet.runner.kernel import IS_LINUX, close_descriptors, fork_with_signals_blocked, now_ms
@@ -101,6 +102,7 @@ class Supervisor:
         self._shims_lock = shims_lock
         self._ports = PortPool(range(settings.ports[0], settings.ports[1] + 1))
         self._logs = LogStore(layout)
+        self.folder_sizes = FolderSizes(self._logs)
         self.log_calls = LogCalls(self._logs, lambda number, message: self._send(self._live[number], message))
         self.volumes = Volumes(layout)
         self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms, cgroup, selector)

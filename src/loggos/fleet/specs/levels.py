@@ -9,6 +9,7 @@ SPEC_LEVEL: Final = 6
 CAPACITY_LEVEL: Final = 7  # objectives, autoscaling by them, and measurements
 RELEASES_LEVEL: Final = 7  # artifacts, commits, environments, maintenance pages and the right to deploy
 PUBLIC_BUCKETS_LEVEL: Final = 7
+FULL_DISK_LEVEL: Final = 8  # a session on a database starts on a node that is short of disk space
 OVERLOAD_LEVEL: Final = 8  # a service's settings for the proxy's queue and for its buffer of responses
 BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 

@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple, cast
 
-from loggos.fleet.code.archive import DISK_RESERVE_BYTES
+from loggos.base.disk_ladder import DiskLadder
 
 CHANGED: Final = "files changed while they were read"
 ATTEMPTS: Final = 3
@@ -73,7 +73,7 @@ def _entries(top: Path) -> Iterator[Path]:
 
 def _check_space(target: IO[bytes]) -> None:
     disk = os.fstatvfs(target.fileno())
-    if disk.f_bavail * disk.f_frsize < DISK_RESERVE_BYTES:
+    if disk.f_bavail * disk.f_frsize < DiskLadder.of(disk.f_blocks * disk.f_frsize).unpacking:
         raise ValueError("the node's disk is too full for the copy: free some space")
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from loggos.base.interfaces import Clock
 from loggos.operations.problems.kinds import SLOW_CHECKS
-from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, Inquiry, NodeReport, TimedReport
+from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, DiskReport, Inquiry, NodeReport, TimedReport
 from loggos.operations.problems.model import Problem
 
 SILENT_TIMEOUT_S: Final = 0.25  # for a peer that has not responded since an earlier timeout
@@ -26,6 +26,7 @@ class Reports:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._by_source: dict[str, TimedReport] = {}
+        self.disk: DiskReport | None = None  # the last from this node's agent
 
     def put(self, source: str, report: TimedReport) -> None:
         """Keep a report whose times count from now, unless a newer one is known."""

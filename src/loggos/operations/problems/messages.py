@@ -34,6 +34,14 @@ class AgentReport(msgspec.Struct, frozen=True, array_like=True, tag="agent probl
     valid_s: float
 
 
+class DiskReport(msgspec.Struct, frozen=True, array_like=True, tag="agent disk"):
+    """What an agent sends to its own node while the disk is nearly full: its use, and the bytes in the fleet's parts of it."""
+
+    used_bytes: int
+    parts: dict[str, int]
+    directory: str  # the runner's
+
+
 class QueueCounts(msgspec.Struct, frozen=True):
     """The totals of one service's queues in a node's proxies, as in `Traffic` of protocols/service_watch.py."""
 

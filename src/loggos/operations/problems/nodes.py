@@ -1,4 +1,4 @@
-"""The problems of nodes: their connections, their processes and their disks. These cause most other problems."""
+"""The problems of nodes: their connections and their processes. These cause most other problems."""
 
 from __future__ import annotations
 
@@ -9,18 +9,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from loggos.base.extras import install_advice
-from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, PROCESS_STEADY_MS
+from loggos.base.limits import PROCESS_STEADY_MS
 from loggos.base.plurals import counted
 from loggos.operations.problems.grouping import Found, grouped, worst_first
 from loggos.operations.problems.kinds import KINDS, WORK_S, kinds_of, problem
 from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, NodeReport
 from loggos.operations.problems.model import Problem, ProblemList, Severity
+from loggos.operations.problems.visibility import FREE_SPACE
 from loggos.operations.problems.wording import named_nodes, node_link
 
-FREE_SHARE_MIN: Final = 0.1  # the capacity plan counts a disk as full from here
-RESERVES_MIN: Final = 1.5  # on a small volume, the reserve is more than FREE_SHARE_MIN
 _PURPOSES: Final = {"data": "topics and files", "agent": "the fleet"}
-_FREE_SPACE: Final = "Shorten the retention of large topics, delete files and empty the trash, or enlarge the volume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,21 +155,6 @@ def status_problems(status: Mapping[str, Any]) -> Iterator[Problem]:
             yield found if is_fenced else replace(found, severity=Severity.WARNING)
 
 
-def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str) -> Iterator[Problem]:
-    """Yield the problem of a node's data volume. `effect` says what the node rejects for lack of space, or is ""."""
-    free = f"{free_bytes >> 20:,} of {volume_bytes >> 20:,} MiB are free on the volume of its data directory"
-    reserve = min(BULK_RESERVE_BYTES, volume_bytes // BULK_RESERVE_DIVISOR)
-    is_short = free_bytes < max(FREE_SHARE_MIN * volume_bytes, RESERVES_MIN * reserve)
-    if effect:
-        what = f"The disk of node {node} {'is full' if is_short else 'takes no writes'}"
-        remedy = _FREE_SPACE if is_short else "Check the quota, the inodes with `df -i`, and whether the disk hangs"
-        yield problem("disk_full", node, what, f"{effect}. {free}", remedy, node_link(node))
-    elif is_short and free_bytes:  # 0 before the first measurement
-        what = f"The disk of node {node} is {100 * (volume_bytes - free_bytes) // volume_bytes} % full"
-        cause = f"{free}. Records and files are rejected below {reserve >> 20:,} MiB"
-        yield problem("disk_nearly_full", node, what, cause, _FREE_SPACE, node_link(node))
-
-
 def codecs_missing(node: int) -> Problem:
     """Return the problem of a broker whose installation lacks the compression library. It must be called on that node."""
     what = f"Node {node} cannot decode compressed records"
@@ -200,5 +183,5 @@ def seen_from_outside(statuses: Sequence[Mapping[str, Any]], errors: Mapping[int
         if status.get("in_maintenance"):
             found.append(Found(maintenance(status["node"])))
         if status.get("writes_refused") and not status.get("writes_stopped"):
-            found.append(Found(problem("disk_full", "", "The cluster refuses writes", status["writes_refused"], _FREE_SPACE)))
+            found.append(Found(problem("disk_full", "", "The cluster refuses writes", status["writes_refused"], FREE_SPACE)))
     return ProblemList(node=0, leader=0, problems=grouped(found), unchecked=tuple(sorted(KINDS.keys() - kinds_of("cluster"))))

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.ids import NodeId
 from loggos.files.context import paced, resolve_future
 from loggos.fleet.api.workload_rows import rows_of
@@ -22,11 +24,11 @@ from loggos.node.replica import Replica
 from loggos.operations.certificates.hosts import order_plan
 from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, account_state, host_states
 from loggos.operations.members.zones import member_zones
-from loggos.operations.problems import databases, nodes, security, stored_data, workloads
+from loggos.operations.problems import databases, disks, nodes, security, stored_data, workloads
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import Found, grouped
 from loggos.operations.problems.kinds import SLOW_CHECKS, kinds_of, problem
-from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, NodeReport
+from loggos.operations.problems.messages import RESPONSE_TIMEOUT_S, DiskReport, NodeReport
 from loggos.operations.problems.metrics import Survey, WorkloadSample
 from loggos.operations.problems.model import Problem, ProblemList, Severity
 from loggos.operations.problems.workloads import with_release_problems
@@ -89,7 +91,7 @@ class ProblemChecks:
             node=self._id,
             leader=leader,
             members=tuple(sorted(map(int, self._node.member.roster.nodes))),
-            problems=grouped(found),
+            problems=grouped(disks.beneath_full_disks(found, self._fleet.volumes)),
             unchecked=tuple(sorted(unchecked)),
         )
         return Survey(listed, tuple(self._samples), self._expiries)
@@ -182,7 +184,27 @@ class ProblemChecks:
         if space.is_low:
             effect = "The cluster refuses writes" if space.is_cluster_full() else "It takes no data, and cannot lead"
         self._node.measure_volume()
-        return nodes.disk_problems(self._id, space.free_bytes, self._node.member.volume_bytes, effect)
+        volume_bytes = self._node.member.volume_bytes
+        return disks.disk_problems(self._id, space.free_bytes, volume_bytes, effect, self._disk_contents(volume_bytes))
+
+    def _disk_contents(self, volume_bytes: int) -> disks.Contents | None:
+        """Return what fills a short disk, unless a process has yet to report its parts, which would seem to be foreign files."""
+        node = self._node
+        ladder = DiskLadder.of(volume_bytes)
+        free_bytes = self._replica.space.free_bytes
+        if free_bytes >= ladder.warning:
+            self._reports.disk = None
+            return None
+        used_bytes = volume_bytes - free_bytes
+        metrics = list(node.member.metrics.child_metrics())
+        stores_data = not {"streams", "files"}.isdisjoint(node.config.services)
+        report = self._reports.disk if "fleet" in node.config.services else DiskReport(used_bytes, {}, "")
+        if report is None or abs(report.used_bytes - used_bytes) > ladder.reserve or (stores_data and not metrics):
+            return None
+        parts = disks.all_parts(used_bytes, report.parts, metrics)
+        return disks.Contents(
+            parts, os.path.abspath(node.config.data), report.directory, disks.database_usages(parts, node.machine.tree)
+        )
 
     def _security(self) -> Iterator[Problem]:
         node = self._node

@@ -19,7 +19,7 @@ from loggos.node.replica import Replica
 from loggos.operations.offsite.drill_health import DATABASE_BACKUP_METRICS, Protection
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import folded
-from loggos.operations.problems.messages import AgentReport, QueueCounts, QueueReport, TimedReport
+from loggos.operations.problems.messages import AgentReport, DiskReport, QueueCounts, QueueReport, TimedReport
 from loggos.operations.problems.metrics import PROBLEM_METRICS, Survey
 from loggos.operations.problems.model import Problem, ProblemList
 from loggos.operations.problems.visibility import visible_to
@@ -34,15 +34,17 @@ if TYPE_CHECKING:
 
 AGE_S: Final = 0.5  # bounds the work that any number of readers cause
 LISTED_PER_KIND_MAX: Final = 50  # keeps the list within a response
-_FROM_AGENT: Final[msgspec.msgpack.Decoder[AgentReport | QueueReport]] = msgspec.msgpack.Decoder(AgentReport | QueueReport)
+_FromAgent = AgentReport | DiskReport | QueueReport
+_FROM_AGENT: Final[msgspec.msgpack.Decoder[_FromAgent]] = msgspec.msgpack.Decoder(_FromAgent)
 
 
 class _AgentReports(BaseLogListener):
     """Receives the problems and the queues' counts from the node's agent, which can send messages only on the fleet's channel."""
 
     def __init__(
-        self, node: int, report: Callable[[str, Sequence[Problem], float], None], queues: dict[str, QueueCounts]
+        self, node: int, report: Callable[[str, Sequence[Problem], float], None], queues: dict[str, QueueCounts], reports: Reports
     ) -> None:
+        self._reports = reports
         self._node = node
         self._report = report
         self._queues = queues
@@ -53,6 +55,8 @@ class _AgentReports(BaseLogListener):
                 decoded = _FROM_AGENT.decode(message)
                 if isinstance(decoded, AgentReport):
                     self._report("agent", decoded.problems, decoded.valid_s)
+                elif isinstance(decoded, DiskReport):
+                    self._reports.disk = decoded
                 else:
                     self._queues.clear()
                     self._queues.update(decoded.services)
@@ -75,7 +79,7 @@ class ProblemsNodeService(NodeService):
         self._exchange = Exchange(send, lambda: self._checks.own_report(), self._reports)
         self._node.settings.on_message = self._exchange.receive  # a listener of its own would cost every batch time
         if "fleet" in self._node.config.services and FLEET in replica.registry.machines:
-            replica.subscribe(FLEET, _AgentReports(replica.node, self.report, self._queues))
+            replica.subscribe(FLEET, _AgentReports(replica.node, self.report, self._queues, self._reports))
         self._node.member.metrics.add(PROBLEM_METRICS, lambda: self._exported)
         self._node.member.metrics.add(DATABASE_BACKUP_METRICS, self._exported_protections)
 

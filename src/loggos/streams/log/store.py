@@ -10,9 +10,10 @@ import logging
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, ClassVar, Final
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.base.errors import DamageError, OutOfSpaceError
 from loggos.base.interfaces import Environment
-from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, STREAMS_JOURNAL_BYTES, STREAMS_SPACE_CHECK_MS
+from loggos.base.limits import STREAMS_JOURNAL_BYTES, STREAMS_SPACE_CHECK_MS
 from loggos.base.polling import seconds_until_tick
 from loggos.streams.log.aborted_file import ABORTED, load, spill
 from loggos.streams.log.checkpoint import CheckpointFile, PartitionCheckpoint
@@ -273,8 +274,8 @@ class PartitionStore:
         Hysteresis keeps replicas from leaving and joining ISRs all the time.
         """
         disk = self._env.disk
-        reserve = min(BULK_RESERVE_BYTES, await disk.volume_bytes() // BULK_RESERVE_DIVISOR)
-        self._writer.is_low = await disk.free_bytes() < reserve + (reserve // 8 if self._writer.is_low else 0)
+        ladder = DiskLadder.of(await disk.volume_bytes())
+        self._writer.is_low = await disk.free_bytes() < ladder.reserve + (ladder.margin if self._writer.is_low else 0)
 
     async def _repeat(self, every_ms: int, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         while True:

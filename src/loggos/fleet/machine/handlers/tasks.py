@@ -14,6 +14,7 @@ from loggos.base.events import TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.machine.handlers.volumes import VolumeHandlers
+from loggos.fleet.rules.constraints import ignores_low_disk
 from loggos.fleet.rules.room import Room
 from loggos.fleet.rules.start_failures import failed_nodes, is_node_failure
 from loggos.fleet.rules.trials import CRASHED, can_fail_release, needs_trial
@@ -105,7 +106,7 @@ class TaskHandlers(VolumeHandlers):
             raise CommandRejectedError(f"a placement may name at most {COMMAND_ROWS_MAX} tasks, each of them once")
         room = Room(self)
         for assignment in assignments:
-            self.reserve(assignment, room)
+            self.reserve(assignment, room, stamps.level)
         if sum(bool(self.spec_of(self.tasks[each.task]).volumes) for each in assignments) > 1:
             raise CommandRejectedError("a placement may name only one task with volumes")
         for each in assignments:
@@ -114,13 +115,13 @@ class TaskHandlers(VolumeHandlers):
             self.tasks.put(replace(placed, node=each.node, devices=each.devices, token=int(index), reason=clipped(each.reason)))
         return int(index)
 
-    def reserve(self, assignment: Assignment, room: Room) -> None:
+    def reserve(self, assignment: Assignment, room: Room, level: int) -> None:
         """Take the room for an assignment. Raises CommandRejectedError if it is out of date or does not fit."""
         task = self._require_pending(assignment.task, assignment.term)
         node = self._require_agent(assignment.node, assignment.node_epoch)
         spec = self.spec_of(task)
         is_home = bool(spec.volumes) and VolumeLayout(self.volumes_of(spec.name)).home(spec.name, task.number) == node.node
-        if not (node.is_usable if is_home else node.is_open):
+        if not (node.is_usable if is_home or ignores_low_disk(spec, level) else node.is_open):
             obstacle = f"node {node.node} is {node.why_closed}"
         elif task.wanted_node not in (0, node.node):
             obstacle = f"it may run only on node {task.wanted_node}"
@@ -209,7 +210,8 @@ class TaskHandlers(VolumeHandlers):
         is_interrupted = False
         if stamps.level >= CONDITIONS_LEVEL:
             may_move = is_node_failure(self, task, exit) and not has_failed_build(self, task, stamps.wall_ms)
-            task = replace(task, is_node_failure=may_move)
+            has_run_statements = exit.cause is Cause.EXITED and ignores_low_disk(self.spec_of(task), stamps.level)
+            task = replace(task, is_node_failure=may_move and not has_run_statements)
             # A reboot ends all of a node's replicas at once, which must not add up to a long backoff.
             was_working = self.tasks[task.id].is_published or self.nodes[task.node].is_vacating
             is_interrupted = exit.cause is Cause.STOPPED or (exit.cause is Cause.LOST and was_working)

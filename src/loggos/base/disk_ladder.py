@@ -1,0 +1,57 @@
+"""The free space at which each writer of a disk stops, so that what grows stops before what frees (docs/decisions/disks.md).
+
+All thresholds follow from the size of the volume. Between the *reserve*, at which bulk data stops, and the replicated log's own
+threshold, each rung has a fixed share of the distance. So their order is the same on every volume.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from loggos.base.limits import BULK_RESERVE_BYTES, BULK_RESERVE_DIVISOR, DISK_RESERVE_BYTES, RESERVE_VOLUME_SHARE
+
+WARNING_DIVISOR: Final = 10  # the capacity plan counts a disk as full from nine tenths
+MARGIN_DIVISOR: Final = 8  # of the reserve
+
+
+class DiskLadder(NamedTuple):
+    """Free bytes, in descending order. Below each threshold, the writers that it names are stopped."""
+
+    warning: int  # none, but the disk is reported as nearly full
+    reserve: int  # records of topics, and blocks of files
+    databases: int  # a database's further write transactions
+    transactions: int  # those that are still running, and queries that write temporary files
+    tasks: int  # further tasks, apart from sessions on a database. A deployment may be the remedy, so this comes late
+    unpacking: int  # code, builds and images of the tasks that the node has taken
+    freeing: int  # the writes that let space be freed: archiving WAL, and compacting blocks
+    log: int  # clients' writes to the replicated log. Deletions and sessions continue
+
+    @classmethod
+    def of(cls, volume_bytes: int) -> DiskLadder:
+        """Return the thresholds for a volume of this size."""
+        reserve = min(BULK_RESERVE_BYTES, volume_bytes // BULK_RESERVE_DIVISOR)
+        log = min(DISK_RESERVE_BYTES, volume_bytes // RESERVE_VOLUME_SHARE)
+
+        def rung(sixtieths: int) -> int:
+            return log + (reserve - log) * sixtieths // 60
+
+        return cls(
+            warning=max(volume_bytes // WARNING_DIVISOR, reserve * 3 // 2),
+            reserve=reserve,
+            databases=rung(45),
+            transactions=rung(30),
+            tasks=rung(16),
+            unpacking=rung(12),
+            freeing=rung(2),
+            log=log,
+        )
+
+    @property
+    def margin(self) -> int:
+        """The bytes that a stopped writer needs above its threshold to resume, so that it does not flap."""
+        return self.reserve // MARGIN_DIVISOR
+
+    @property
+    def ballast(self) -> int:
+        """The size of the file that a node deletes when another program has filled its disk. It lets the log take writes."""
+        return min(2 * self.log, self.reserve // 2)

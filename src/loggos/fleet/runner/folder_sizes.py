@@ -1,0 +1,67 @@
+"""Measures what a runner's directory holds on one file system. An agent may be another user, who cannot read these folders."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.log_store import LogStore
+from loggos.fleet.runner.trees import walk
+
+BUILDS: Final = "builds"  # code, environments, images, results of builds, and the caches of their downloads
+STEP_MS: Final = 20  # of one call, which keeps the runner from its other work
+ABANDONED_MS: Final = 10_000  # without a call, after which a measurement begins again
+
+
+class FolderSizes:
+    """One measurement at a time, which advances only while it is asked for."""
+
+    def __init__(self, logs: LogStore) -> None:
+        self._logs = logs
+        self._sizes: Counter[str] = Counter()
+        self._steps: Iterator[None] | None = None
+        self._asked_ms = 0
+
+    def advance(self, device: int) -> dict[str, int] | None:
+        """Return the bytes on `device` of BUILDS, volumes/KEY, tasks/ID and output/APPLICATION, or None if more is to be read."""
+        began_ms = now_ms()
+        if self._steps is None or began_ms - self._asked_ms > ABANDONED_MS:
+            self._sizes = Counter()
+            self._steps = self._measuring_steps(device)
+        self._asked_ms = began_ms
+        for _ in self._steps:
+            if now_ms() - began_ms >= STEP_MS:
+                return None
+        self._steps = None
+        return dict(self._sizes)
+
+    def _measuring_steps(self, device: int) -> Iterator[None]:
+        linked: set[int] = set()  # an environment's files are hard links into a cache
+        for name, folder in self._folders():
+            for _, _, status in walk(folder):
+                if status.st_dev == device and status.st_ino not in linked:
+                    self._sizes[name] += status.st_blocks * 512
+                    if status.st_nlink > 1:
+                        linked.add(status.st_ino)
+                yield
+
+    def _folders(self) -> Iterator[tuple[str, Path]]:
+        layout = self._logs.layout
+        for folder in layout.cache, layout.accounts, layout.downloads:
+            yield BUILDS, folder.resolve()
+        for parent in layout.volumes, layout.tasks:
+            for folder in _entries(parent):
+                yield f"{parent.name}/{folder.name}", folder
+        for folder in _entries(layout.logs):
+            kept = self._logs.kept.get(int(folder.name)) if folder.name.isdecimal() else None
+            yield f"output/{kept.source.application if kept else ''}", folder
+
+
+def _entries(parent: Path) -> list[Path]:
+    with suppress(OSError):
+        return list(parent.resolve().iterdir())
+    return []

@@ -1,0 +1,73 @@
+"""Sends the control process what the fleet stores on the node's disk, while that is nearly full (problems/disks.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from loggos.base.disk_ladder import DiskLadder
+from loggos.fleet.history.parts import files_bytes, own_log_sizes
+from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.fleet.state.commands import FLEET
+from loggos.operations.problems.messages import DiskReport
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.runner.client import RunnerClient
+    from loggos.fleet.state.tables import FleetTables
+
+CHECK_S: Final = 5.0
+STEP_PAUSE_S: Final = 0.02  # between two of the runner's steps
+MEASURE_S: Final = 300.0  # between two measurements of a disk whose use hardly changes; each reads all the fleet's directories
+
+
+async def keep_reporting_disk(agent: Agent, runner: RunnerClient, directory: Path) -> None:
+    """Measure again whenever the disk's use has changed noticeably. `directory` is the agent's own."""
+    loop = agent.env.loop
+    data = Path(agent.config.data)
+    report: DiskReport | None = None
+    due_s = 0.0
+    while True:
+        await asyncio.sleep(CHECK_S)
+        with suppress(OSError, RunnerUnavailableError):  # also from a runner of 0.23.0. The problem then names no cause
+            disk = await loop.run_in_executor(None, shutil.disk_usage, data)
+            ladder = DiskLadder.of(disk.used + disk.free)
+            if disk.free >= ladder.warning:
+                report = None
+                continue
+            if report is None or abs(disk.used - report.used_bytes) >= ladder.margin or loop.time() >= due_s:
+                device, own = await loop.run_in_executor(None, _read_own, data, directory)
+                folders = await _folder_sizes(runner, device)
+                report = DiskReport(disk.used, own | named_parts(agent.machine, folders), agent.section.directory)
+                due_s = loop.time() + MEASURE_S
+            agent.log.send_to_peer(agent.config.node, FLEET, msgspec.msgpack.encode(report))
+
+
+async def _folder_sizes(runner: RunnerClient, device: int) -> dict[str, int]:
+    while True:
+        if (sizes := await runner.folder_sizes(device)) is not None:
+            return sizes
+        await asyncio.sleep(STEP_PAUSE_S)
+
+
+def _read_own(data: Path, directory: Path) -> tuple[int, dict[str, int]]:
+    return os.stat(data).st_dev, {**own_log_sizes(data), "agent": files_bytes(directory)}
+
+
+def named_parts(fleet: FleetTables, folders: Mapping[str, int]) -> dict[str, int]:
+    """Return the runner's folders as parts: volume/LABEL, work/WORKLOAD, output/APPLICATION and builds. A name may be unknown."""
+    names = {f"volumes/{each.directory}": f"volume/{each.label}" for each in fleet.volumes}
+    names |= {f"tasks/{task.id}": f"work/{task.workload}" for task in fleet.tasks}
+    unnamed = {"volumes": "volume/", "tasks": "work/"}
+    parts: Counter[str] = Counter()
+    for folder, size in folders.items():
+        parts[names.get(folder) or unnamed.get(folder.partition("/")[0], folder)] += size
+    return dict(parts)
