@@ -16,7 +16,7 @@ def test_the_order_is_the_same_on_every_volume(volume_mib):
 
 def test_the_thresholds_that_the_manual_names():
     ladder = DiskLadder.of(100 << 30)
-    assert [each >> 20 for each in ladder] == [10_240, 1_024, 784, 544, 320, 256, 96, 64]
+    assert [each >> 20 for each in ladder] == [10_240, 1_024, 784, 320, 256, 192, 96, 64]
     assert (ladder.margin >> 20, ladder.ballast >> 20) == (128, 128)
 
 

@@ -20,9 +20,9 @@ class DiskLadder(NamedTuple):
     warning: int  # none, but the disk is reported as nearly full
     reserve: int  # records of topics, and blocks of files
     databases: int  # a database's further write transactions
-    transactions: int  # those that are still running, and queries that write temporary files
     tasks: int  # further tasks, apart from sessions on a database. A deployment may be the remedy, so this comes late
     unpacking: int  # code, builds and images of the tasks that the node has taken
+    transactions: int  # a database's running writes and temporary files. Their work is lost, so they get time to finish
     freeing: int  # the writes that let space be freed: archiving WAL, and compacting blocks
     log: int  # clients' writes to the replicated log. Deletions and sessions continue
 
@@ -39,9 +39,9 @@ class DiskLadder(NamedTuple):
             warning=max(volume_bytes // WARNING_DIVISOR, reserve * 3 // 2),
             reserve=reserve,
             databases=rung(45),
-            transactions=rung(30),
             tasks=rung(16),
             unpacking=rung(12),
+            transactions=rung(8),
             freeing=rung(2),
             log=log,
         )

@@ -18,7 +18,7 @@ OWN = b"work_mem = '8MB'\ndefault_transaction_read_only = 'on'\n"
         (780, False, Stage.READ_ONLY),
         (900, True, Stage.READ_ONLY),
         (920, True, Stage.TIGHT),
-        (540, False, Stage.TERMINATING),
+        (190, False, Stage.TERMINATING),
     ],
 )
 def test_the_stage_follows_the_free_space(free_mib, is_stopped, stage):
