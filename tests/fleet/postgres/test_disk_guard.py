@@ -38,16 +38,18 @@ def test_znodes_with_unknown_names_are_ignored():
 
 def test_a_users_own_settings_outlast_the_stop(tmp_path):
     path = tmp_path / "postgresql.auto.conf"
-    assert not write_stop.set_stopped(tmp_path, True) and not path.exists()
+    assert not write_stop.set_stopped(tmp_path, write_stop.OWN) and not path.exists()
     path.write_bytes(OWN)
-    assert not write_stop.is_stopped(tmp_path) and not write_stop.set_stopped(tmp_path, False)
-    assert write_stop.set_stopped(tmp_path, True) and not write_stop.set_stopped(tmp_path, True)
-    assert write_stop.is_stopped(tmp_path)
-    assert write_stop.set_stopped(tmp_path, False) and path.read_bytes() == OWN
+    assert not write_stop.stop_reason(tmp_path) and not write_stop.set_stopped(tmp_path, "")
+    assert write_stop.set_stopped(tmp_path, write_stop.OWN) and not write_stop.set_stopped(tmp_path, write_stop.OWN)
+    for reason in (write_stop.OWN, write_stop.STANDBYS, write_stop.OWN):
+        write_stop.set_stopped(tmp_path, reason)
+        assert write_stop.stop_reason(tmp_path) == reason
+    assert write_stop.set_stopped(tmp_path, "") and path.read_bytes() == OWN
 
 
 def test_a_stop_that_alter_system_has_undone_is_repeated_and_leaves_nothing(tmp_path):
     path = tmp_path / "postgresql.auto.conf"
-    path.write_bytes(b"loggos.disk_full = 'on'\nautovacuum = 'off'\nwork_mem = '8MB'\n")
-    assert write_stop.set_stopped(tmp_path, True) and write_stop.is_stopped(tmp_path)
-    assert write_stop.set_stopped(tmp_path, False) and path.read_bytes() == b"work_mem = '8MB'\n"
+    path.write_bytes(b"loggos.disk_full = 'own'\nautovacuum = 'off'\nwork_mem = '8MB'\n")
+    assert write_stop.set_stopped(tmp_path, write_stop.OWN) and write_stop.stop_reason(tmp_path)
+    assert write_stop.set_stopped(tmp_path, "") and path.read_bytes() == b"work_mem = '8MB'\n"

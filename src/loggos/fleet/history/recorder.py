@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.agent.offer import disk_shortage
 from loggos.fleet.history.listeners import waiting_connections
@@ -219,6 +220,8 @@ def read_host(
     with suppress(OSError):
         disk = shutil.disk_usage(data)
         levels.update(disk=disk.used, disk_total=disk.used + disk.free)  # without the blocks that only root may use
+        if disk.free < DiskLadder.of(disk.used + disk.free).reserve or disk_shortage([str(data)], was_short=False):
+            levels["disk_short"] = 1
     with suppress(OSError, ValueError, LookupError):
         total, *cores = [line.split()[1:] for line in (proc / "stat").read_text().splitlines() if line.startswith("cpu")]
         counters["cpu"] = sum(int(total[field]) for field in _BUSY_FIELDS) / os.sysconf("SC_CLK_TCK")
@@ -226,8 +229,6 @@ def read_host(
     with suppress(OSError, ValueError, LookupError):
         kib = {words[0]: int(words[1]) for words in map(str.split, (proc / "meminfo").read_text().splitlines())}
         levels.update(memory=(kib["MemTotal:"] - kib["MemAvailable:"]) << 10, memory_total=kib["MemTotal:"] << 10)
-    if disk_shortage([str(data)], was_short=False):
-        levels["disk_short"] = 1
     if with_pressure and "cpu_total" in levels:
         pressure_levels, pressure_counters = read_pressure(proc, int(levels["cpu_total"]))
         levels.update(pressure_levels)

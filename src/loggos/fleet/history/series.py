@@ -39,7 +39,7 @@ PRESSURE_METRICS: Final = {
     "cpu_stall": "ratio",
     "memory_stall": "ratio",
     "io_stall": "ratio",
-    "disk_short": "ratio",  # 1 while the disk has too little space for further tasks; other steps have no point
+    "disk_short": "ratio",  # 1 while the disk has only its reserve left, or too few inodes; other steps have no point
     "steal": "cores",
     "foreign_cpu": "cores",  # of programs outside Loggos, like the next
     "foreign_memory": "bytes",

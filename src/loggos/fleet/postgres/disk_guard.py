@@ -97,10 +97,10 @@ def shortage_finding(instance: Instance) -> Finding | None:
     """Return the problem of a primary whose writes are stopped for lack of space."""
     name = instance.name
     disk = shutil.disk_usage(instance.volume)
-    is_stopped = write_stop.is_stopped(instance.data)
-    if stage_of(disk.free, DiskLadder.of(disk.used + disk.free), is_stopped) >= Stage.READ_ONLY:
+    reason = write_stop.stop_reason(instance.data)
+    if reason == write_stop.OWN or disk.free < DiskLadder.of(disk.used + disk.free).databases:
         cause = f"The disk of its primary's volume is full: {format_size(disk.free)} are free"
-    elif is_stopped:
+    elif reason:
         cause = "The disks of all its standbys are full"
     else:
         return None
@@ -115,7 +115,7 @@ class DiskGuard:
         self._instance = instance
         self._zookeeper = zookeeper
         self._on_resume = on_resume
-        self._own = Stage.READ_ONLY if write_stop.is_stopped(instance.data) else Stage.AMPLE
+        self._own = Stage.READ_ONLY if write_stop.stop_reason(instance.data) == write_stop.OWN else Stage.AMPLE
         self._others: dict[int, Stage] = {}  # by replica
         self._is_short = Event()
         self._usage = DatabaseUsage()
@@ -158,7 +158,8 @@ class DiskGuard:
         is_primary = self._is_primary
         stage = effective_stage(self._own, self._others.values() if is_primary else ())
         must_stop = is_primary and stage >= Stage.READ_ONLY
-        has_changed = write_stop.set_stopped(self._instance.data, must_stop)
+        reason = write_stop.OWN if self._own >= Stage.READ_ONLY else write_stop.STANDBYS
+        has_changed = write_stop.set_stopped(self._instance.data, reason if must_stop else "")
         if has_changed and must_stop:
             logger.warning("the database is read-only until there is disk space: %s are free here", format_size(disk.free))
         elif has_changed and is_primary:
@@ -194,6 +195,9 @@ class DiskGuard:
 
     def _relieve(self) -> float:
         """While the disk is short, measure what fills it, and do what a primary can to get out."""
+        if self._own < Stage.READ_ONLY or not self._is_primary:
+            self._handover_s = None
+            self._archived = 0
         self._is_short.wait()
         with suppress(DatabaseError):  # the last result stays
             self._usage = msgspec.json.decode(self._instance.server.sql(_USAGE), type=DatabaseUsage)
@@ -201,8 +205,6 @@ class DiskGuard:
             self._hand_over_if_due()
             self._remove_archived_wal()
             return ROUND_S
-        self._handover_s = None
-        self._archived = 0
         return MEASURE_S
 
     def _hand_over_if_due(self) -> None:

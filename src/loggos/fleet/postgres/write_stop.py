@@ -7,6 +7,7 @@ The first line marks the others as Loggos's, also in a clone or a base backup, s
 from __future__ import annotations
 
 import os
+import re
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -15,44 +16,52 @@ from typing import Final
 import psutil
 
 _FILE: Final = "postgresql.auto.conf"
-_MARK: Final = b"loggos.disk_full = 'on'\n"
+OWN: Final = "own"  # this and the next say whose disk is the reason
+STANDBYS: Final = "standbys"
+_MARK: Final = re.compile(rb"loggos\.disk_full = '\w*'\n")
 _READ_ONLY: Final = b"default_transaction_read_only = 'on'\n"
 _NO_VACUUM: Final = b"autovacuum = 'off'\n"  # it can write as much WAL as a table has pages
-_LINES: Final = _MARK + _READ_ONLY + _NO_VACUUM
 
 
-def is_stopped(data: Path) -> bool:
-    """Return whether the data directory has the lines."""
+def stop_reason(data: Path) -> str:
+    """Return OWN or STANDBYS if the data directory has the lines, and otherwise ""."""
     with suppress(OSError):
-        return _LINES in (data / _FILE).read_bytes()
-    return False
+        text = (data / _FILE).read_bytes()
+        return next((reason for reason in (OWN, STANDBYS) if _lines(reason) in text), "")
+    return ""
 
 
-def set_stopped(data: Path, is_wanted: bool) -> bool:
-    """Add or remove the lines, and let a running server reload. Return whether that was needed. Raises OSError."""
+def set_stopped(data: Path, reason: str) -> bool:
+    """Add the lines, or without a reason remove them, and let the server reload. Return whether it did. Raises OSError."""
     path = data / _FILE
     try:
         text = path.read_bytes()
     except FileNotFoundError:  # it has yet to be cloned
         return False
-    if is_wanted and _LINES not in text:
-        _append(path, text)
-    elif not is_wanted and _MARK in text:
-        _replace(path, without_lines(text))
+    if reason == STANDBYS and _lines(OWN) in text:  # which `stop_reason` prefers
+        _replace(path, _without_lines(text) + _lines(reason))
+    elif reason and _lines(reason) not in text:
+        _append(path, text, _lines(reason))
+    elif not reason and _MARK.search(text):
+        _replace(path, _without_lines(text))
     else:
         return False
     _reload(data)
     return True
 
 
-def without_lines(text: bytes) -> bytes:
+def _lines(reason: str) -> bytes:
+    return f"loggos.disk_full = '{reason}'\n".encode() + _READ_ONLY + _NO_VACUUM
+
+
+def _without_lines(text: bytes) -> bytes:
     """Return a configuration without the lines, of which an ALTER SYSTEM may have removed some."""
-    first, *marked = text.split(_MARK)
+    first, *marked = _MARK.split(text)
     return first + b"".join(part.removeprefix(_READ_ONLY).removeprefix(_NO_VACUUM) for part in marked)
 
 
-def _append(path: Path, text: bytes) -> None:
-    added = _LINES if text.endswith(b"\n") else b"\n" + _LINES
+def _append(path: Path, text: bytes, lines: bytes) -> None:
+    added = lines if text.endswith(b"\n") else b"\n" + lines
     with path.open("ab", buffering=0) as file:
         if file.write(added) != len(added):
             file.truncate(len(text))  # half a line would keep the server from starting
