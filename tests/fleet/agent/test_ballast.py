@@ -16,7 +16,9 @@ AMPLE = 10 << 20
     [
         ([AMPLE], True),
         ([LADDER.reserve + LADDER.ballast], False),
-        ([AMPLE, LADDER.log, LADDER.log], True),
+        ([AMPLE, LADDER.transactions, LADDER.transactions], True),
+        ([AMPLE, LADDER.log, LADDER.log // 2, 0], True),
+        ([AMPLE, LADDER.log, LADDER.log - 1], False),
         ([AMPLE, 0], True),  # the program that fills the disk may still be running
         ([AMPLE, 0, AMPLE, 0], True),
         ([AMPLE, 0, 0], False),

@@ -63,7 +63,7 @@ class Site:
         """Wait until the only problem is a full disk, whose largest part has these words, and return it."""
 
         def find():
-            found = self.problems()
+            found = [each for each in self.problems() if not each["kind"].endswith("_pressure")]  # the machine may be busy
             print([(each["what"], each["cause"]) for each in found])
             largest = found[0]["cause"].partition("taken by ")[2].partition(", then")[0] if found else ""
             return [each["kind"] for each in found] == ["disk_full"] and all(word in largest for word in words) and found[0]

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 FILE: Final = "ballast"  # in the agent's own directory
 CHECK_S: Final = 2.0
+STEADY_DIVISOR: Final = 64  # of the margin. A writer that takes less between two checks needs minutes for the ballast
 
 logger = logging.getLogger(__name__)
 
@@ -38,8 +39,8 @@ class Ballast:
         if not self._path.exists():
             if free_bytes - ladder.ballast >= ladder.reserve + 2 * ladder.margin:  # so it never stops a writer by itself
                 self._create(ladder.ballast)
-        elif before is not None and max(before, free_bytes) < ladder.log:
-            # Not at the first check: a fast writer that is given the space takes it, while one that has failed usually ends.
+        elif before is not None and free_bytes < ladder.transactions and before - free_bytes <= ladder.margin // STEADY_DIVISOR:
+            # Not earlier: a fast writer that is given the space takes it, while one that has failed usually ends.
             self.remove()
             logger.warning("the disk is full, so the ballast file was deleted", {"freed_bytes": ladder.ballast})
 
