@@ -17,6 +17,7 @@ import shutil
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -28,6 +29,7 @@ from loggos.base.sizes import format_size
 from loggos.fleet.managed.views import Finding
 from loggos.fleet.postgres import evidence, write_stop
 from loggos.fleet.postgres.disk_record import SPACE_ZNODE, DatabaseUsage, Stage, marker_name, stages_of
+from loggos.fleet.postgres.keeper import socket_folder
 from loggos.fleet.postgres.leases import end_leases
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.programs import DatabaseError
@@ -166,10 +168,15 @@ class DiskGuard:
             logger.warning("the database accepts writes again: %s are free", format_size(disk.free))
             self._on_resume()
         if must_stop and stage is Stage.TERMINATING:
-            if count := int(self._instance.server.sql(_TERMINATE, database="postgres")):
+            if count := self._terminate_writers():
                 logger.warning("sessions that were ended because they write to a full disk: %d", count)
             return CHECK_S_MAX
         return min(max((disk.free - ladder.databases) / WRITE_BYTES_PER_S, CHECK_S_MIN), CHECK_S_MAX)
+
+    def _terminate_writers(self) -> int:
+        """Sign in through the socket, which needs neither TLS nor a password, because the disk is filling meanwhile."""
+        server = self._instance.server
+        return int(replace(server, host=socket_folder() or server.host).sql(_TERMINATE, database="postgres"))
 
     def _exchange(self) -> float:
         """Read the other instances' stages, and publish this one's."""
