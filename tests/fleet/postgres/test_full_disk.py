@@ -130,7 +130,7 @@ def test_a_foreign_file_that_takes_the_last_byte(site):
     site.fleet.cli(
         "db", "psql", "shop.db", "--admin", "--", "-c", "CREATE TABLE public.other ()", "-c", "DROP TABLE public.other"
     )
-    assert "read-only until" in site.fleet.cli("fleet", "logs", "shop.db").stdout
+    assert "ready to accept" in logs(site.fleet, "shop.db")
     foreign.unlink()
     site.recovers()
 
