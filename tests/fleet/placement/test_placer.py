@@ -35,7 +35,7 @@ class Context:
         self.proposed = 0
         self.now_s = 0.0
         self.config = SimpleNamespace(id=1)
-        self.log = SimpleNamespace(cluster_ms=world.now_ms)
+        self.log = SimpleNamespace(level=0, cluster_ms=world.now_ms)
         self.env = SimpleNamespace(clock=self, spawner=self)
         self._woken = asyncio.Event()
         self._waiting = asyncio.Event()
