@@ -9,6 +9,7 @@ from loggos.cli.status_problems import show_problems
 from loggos.fleet.api.views import ApplicationView, Finding, ReleaseView, Status
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseView
+from loggos.fleet.resources.records import Resource
 from loggos.operations.problems.kinds import SLOW_CHECKS, kinds_of, problem
 from loggos.operations.problems.model import ProblemList
 
@@ -68,6 +69,7 @@ def test_no_problems_is_said_if_all_was_checked_and_is_well(capsys):
         (FleetState(workloads=[replace(WEB, state="rolling", ready=0)]), "shop.web is rolling out, with 0 of 2 replicas ready"),
         (FleetState(workloads=[replace(WEB, findings=(Finding("port_closed", ""),))]), "shop.web needs attention (port closed)"),
         (FleetState(databases=[DatabaseView("db", "starting", (), ArchiveStatus())]), "db is starting, and has no primary"),
+        (FleetState(resources=[Resource(kind="workers", owner="shop.web", scarce_s=10)]), "shop.web waits for workers"),
         (FleetState([replace(SHOP, state="reverted")]), "the latest release of shop has failed"),
         (FleetState(workloads=[replace(WEB, ready=1)] * 9), "and 5 more"),
     ],

@@ -11,6 +11,7 @@ from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseList, DatabaseView
 from loggos.fleet.objectives.standing import Standings
+from loggos.fleet.resources.records import Resource, Resources
 from loggos.operations.problems.kinds import SLOW_CHECKS, kinds_of
 from loggos.operations.problems.model import ProblemList
 from loggos.ui.cache import PATIENCE_S, Reading
@@ -36,6 +37,7 @@ HEALTHY = {
     "Services and tasks": Listing((WEB,), 1, True),
     "Objectives": Standings(0, []),
     "Databases": DatabaseList((), True),
+    "Resources": Resources(),
     "Use": use(),
 }
 
@@ -77,6 +79,8 @@ def test_all_is_well_if_nothing_contradicts_it():
     [
         ("Services and tasks", Listing((replace(WEB, state="unknown", ready=6),), 1, True), "shop.web has 6 of 9 replicas ready"),
         ("Databases", DatabaseList((DatabaseView("db", "starting", (), ArchiveStatus()),), True), "has no primary"),
+        ("Resources", Resources((Resource(kind="lock", owner="db", scarce_s=10),)), "work at db waits for a lock"),
+        ("Resources", Resources(missing={2: "its agent is down"}), "no report from node 2"),
         ("Use", use(cpu=2), "node 1 uses 100 % of its CPU"),
         ("Use", use(requests=9, errors=1), "some requests to shop.web fail"),
         ("Problems", replace(CHECKED, unchecked=tuple(kinds_of(SLOW_CHECKS))), "is unknown"),

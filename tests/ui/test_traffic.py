@@ -2,6 +2,9 @@
 
 import json
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import httpx
 import pytest
@@ -18,10 +21,12 @@ pytestmark = pytest.mark.process
 
 SERVER = """
 import os
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 class Page(BaseHTTPRequestHandler):
     def do_GET(self):
+        time.sleep(0.5 if self.path == "/slow" else 0)
         self.send_response(500 if self.path == "/broken" else 200)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -30,9 +35,9 @@ ThreadingHTTPServer((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Page).
 """
 
 
-def site(application):
+def site(application, **further):
     fields = {"application": application, "routes": (f"{application}.localhost",), "objective": Objective(999_000, 30_000)}
-    return service(f"{application}.web", sys.executable, "-c", SERVER, timing={"healthy_ms": 1}, **fields)
+    return service(f"{application}.web", sys.executable, "-c", SERVER, timing={"healthy_ms": 1}, **fields, **further)
 
 
 def test_failing_requests_are_red_for_the_user_of_one_application(live, tab_of, tmp_path):
@@ -81,3 +86,38 @@ def test_the_what_if_form_is_filled_in_and_corrected(tab):
     page.get_by_role("link", name="Reset").click()
     expect(page.get_by_label("node 1")).not_to_be_checked()
     expect(page.get_by_label("Load")).to_have_value("")
+
+
+def test_an_overload_leads_the_command_and_the_page(live, tab):
+    live.apply(default_proxy())
+    deploy(live, site("busy", concurrency=1))
+    live.ready("proxy")
+    has_ended = threading.Event()
+    what = "Requests wait for the workers of busy.web"
+
+    def visit():
+        with httpx.Client(base_url=live.proxies[0], headers={"Host": "busy.localhost"}, trust_env=False) as http:
+            while not has_ended.wait(0.1):
+                with suppress(httpx.TimeoutException):
+                    http.get("/slow")
+
+    with ThreadPoolExecutor(6) as threads:
+        visitors = [threads.submit(visit) for _ in range(6)]
+        try:
+            wait_for(
+                lambda: any(
+                    each["scarce_s"] for each in live.call("resources.current")["resources"] if each["owner"] == "busy.web"
+                )
+            )
+            for name in ("busy", "busy.web"):
+                said = " ".join(live.cli("fleet", "why", name).stdout.split())
+                assert f"! {what}" in said and "`loggos fleet scale busy.web REPLICAS`" in said and "Nothing is wrong" not in said
+            assert what in [each["what"] for each in json.loads(live.cli("fleet", "why", "--json").stdout)["waits"]]
+            status = live.cli("status", check=False).stdout
+            assert status.startswith("application ") and "no problems" not in status
+            expect(tab.visit("/applications/show", name="busy").locator("[data-wait=workers]")).to_contain_text(what)
+            assert "All is well" not in tab.visit("/").inner_text()
+        finally:
+            has_ended.set()
+    for each in visitors:
+        each.result()

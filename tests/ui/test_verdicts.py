@@ -22,6 +22,7 @@ from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseList, DatabaseView, QueueView
 from loggos.fleet.objectives.standing import Counts, Standing, Standings
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.resources.records import Resource, Resources
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.workloads import Objective
 from loggos.fleet.state.headroom import Headroom
@@ -100,6 +101,8 @@ def shop(state, **counts):
         "fleet.show": Details(STATUS, SPEC, (), (), (), (), 0, 0, True),
         "history.current": CurrentUse(0, 10, [1], {}, {"service": {}}),
         "history.query": history(requests=(10, 0, 10), errors=(0, 0, 4), slow=(0, 0, 1), replica_memory=(1, 1, 1)),
+        "/databases": DatabaseList((), True),
+        "resources.current": Resources(),
         "service.headroom": Headroom(service=SPEC.name, basis="measured", replicas=2, load_per_s=10, replica_per_s=20),
     }
 
@@ -147,6 +150,19 @@ def test_a_page_leads_with_the_requests_against_their_limits(path, name):
     assert errors["limits"][0]["value"] == pytest.approx(0.1)
     assert (memory["series"][0]["points"][0][1], memory["limits"][0]["value"]) == (2, SPEC.resources.memory_mib << 20)
     assert {each["label"]: each["is_failure"] for each in traffic["marks"]} == {"release 2 failed": True, "release 3": False}
+
+
+def test_an_applications_page_begins_with_what_its_requests_wait_for():
+    scarce = Resources((Resource(kind="workers", owner=SPEC.name, wait=7, scarce_s=40),))
+    shown = page_of("/applications/show", shop("missed") | {"resources.current": scarce}, name="shop")
+    assert shown.index("Requests wait for the workers of shop.web") < shown.index("fleet scale") < shown.index("data-objective")
+    assert "No resource is scarce" in page_of("/applications/show", shop("met"), name="shop")
+
+
+@pytest.mark.parametrize("error", [ConnectError("no agent responds"), AdminError("there is no such route", 404)])
+def test_resources_that_cannot_be_read_again_are_unknown(error):
+    shown = page_of("/applications/show", shop("met"), shop("met") | {"resources.current": error}, name="shop")
+    assert "Whether a resource is scarce is unknown" in shown and "No resource is scarce" not in shown
 
 
 def test_an_outage_that_has_just_begun_is_not_diluted_by_the_minutes_before_it():

@@ -224,7 +224,7 @@ def status(
         if not only and any("fleet" in each.get("services", {}) for each in nodes):
             from loggos.cli.status_applications import read_fleet, show_applications
 
-            fleet = read_fleet(nodes, cluster.profile)
+            fleet = read_fleet(nodes, cluster.profile, with_doubts=not listed.problems)
             show_applications(fleet, listed.problems)
             doubts += fleet.doubts()
         show_problems(listed, doubts)

@@ -16,7 +16,9 @@ from loggos.cli.fleet.operator_choices import state_of
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import ApplicationListing, ApplicationView, Listing, Status
 from loggos.fleet.managed.views import DatabaseView
-from loggos.operations.problems.doubts import database_doubts, workload_doubts
+from loggos.fleet.resources.records import Resource
+from loggos.operations.capacity.resources_client import ask_resources
+from loggos.operations.problems.doubts import database_doubts, resource_doubts, workload_doubts
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem
@@ -34,10 +36,12 @@ class FleetState(NamedTuple):
     applications: Sequence[ApplicationView] = ()
     workloads: Sequence[Status] = ()
     databases: Sequence[DatabaseView] = ()
+    resources: Sequence[Resource] = ()
     unknown: str = ""
 
     def doubts(self) -> Iterator[str]:
         """Yield a clause for everything that contradicts "no problems"."""
+        yield from resource_doubts(self.resources)
         yield from database_doubts(self.databases)
         yield from workload_doubts(self.workloads)
         for each in self.applications:
@@ -45,20 +49,26 @@ class FleetState(NamedTuple):
                 yield f"the latest release of {each.name} has failed"
 
 
-def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> FleetState:
-    """Ask one of the entries `nodes` of `status --json` whose agent may respond."""
+def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None, *, with_doubts: bool = True) -> FleetState:
+    """Ask one of the entries `nodes` of `status --json` whose agent may respond.
+
+    Beside a problem nobody needs the doubts, whose reads would wait for the nodes that hang.
+    """
     healths = {each["address"]: each["services"]["fleet"]["health"] for each in nodes if "fleet" in each.get("services", {})}
     addresses = [address for address, health in healths.items() if health not in (DOWN, UNREACHABLE)]
     if not addresses:
         return FleetState(unknown="no node's agent responds to this machine")
     try:
         with FleetClient(",".join(addresses), profile) as api:
-            workloads = msgspec.convert(api.call("fleet.list", timeout_s=TIMEOUT_S), Listing).workloads
             applications = msgspec.convert(api.call("app.list", timeout_s=TIMEOUT_S), ApplicationListing).applications
+            if not with_doubts:
+                return FleetState(applications)
+            workloads = msgspec.convert(api.call("fleet.list", timeout_s=TIMEOUT_S), Listing).workloads
+            found = ask_resources(api) if workloads else None
     except (LoggosError, OSError) as error:
         return FleetState(unknown=str(error))
     listed = fetch_databases(nodes, profile, TIMEOUT_S) if workloads else None
-    return FleetState(applications, workloads, listed.databases if listed else ())
+    return FleetState(applications, workloads, listed.databases if listed else (), found.resources if found else ())
 
 
 def show_applications(fleet: FleetState, problems: Sequence[Problem]) -> None:

@@ -16,12 +16,15 @@ from loggos.cli.fleet.operator_choices import chosen_lines, maintenance_lines, s
 from loggos.cli.fleet.releasing import application_details, describe_artifact, failure_output, print_failure, step_of
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
+from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, waits_json
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import ApplicationListing, ApplicationView, ReleaseView
+from loggos.operations.problems.waits import Waits
 from loggos.operations.workloads.logs import last_lines
 
 if TYPE_CHECKING:
+    from loggos.cli.cluster_choice import ClusterChoice
     from loggos.client.fleet.api import FleetClient
     from loggos.fleet.api.views import Finding, Status
     from loggos.fleet.state.applications import GitCommit
@@ -172,21 +175,28 @@ def _further_findings(status: Status, release: ReleaseView) -> list[Finding]:
     return [each for each in findings if each.kind != "exited" or not (is_restored or each.log_task == release.log_task)]
 
 
-def explain_application(api: FleetClient, name: str, as_json: bool) -> None:
-    """Print why an application's latest release has failed or waits, and the findings about its workloads."""
+def explain_application(api: FleetClient, name: str, as_json: bool, cluster: ClusterChoice | None = None) -> None:
+    """Print why an application's latest release has failed or waits, and the findings about its workloads.
+
+    With `cluster`, begin with what its requests wait for.
+    """
     details = application_details(api, name)
     text.warn_if_stale(details.is_current)
     application = details.application
     release = application.latest
-    missed = [each for each in read_standings(api, [one.name for one in application.workloads]) if each.state == "missed"]
+    standings = read_standings(api, [each.name for each in application.workloads])
+    missed = [each for each in standings if each.state == "missed"]
+    running = [each.name for each in application.workloads if each.state != "stopped"]
+    waits = read_waits(api, cluster, running, standings) if cluster else Waits()
     if as_json:
         tasks = {each.log_task: status.name for status in application.workloads for each in status.findings}
         tasks[release.log_task] = release.failed_workload
         output = {task: last_lines(api, workload, task) for task, workload in tasks.items() if task}
         found = {"release": release, "workloads": application.workloads, "output": output, "objectives": missed}
-        text.print_json(found | {"is_current": details.is_current})
+        text.print_json(found | {"is_current": details.is_current} | waits_json(waits))
         return
     print(_headline(application) + caveat(missed))
+    print_waits(waits, confirms_none=bool(cluster) and any(each.ready for each in application.workloads))
     if release.failure:
         print_failure(release, failure_output(api, release))
     progress = "" if release.has_ended else f"Release {release.number} is {step_of(release, release.progress)}"
@@ -199,5 +209,5 @@ def explain_application(api: FleetClient, name: str, as_json: bool) -> None:
     print_standings(missed)
     if application.maintenance:
         print("", *maintenance_lines(name, application.maintenance), sep="\n")
-    elif not (troubled or progress or release.failure or missed):
-        print("Nothing is wrong.")
+    elif not (troubled or progress or release.failure or missed or waits.has_problem):
+        print(f"\n{all_clear(waits)}")

@@ -15,6 +15,7 @@ from loggos.cli.fleet.applications import AnyName, explain_application, failed_a
 from loggos.cli.fleet.operator_choices import chosen_lines
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
+from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, wait_paragraphs, waits_json
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Status, TaskView
@@ -23,7 +24,10 @@ from loggos.operations.capacity.headroom_client import ask_headroom
 from loggos.operations.workloads.logs import last_lines
 
 if TYPE_CHECKING:
+    from loggos.cli.cluster_choice import ClusterChoice
     from loggos.client.fleet.api import FleetClient
+    from loggos.fleet.objectives.standing import Standing
+    from loggos.operations.problems.waits import Waits
 
 ROWS_SHOWN: Final = 5  # of ended tasks, of runs and of history, without --all
 _ENDED: Final = ("succeeded", "failed", "stopped")
@@ -80,38 +84,70 @@ def why(
     cluster: ClusterOption = DEFAULT_CHOICE,
     as_json: JsonOption = False,
 ) -> None:
-    """Explain why something is pending, failing or restarting, and what to do.
+    """Explain why something is slow, pending, failing or restarting, and what to do.
 
-    Problems are marked with "!", and other things worth knowing with "-".
+    It begins with the resource that requests wait for. Problems are marked with "!", and other things worth knowing with "-".
 
     Example: loggos fleet why api
     """
     with fleet_client(cluster) as api:
         if application := find_application(api, name):
-            explain_application(api, application.name, as_json)
-            return
-        view = _details(api, name) if name else _listing(api)
-        statuses = [view.status] if isinstance(view, Details) else [s for s in view.workloads if s.cause and not _is_past(s)]
-        names = [name] if isinstance(view, Details) else [each.name for each in view.workloads]
-        missed = [each for each in read_standings(api, names) if each.state == "missed"]
-        if as_json:
-            tasks = {each.log_task: status.name for status in statuses for each in status.findings if each.log_task}
-            output = {task: last_lines(api, workload, task) for task, workload in tasks.items()}
-            text.print_json({"workloads": statuses, "output": output, "is_current": view.is_current, "objectives": missed})
-            return
-        failed = [] if name else failed_applications(api)
-        for number, application in enumerate(failed):
-            print(end="\n" * (number > 0))
-            explain_application(api, application.name, as_json=False)
-        explained = {status.name for application in failed for status in application.workloads}
-        for number, status in enumerate((each for each in statuses if each.name not in explained), len(failed)):
-            print("\n" * (number > 0) + text.headline(status))
-            explain(api, status.name, status.findings)
+            explain_application(api, application.name, as_json, cluster)
+        elif name:
+            _explain_workload(api, cluster, name, as_json)
+        else:
+            _explain_all(api, cluster, as_json)
+
+
+def _explain_workload(api: FleetClient, cluster: ClusterChoice, name: str, as_json: bool) -> None:
+    details = _details(api, name)
+    status = details.status
+    standings = read_standings(api, [name])
+    missed = [each for each in standings if each.state == "missed"]
+    has_ended = status.state in _ENDED and status.kind != "service"
+    is_running = status.state != "stopped" and not has_ended
+    waits = read_waits(api, cluster, [name, *details.spec.uses] if is_running else [], standings)
+    if as_json:
+        _print_json(api, [status], details.is_current, missed, waits)
+        return
+    print(text.headline(status))
+    print_waits(waits, confirms_none=status.kind == "service" and status.ready > 0)
+    explain(api, name, status.findings)
+    print_standings(missed)
+    if not (missed or status.findings or waits.has_problem):
+        print(f"\n{all_clear(waits)}")
+    if details.next_due_wall_ms:
+        print(f"\nIts next run is {_next_run(details)}.")
+
+
+def _explain_all(api: FleetClient, cluster: ClusterChoice, as_json: bool) -> None:
+    listing = _listing(api)
+    statuses = [each for each in listing.workloads if each.cause and not _is_past(each)]
+    standings = read_standings(api, [each.name for each in listing.workloads])
+    missed = [each for each in standings if each.state == "missed"]
+    waits = read_waits(api, cluster, [each.name for each in listing.workloads if each.state != "stopped"], standings)
+    if as_json:
+        _print_json(api, statuses, listing.is_current, missed, waits)
+        return
+    for paragraph in wait_paragraphs(waits, confirms_none=False):
+        print(paragraph, end="\n\n")
+    failed = failed_applications(api)
+    for number, application in enumerate(failed):
+        print(end="\n" * (number > 0))
+        explain_application(api, application.name, as_json=False)
+    explained = {status.name for application in failed for status in application.workloads}
+    for number, status in enumerate((each for each in statuses if each.name not in explained), len(failed)):
+        print("\n" * (number > 0) + text.headline(status))
+        explain(api, status.name, status.findings)
     print_standings([each for each in missed if each.service not in explained])
-    if not failed and not missed and not any(status.findings for status in statuses):
-        print("Nothing is wrong.")
-    if isinstance(view, Details) and view.next_due_wall_ms:
-        print(f"\nIts next run is {_next_run(view)}.")
+    if not (failed or missed or statuses or waits.has_problem):
+        print(all_clear(waits))
+
+
+def _print_json(api: FleetClient, statuses: list[Status], is_current: bool, missed: list[Standing], waits: Waits) -> None:
+    tasks = {each.log_task: status.name for status in statuses for each in status.findings if each.log_task}
+    output = {task: last_lines(api, workload, task) for task, workload in tasks.items()}
+    text.print_json({"workloads": statuses, "output": output, "is_current": is_current, "objectives": missed} | waits_json(waits))
 
 
 def _next_run(details: Details) -> str:

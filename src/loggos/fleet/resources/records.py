@@ -67,19 +67,25 @@ class Resources(msgspec.Struct, frozen=True):
     missing: dict[int, str] = {}
     needs: dict[str, Needs] = {}  # by workload
 
+    def needed_by(self, workloads: Iterable[str]) -> Needs:
+        """Return these workloads with all that they use, directly or not, and the nodes on which any of those run."""
+        names = list(workloads)
+        nodes: set[int] = set()
+        for name in names:  # grows during the loop
+            needs = self.needs.get(name, Needs())
+            names += [used for used in needs.uses if used not in names]
+            nodes.update(needs.nodes)
+        return Needs(tuple(names), tuple(sorted(nodes)))
+
     def waited_for(self, workloads: Iterable[str]) -> list[Resource]:
         """Return the scarce resources of these workloads, of all that they use, and of the nodes on which any of those run.
 
         The first is the most likely cause of the others. Kinds that only a later release knows are left out.
         """
-        names = list(workloads)
-        nodes: set[str] = set()
-        for name in names:  # grows during the loop
-            needs = self.needs.get(name, Needs())
-            names += [used for used in needs.uses if used not in names]
-            nodes.update(map(str, needs.nodes))
+        needs = self.needed_by(workloads)
+        nodes = set(map(str, needs.nodes))
         scarce = [each for each in self.resources if each.is_scarce and each.kind in KINDS]
-        return [each for each in scarce if each.owner in (nodes if each.is_of_node else names)]
+        return [each for each in scarce if each.owner in (nodes if each.is_of_node else needs.uses)]
 
     def obstacle(self, service: str, *, must_last: bool = True) -> Resource | None:
         """Return the first resource that the service waits for, and that more of its replicas would not relieve."""

@@ -9,10 +9,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.plurals import counted
+from loggos.fleet.resources.kinds import KINDS
 
 if TYPE_CHECKING:
     from loggos.fleet.api.views import Status
     from loggos.fleet.managed.views import DatabaseView
+    from loggos.fleet.resources.records import Resource
 
 NAMED_MAX: Final = 4  # so that the verdict stays one sentence
 
@@ -35,6 +37,13 @@ def database_doubts(databases: Iterable[DatabaseView]) -> Iterator[str]:
     for each in databases:
         if each.state not in ("ready", "stopping", "stopped"):
             yield f"database {each.name} is {each.state}" + ("" if each.primary else ", and has no primary")
+
+
+def resource_doubts(resources: Iterable[Resource]) -> Iterator[str]:
+    """Yield a clause for each scarce resource of a workload. That of a machine is a burst until it is a problem."""
+    for each in resources:
+        if each.is_scarce and each.kind in KINDS and not each.is_of_node:
+            yield f"work at {each.owner} waits for {KINDS[each.kind].noun} (see `loggos fleet why {each.owner}`)"
 
 
 def qualified_verdict(doubts: Sequence[str]) -> str:

@@ -5,8 +5,9 @@ A release can name workloads that do not exist: those of a first release whose c
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from http import HTTPStatus
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -24,21 +25,24 @@ from loggos.fleet.objectives.standing import Standing
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.views import CertificateList
+from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
 from loggos.operations.workloads.logs import read_logs
 from loggos.protocols.routes import split_route
 from loggos.security.grants import Operation, ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.area import View
 from loggos.ui.clients import Clients, from_fleet
-from loggos.ui.failures import NotFoundError
+from loggos.ui.failures import EXPECTED_ERRORS, Failure, NotFoundError, classify, describe
+from loggos.ui.fleet.databases import read_databases
 from loggos.ui.fleet.log_search import search_logs
 from loggos.ui.fleet.logs import LINES_MAX, TAIL_BYTES, Line, split_lines
-from loggos.ui.fleet.reads import apart, read_task_excerpt, use_of
+from loggos.ui.fleet.reads import RESOURCES, apart, read_task_excerpt, use_of
 from loggos.ui.fleet.traffic import is_missed, prefetch_use, read_load, release_marks, standings_of
 from loggos.ui.fleet.workloads import ROWS, SLOW_AGE_S
 from loggos.ui.request import Request
 
 _CERTIFICATES: Final = from_fleet("certificate.list", CertificateList)
+T = TypeVar("T")
 
 
 class SecretRow(msgspec.Struct, frozen=True):
@@ -82,9 +86,11 @@ def applications(request: Request) -> View:
 
 
 def application(request: Request) -> View:
-    """Show how an application's visitors are served, its latest release, its workloads, and its routes with certificates."""
+    """Show what an application's requests wait for and how they are served, its latest release, its workloads and routes."""
     details = _details_of(request)
     app = details.application
+    request.prefetch(RESOURCES)
+    request.prefetch(read_databases)
     if app.routes:
         prefetch_use(request)
     listed = request.read_optional("Certificates", _CERTIFICATES) if app.routes else None
@@ -96,6 +102,7 @@ def application(request: Request) -> View:
     service = request.read_optional("Service", from_fleet("fleet.show", Details, name=chosen)) if chosen else None
     variables = {
         **shared,
+        "waits": _waits(request, app),
         "excerpt": excerpt,
         "workloads": request.paged(sorted(app.workloads, key=lambda each: each.kind != "service"), size=ROWS),
         "use": use_of(request, "service"),
@@ -105,6 +112,28 @@ def application(request: Request) -> View:
         "load": service and read_load(request.hurried(), service, release_marks(details.releases)),
     }
     return View("applications/application.html", app.name, variables)
+
+
+def _waits(request: Request, app: ApplicationView) -> Waits | None:
+    """Return what the application waits for, or None if it is stopped. An outdated result is no evidence."""
+    running = [each.name for each in app.workloads if each.state != "stopped"]
+    if not running:
+        return None
+    resources = _read_current(request, RESOURCES)
+    listed = _read_current(request, read_databases)
+    standings = standings_of(request) if app.routes else None
+    databases = listed if isinstance(listed, str) else listed.databases
+    return find_waits(running, resources, list((standings or {}).values()), databases)
+
+
+def _read_current(request: Request, load: Callable[[Clients], T]) -> T | str:
+    """Return the result of a read, or why there is no current one."""
+    own = apart(request)
+    try:
+        value = own.read("Waits", load)
+    except EXPECTED_ERRORS as error:
+        return OLDER_AGENT if classify(error) is Failure.NOT_FOUND else describe(error)
+    return own.gaps["Waits"].reason if own.gaps else value
 
 
 def _routed(request: Request, app: ApplicationView, standings: dict[str, Standing] | None) -> list[str]:

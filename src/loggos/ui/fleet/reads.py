@@ -7,12 +7,14 @@ from typing import Final
 
 from loggos.fleet.api.views import Details, Listing, Status
 from loggos.fleet.history.series import Scope
+from loggos.fleet.resources.records import ROUTE, Resources
 from loggos.operations.workloads.logs import read_excerpt
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S
 from loggos.ui.request import Request
 
 LISTING: Final = from_fleet("fleet.list", Listing)
+RESOURCES: Final = from_fleet(ROUTE, Resources)
 
 
 def read_task_excerpt(clients: Clients, name: str, task: int) -> list[str]:

@@ -13,9 +13,10 @@ from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.history.series import Scope
 from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.objectives.standing import Standing
-from loggos.operations.problems.doubts import database_doubts, qualified_verdict, workload_doubts
+from loggos.fleet.resources.records import Resource
+from loggos.operations.problems.doubts import database_doubts, qualified_verdict, resource_doubts, workload_doubts
 from loggos.operations.problems.grouping import flattened
-from loggos.operations.problems.wording import why_incomplete
+from loggos.operations.problems.wording import named_nodes, why_incomplete
 from loggos.security.grants import ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.area import Hint, View
@@ -25,7 +26,7 @@ from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
 from loggos.ui.fleet.databases import read_databases
 from loggos.ui.fleet.node_health import Node, list_of, nodes_of
 from loggos.ui.fleet.nodes import PLOTS
-from loggos.ui.fleet.reads import apart, workloads_of
+from loggos.ui.fleet.reads import RESOURCES, apart, workloads_of
 from loggos.ui.fleet.traffic import is_missed, standings_of
 from loggos.ui.formatting import counted, number, size
 from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Plot, read_charts
@@ -54,11 +55,12 @@ class Tile(NamedTuple):
 def overview(request: Request) -> View:
     """Show the cluster. All reads run at once, so that a service that hangs does not use up the time of the others."""
     hurried = request.hurried()
-    with ThreadPoolExecutor(len(_HINTS) + 4, "overview") as threads:
+    with ThreadPoolExecutor(len(_HINTS) + 5, "overview") as threads:
         running = [threads.submit(run_check, hurried, subject, hints) for subject, hints in _HINTS.items()]
         fleet = threads.submit(run_check, request, "Fleet", _workloads)
         objectives = threads.submit(run_check, request, "Objectives", _standings)
         databases = threads.submit(run_check, request, "Databases", _databases)
+        resources = threads.submit(run_check, request, "Resources", _resources)
         load = threads.submit(_use_and_charts, request)
         health = run_check(request, "Nodes", nodes_of)
         nodes = health.value or []
@@ -73,9 +75,9 @@ def overview(request: Request) -> View:
     if reason := why_incomplete(listed):
         gaps["Problems"] = Gap(Failure.DENIED if listed.is_restricted else Failure.UNAVAILABLE, reason)
     if workloads:
-        gaps |= databases.result().gaps
-    tiles = [*_state_tiles(nodes, services, standings), *(_use_tiles(use) if use else ())]
+        gaps |= databases.result().gaps | resources.result().gaps
     doubts = [
+        *resource_doubts(resources.result().value or ()),
         *database_doubts(databases.result().value or ()),
         *workload_doubts(workloads or ()),
         *node_doubts(nodes),
@@ -87,7 +89,7 @@ def overview(request: Request) -> View:
         "shown_max": PROBLEMS_SHOWN,
         "unchecked": gaps | unread | health.gaps | {subject: gap for check in checks for subject, gap in check.gaps.items()},
         "doubts": qualified_verdict(doubts) if doubts else "",
-        "tiles": tiles,
+        "tiles": [*_state_tiles(nodes, services, standings), *(_use_tiles(use) if use else ())],
         "nodes": request.paged(nodes, "nodes", ROWS),
         "services": None if workloads is None else request.paged(services, "services", ROWS),
         "use": use.values["service"] if use else {},
@@ -107,6 +109,15 @@ def _standings(request: Request) -> dict[str, Standing] | None:
 
 def _databases(request: Request) -> Sequence[DatabaseView]:
     return request.read("Databases", read_databases).databases
+
+
+def _resources(request: Request) -> Sequence[Resource]:
+    if not may_view(apart(request), "", ResourceType.FLEET, ""):
+        return ()
+    found = request.read("Resources", RESOURCES)
+    if found.missing:
+        request.mark_stale("Resources", f"there is no report from {named_nodes(found.missing)}")
+    return found.resources
 
 
 def _use_and_charts(request: Request) -> tuple[CurrentUse | None, Charts | None]:

@@ -1,0 +1,77 @@
+"""What `loggos fleet why` leads with: the resource that requests wait for, and its remedy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.cli.db_views import status_client
+from loggos.cli.fleet import text
+from loggos.client.admin_api import AdminError
+from loggos.fleet.api.views import Finding
+from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView
+from loggos.operations.capacity.resources_client import ask_resources
+from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
+
+if TYPE_CHECKING:
+    from loggos.cli.cluster_choice import ClusterChoice
+    from loggos.client.fleet.api import FleetClient
+    from loggos.fleet.objectives.standing import Standing
+    from loggos.fleet.resources.records import Resources
+
+
+def read_waits(api: FleetClient, cluster: ClusterChoice, workloads: Sequence[str], standings: Sequence[Standing]) -> Waits:
+    """Return what the workloads wait for. What cannot be read is unknown, and does not end the command."""
+    if not workloads:
+        return Waits()
+    return find_waits(workloads, _read_resources(api), standings, _read_databases(cluster))
+
+
+def _read_resources(api: FleetClient) -> Resources | str:
+    try:
+        return ask_resources(api) or OLDER_AGENT
+    except LoggosError as error:
+        return str(error)
+
+
+def _read_databases(cluster: ClusterChoice) -> Sequence[DatabaseView] | str:
+    try:
+        return msgspec.convert(status_client(cluster).read_page(PAGE), DatabaseList).databases
+    except (LoggosError, OSError) as error:
+        has_no_databases = isinstance(error, AdminError) and error.status == HTTPStatus.NOT_FOUND  # an earlier release
+        return () if has_no_databases else str(error)
+
+
+def waits_json(waits: Waits) -> dict[str, object]:
+    """Return the keys that `fleet why --json` has for the waits."""
+    return {"waits": waits.found, "waits_unknown": waits.unknown}
+
+
+def wait_paragraphs(waits: Waits, *, confirms_none: bool) -> Iterator[str]:
+    """Yield a paragraph for each wait, and one for what is unknown. With `confirms_none`, also say that there is no wait."""
+    for each in waits.found:
+        finding = Finding(each.kind, f"{_sentence(each.what)} {_sentence(each.cause)}", _sentence(each.remedy), each.is_problem)
+        yield "\n".join(text.finding_lines(finding))
+    if waits.unknown or (confirms_none and waits.summary):
+        yield text.wrapped(waits.summary, "- ")
+
+
+def print_waits(waits: Waits, *, confirms_none: bool) -> None:
+    """Print the paragraphs below a headline."""
+    for paragraph in wait_paragraphs(waits, confirms_none=confirms_none):
+        print(f"\n{paragraph}")
+
+
+def all_clear(waits: Waits) -> str:
+    """Return what to say if nothing but `waits` was found, and none of them is a problem."""
+    return "Nothing is wrong with the workloads themselves." if waits.found or waits.unknown else "Nothing is wrong."
+
+
+def _sentence(clause: str) -> str:
+    """Only a plain first word is capitalised, since a name such as shop.db must stay as it is."""
+    return re.sub(r"^[a-z]+(?= )", lambda word: word[0].capitalize(), clause.rstrip(".")) + "."

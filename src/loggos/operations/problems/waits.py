@@ -1,0 +1,123 @@
+"""Answers "why is it slow?" for `loggos fleet why` and an application's page: what the requests of some workloads wait for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from loggos.fleet.managed.views import DatabaseView
+from loggos.fleet.objectives.standing import Standing
+from loggos.fleet.resources.kinds import KINDS
+from loggos.fleet.resources.records import Resource, Resources
+from loggos.fleet.resources.wording import evidence, headline, remedy
+from loggos.operations.problems import kinds
+from loggos.operations.problems.model import Severity
+
+NOTHING_SCARCE: Final = "No resource is scarce: nothing waits for workers, locks, connections, queues or machines."
+OLDER_AGENT: Final = "the agent that responded is of a release before 0.24.0"
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Something that holds up requests. `kind` is that of a resource, or of a database's problem. The texts are clauses."""
+
+    kind: str
+    owner: str
+    what: str
+    cause: str
+    remedy: str
+    is_problem: bool = True  # otherwise it is a machine's burst, as during a build
+    resource: Resource | None = None
+
+
+class Waits(msgspec.Struct, frozen=True):
+    """The waits, with the most likely cause first, and a clause for each reason why there may be others."""
+
+    found: tuple[Wait, ...] = ()
+    unknown: tuple[str, ...] = ()
+
+    @property
+    def has_problem(self) -> bool:
+        """Whether more is amiss than a machine's burst."""
+        return any(each.is_problem for each in self.found)
+
+    @property
+    def summary(self) -> str:
+        """The sentence that follows the waits, or "" if they say it all."""
+        if self.unknown:
+            return f"Whether {'another' if self.found else 'a'} resource is scarce is unknown: {'; '.join(self.unknown)}."
+        return "" if self.found else NOTHING_SCARCE
+
+
+def find_waits(
+    workloads: Sequence[str], resources: Resources | str, standings: Sequence[Standing], databases: Sequence[DatabaseView] | str
+) -> Waits:
+    """Return what these workloads wait for. `resources` and `databases` may each be the reason why they could not be read."""
+    unknown = []
+    if isinstance(resources, str):
+        unknown.append(resources)
+        resources = Resources()
+    if isinstance(databases, str):
+        unknown.append(f"the databases cannot be read ({databases})")
+        databases = ()
+    needs = resources.needed_by(workloads)
+    own = [each for each in standings if each.service in needs.uses]
+    scarce = [_of_resource(each) for each in resources.waited_for(workloads)]
+    causes = [each for each in scarce if not KINDS[each.kind].needs_replicas]
+    effects = [each for each in scarce if KINDS[each.kind].needs_replicas]
+    waiting_now = {each.owner for each in effects if each.kind == "workers"}
+    effects += [_of_overload(each) for each in own if each.is_overloaded and each.service not in waiting_now]
+    of_databases = [wait for view in databases if view.name in needs.uses for wait in _of_database(view)]
+    owners = {each.owner for each in causes}
+    causes += [each for each in of_databases if each.owner in owners or _is_outage(each)]  # these say who blocks whom
+    risks = [each for each in of_databases if each not in causes]
+    if any(each.is_problem for each in causes):
+        effects = [_as_effect(each) for each in effects]
+    ordered = sorted([*causes, *effects, *risks], key=lambda each: not each.is_problem)
+    return Waits(tuple(ordered), (*unknown, *_unseen(resources, needs.nodes, own)))
+
+
+def _of_resource(resource: Resource) -> Wait:
+    is_burst = resource.is_of_node and not resource.is_lasting
+    return Wait(resource.kind, resource.owner, headline(resource), evidence(resource), remedy(resource), not is_burst, resource)
+
+
+def _of_overload(standing: Standing) -> Wait:
+    """Return the wait that explains a missed objective, although the latest samples show no queue."""
+    counts = standing.last_5m if standing.last_5m.missed else standing.last_hour
+    span = "5 minutes" if standing.last_5m.missed else "hour"
+    what = f"Requests have waited for the workers of {standing.service}"
+    cause = f"in the last {span}, {counts.delayed:,} of {counts.requests:,} waited, and {counts.refused:,} were refused"
+    return Wait("workers", standing.service, what, cause, remedy(Resource(kind="workers", owner=standing.service)))
+
+
+def _of_database(view: DatabaseView) -> Iterator[Wait]:
+    for each in view.problems:
+        yield Wait(each.kind, view.name, each.what, each.cause, each.remedy)
+    if view.state in ("down", "read-only") and not view.problems:
+        kind = "database_read_only" if view.primary else "database_no_primary"
+        cause = "it has no synchronous standby" if view.primary else "it has no primary"
+        yield Wait(kind, view.name, f"Database {view.name} takes no writes", cause, f"see `loggos db show {view.name}`")
+
+
+def _is_outage(wait: Wait) -> bool:
+    return wait.kind in kinds.KINDS and kinds.KINDS[wait.kind].severity is Severity.CRITICAL
+
+
+def _as_effect(wait: Wait) -> Wait:
+    """Further replicas make a shared resource scarcer, so they are not the first thing to try."""
+    return msgspec.structs.replace(wait, remedy=f"this may follow from the above, so end that first. Only then {wait.remedy}")
+
+
+def _unseen(resources: Resources, nodes: Sequence[int], standings: Sequence[Standing]) -> Iterator[str]:
+    """Yield why the resources may lack one. Any missing node counts, because requests also wait in its proxy."""
+    for node, reason in resources.missing.items():
+        yield f"node {node} has not reported ({reason})"
+    sampled = {each.owner for each in resources.resources if each.is_of_node}
+    for node in nodes:
+        if str(node) not in sampled and node not in resources.missing:
+            yield f"node {node} has taken no sample yet"
+    for each in standings:
+        if each.last_5m.requests and not each.has_queue:
+            yield f"no proxy keeps a queue for {each.service}, so a wait for its workers is not counted"

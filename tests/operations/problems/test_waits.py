@@ -1,0 +1,83 @@
+"""The answer to "why is it slow?", for given resources, standings and databases."""
+
+from msgspec.structs import replace
+
+from loggos.cli.fleet.waits import all_clear, print_waits
+from loggos.fleet.managed.archive_status import ArchiveStatus
+from loggos.fleet.managed.views import DatabaseView, Finding
+from loggos.fleet.objectives.standing import Counts, Standing
+from loggos.fleet.resources.records import Needs, Resource, Resources
+from loggos.fleet.specs.goal import goal_of
+from loggos.operations.problems.waits import NOTHING_SCARCE, OLDER_AGENT, find_waits
+from tests.fleet.running import service
+
+NEEDS = {"web": Needs(("db",), (1,)), "db": Needs((), (2,)), "other": Needs((), (3,))}
+IDLE = tuple(Resource(kind="cpu", owner=str(node), used=0.1, limit=2) for node in (1, 2, 3))
+WORKERS = Resource(kind="workers", owner="web", wait=12, scarce_s=40)
+DB = DatabaseView("db", "ready", (), ArchiveStatus())
+MET = Standing(service="web", goal=goal_of(service("web", "serve")), state="met", summary="", has_queue=True)
+OVERLOADED = replace(MET, state="missed", is_overloaded=True, last_5m=Counts(900, errors=80, refused=80, delayed=700))
+
+
+def waits(*scarce, standing=MET, database=DB, missing=None):
+    return find_waits(["web"], Resources((*scarce, *IDLE), missing or {}, NEEDS), [standing], [database])
+
+
+def test_what_a_service_does_not_need_is_not_its_cause(capsys):
+    of_others = Resource(kind="cpu", owner="3", scarce_s=170), replace(WORKERS, owner="other")
+    found = waits(*of_others, database=replace(DB, name="other", state="down"))
+    print_waits(found, confirms_none=True)
+    assert capsys.readouterr().out.strip() == f"- {NOTHING_SCARCE}"
+    assert all_clear(found) == "Nothing is wrong."
+
+
+def test_an_overload_has_one_remedy():
+    (wait,) = waits(WORKERS, standing=OVERLOADED).found
+    assert wait.resource == WORKERS and wait.remedy.startswith("add replicas with `loggos fleet scale web REPLICAS`")
+
+
+def test_an_overload_that_the_samples_do_not_show_still_has_its_remedy():
+    found = find_waits(["web"], OLDER_AGENT, [OVERLOADED], [])
+    (wait,) = found.found
+    assert "700 of 900 waited, and 80 were refused" in wait.cause and "fleet scale web" in wait.remedy
+    assert found.summary == f"Whether another resource is scarce is unknown: {OLDER_AGENT}."
+
+
+def test_a_lock_and_its_blocker_come_before_the_workers_that_wait_for_it(capsys):
+    blocker = Finding("database_long_transaction", "Database db has a long transaction", "session 42 blocks 9", "End it")
+    found = waits(Resource(kind="lock", owner="db", wait=9, scarce_s=10), WORKERS, database=replace(DB, problems=(blocker,)))
+    assert [each.kind for each in found.found] == ["lock", blocker.kind, "workers"]
+    assert found.found[-1].remedy.startswith("this may follow from the above")
+    print_waits(found, confirms_none=True)
+    said = capsys.readouterr().out
+    assert said.startswith("\n! Queries of db wait for a lock. ") and "Session 42 blocks 9.\n  > End it.\n" in said
+
+
+def test_a_risk_of_a_database_and_a_machines_burst_do_not_hide_an_overload():
+    slot = Finding("database_slot", "what", "cause", "remedy")
+    found = waits(Resource(kind="cpu", owner="2", scarce_s=20), WORKERS, database=replace(DB, problems=(slot,))).found
+    assert [(each.kind, each.is_problem) for each in found] == [("workers", True), (slot.kind, True), ("cpu", False)]
+    assert found[0].remedy.startswith("add replicas")
+
+
+def test_lasting_pressure_on_the_databases_node_comes_first():
+    found = waits(Resource(kind="cpu", owner="2", wait=0.9, scarce_s=170), WORKERS)
+    assert found.has_problem and found.found[0].what == "Node 2 is short of CPU"
+
+
+def test_a_database_without_a_primary_is_named():
+    (wait,) = waits(database=replace(DB, state="down")).found
+    assert (wait.what, wait.cause) == ("Database db takes no writes", "it has no primary")
+
+
+def test_nothing_is_called_sufficient_without_the_evidence():
+    without_queue = replace(MET, has_queue=False, last_5m=Counts(100))
+    cases = {
+        "node 3 has not reported (its agent is down)": waits(missing={3: "its agent is down"}),
+        "no proxy keeps a queue for web": waits(standing=without_queue),
+        "node 2 has taken no sample yet": find_waits(["web"], Resources(IDLE[:1], {}, NEEDS), [], []),
+        "the databases cannot be read (timed out)": find_waits(["web"], Resources(IDLE, {}, NEEDS), [], "timed out"),
+    }
+    for reason, found in cases.items():
+        assert found.summary.startswith(f"Whether a resource is scarce is unknown: {reason}")
+        assert all_clear(found) != "Nothing is wrong."
