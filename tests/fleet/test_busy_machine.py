@@ -210,7 +210,8 @@ def test_slow_is_not_dead_and_a_stopped_primary_is(tmp_path):
         assert identities(fleet, clients) == before
         web = fleet.tasks("shop.web")
         assert [task["state"] for task in web if task["id"] > last_task] == ["ready", "ready"], web
-        assert not any(task["restarts"] or "liveness" in task["exit"] for task in web), web
+        assert not any(task["restarts"] for task in web), web
+        assert "liveness" not in str(fleet.call("fleet.show", name="shop.web")["changes"])
         wait_for(lambda: clients.pages[-1] == (200, "second"), "the second release")
         assert set(clients.pages) == {(200, "first"), (200, "second")}
         logs = [path.read_text() for path in (tmp_path / "data").glob("*/node.log")]
