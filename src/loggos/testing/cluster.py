@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from collections.abc import Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,15 +34,15 @@ class ClusterFailure(LoggosError):
 class Server:
     """The handle on the fork server, a helper process that starts test clusters quickly. One serves a whole test run."""
 
-    def __init__(self, **variables: str) -> None:
-        """Start the process. Its clusters get the environment `variables` in addition to this process's."""
+    def __init__(self, launcher: Sequence[str] = (), /, **variables: str) -> None:
+        """Start the process, through the command `launcher` if any. Its clusters get the further environment `variables`."""
         from loggos.host.processes import child_environment
 
         self._owner = os.getpid()
         self._requests, theirs = socket.socketpair()
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 (open as long as the process runs)
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "loggos.testing.server"],
+            [*launcher, sys.executable, "-m", "loggos.testing.server"],
             stdin=theirs.fileno(),
             stdout=subprocess.DEVNULL,
             stderr=self._errors,

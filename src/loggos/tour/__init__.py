@@ -7,7 +7,8 @@ the evidence.
     stream_*, copier          chapter 3: text through a topic, and an exactly-once copy
     job_*                     chapter 4: files and jobs
     fleet_*, shop             chapter 5: a shop on the fleet
-    processes                 the lock workers' processes; `loggos.bench.node_processes` runs the nodes
+    scarcity_*                chapter 6: an overload and a full disk
+    processes                 commands and lock workers; `loggos.bench.node_processes` runs the nodes
 
 The tour treats nodes as black boxes. It starts them from the command line, and uses only their public protocols and console
 pages.

@@ -11,8 +11,6 @@ import os
 import re
 import shutil
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -31,11 +29,10 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.history.pressure import IGNORE_VARIABLE
 from loggos.fleet.impact.results import Impact
 from loggos.fleet.impact.wording import verdict_sentence
-from loggos.host.processes import child_environment
 from loggos.testing.cluster import Cluster, Server
 from loggos.tour.fleet_checks import FleetHistory, Phase
 from loggos.tour.fleet_load import Customers, request
-from loggos.tour.processes import TourError
+from loggos.tour.processes import TourError, run_loggos
 from loggos.tour.screen import TourScreen
 
 ORDERS_PER_S: Final = 20.0  # even at twice this, the shop leaves most of two cores idle
@@ -214,18 +211,7 @@ class FleetChapter:
         self._edit(section, "")
 
     def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
-        """Run a command against the cluster, and return its output. Raises TourError unless it exits with one of `codes`."""
-        command = [sys.executable, "-m", "loggos", *words, "--cluster", self._cluster.hosts]
-        environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
-        try:
-            done = subprocess.run(
-                command, cwd=self.directory, env=environment, capture_output=True, text=True, timeout=2 * TOUR_WAIT_S, check=False
-            )
-        except subprocess.TimeoutExpired:
-            raise TourError(f"`loggos {' '.join(words)}` did not end within {2 * TOUR_WAIT_S:.0f} s") from None
-        if done.returncode not in codes or not done.stdout:
-            raise TourError(f"`loggos {' '.join(words)}` ended with {done.returncode}: {done.stdout[-500:]}{done.stderr[-500:]}")
-        return done.stdout
+        return run_loggos(words, self._cluster.hosts, self.directory, codes)
 
     def _show(self, name: str) -> Any:
         return self._api.call("fleet.show", retry_s=TOUR_WAIT_S, name=name)

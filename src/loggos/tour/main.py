@@ -249,6 +249,24 @@ def fleet_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSize
     return in_directory(screen, run_chapter)
 
 
+def scarcity_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the tour's demonstration of an overload and a full disk, and return its exit code, checks and HTML section."""
+    from loggos.tour import scarcity_checks
+    from loggos.tour.scarcity_chapter import ScarcityChapter
+
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    screen.line("  one node, whose service gets too many requests, and whose disk fills up", "dim")
+
+    def run_chapter(directory: Path) -> ChapterOutput:
+        history = ScarcityChapter(directory, screen).run()
+        screen.line()
+        for check in (checks := scarcity_checks.run_checks(history)):
+            screen.verdict(check.holds, check.title, check.evidence)
+        return checks, scarcity_checks.scarcity_body(history, checks)
+
+    return in_directory(screen, run_chapter)
+
+
 def software() -> dict[str, str]:
     """Return the software versions, the cluster's settings and the current time, as labelled text for the tour's report."""
     return {
@@ -296,4 +314,5 @@ CHAPTERS: Final[dict[int, tuple[str, Callable[[int, TourScreen, Facts, TourSizes
     3: ("text through a topic", stream_chapter),
     4: ("files and jobs", job_chapter),
     5: ("a shop on the fleet", fleet_chapter),
+    6: ("an overload and a full disk", scarcity_chapter),
 }

@@ -1,7 +1,7 @@
-"""Manages the tour's lock workers, which are child processes that communicate over pipes.
+"""Manages the tour's child processes: commands of `loggos`, and the lock workers, which communicate over pipes.
 
 Only processes that were started here are signalled, and only by pid. Every wait has a timeout, and `stop` always ends them all.
-Each process runs in its own Unix session, so that Ctrl-C reaches only the tour, which then stops them in order.
+Each worker runs in its own Unix session, so that Ctrl-C reaches only the tour, which then stops them in order.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
 from loggos.base.errors import LoggosError
-from loggos.base.limits import TOUR_STOP_DEADLINE_S
+from loggos.base.limits import TOUR_STOP_DEADLINE_S, TOUR_WAIT_S
 from loggos.host.processes import child_environment
 from loggos.tour.lock_records import Record, decode_record
 
@@ -27,6 +27,21 @@ READ_BYTES: Final = 65_536
 
 class TourError(LoggosError):
     """The tour cannot continue, because a step timed out or a process exited unexpectedly."""
+
+
+def run_loggos(words: Sequence[str], hosts: str, directory: Path, codes: tuple[int, ...]) -> str:
+    """Run a command against `hosts`, and return its output. Raises TourError unless it exits with one of `codes`."""
+    command = [sys.executable, "-m", "loggos", *words, "--cluster", hosts]
+    environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
+    try:
+        done = subprocess.run(
+            command, cwd=directory, env=environment, capture_output=True, text=True, timeout=2 * TOUR_WAIT_S, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise TourError(f"`loggos {' '.join(words)}` did not end within {2 * TOUR_WAIT_S:.0f} s") from None
+    if done.returncode not in codes or not done.stdout:
+        raise TourError(f"`loggos {' '.join(words)}` ended with {done.returncode}: {done.stdout[-500:]}{done.stderr[-500:]}")
+    return done.stdout
 
 
 @dataclass(slots=True)

@@ -1,0 +1,190 @@
+"""The chapter on what runs out. It overloads a service, fills its node's disk, and follows the printed remedy.
+
+The node's disk is a small tmpfs in a mount namespace of its own, which needs Linux but not root, and vanishes with the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import shlex
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+
+from loggos.base.limits import TOUR_WAIT_S
+from loggos.base.retrying import poll
+from loggos.client.files.filesystem import LoggosFileSystem
+from loggos.fleet.history.pressure import IGNORE_VARIABLE
+from loggos.testing.cluster import Cluster, Server
+from loggos.tour.processes import TourError, run_loggos
+from loggos.tour.scarcity_checks import FullDisk, ScarcityHistory
+from loggos.tour.screen import TourScreen
+
+DISK_MIB: Final = 320
+VIDEO_MIB: Final = 16
+CALM_REQUESTS: Final = 20  # in a row, from which the replica's capacity is measured
+OVERLOAD_FACTOR: Final = 3
+OVERLOAD_S: Final = 12.0
+PATIENCE_S: Final = 2.0  # of a visitor
+POLL_S: Final = 0.25
+T = TypeVar("T")
+
+SERVER: Final = """
+import http.server, os, time
+
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        time.sleep(0.05)
+        self.send_response(200)
+        self.end_headers()
+
+http.server.HTTPServer.request_queue_size = 1000
+http.server.HTTPServer((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Page).serve_forever()
+"""
+FLEET_FILE: Final = f"""
+[application]
+name = "site"
+
+[service.web]
+command = ["python", "-c", '''{SERVER}''']
+code = false
+route = "site.localhost"
+ready = "/"
+"""
+
+
+def small_disk(folder: Path) -> list[str]:
+    """Return the command that runs another one with a small disk at `folder`, or [] if this system does not allow that."""
+    namespaces = ["--mount"] if os.geteuid() == 0 else ["--mount", "--map-root-user"]
+    script = f'mount -t tmpfs -o size={DISK_MIB}m tmpfs "$0" && exec "$@"'
+    launcher = ["unshare", *namespaces, "sh", "-c", script, str(folder)]
+    with suppress(OSError, subprocess.SubprocessError):
+        subprocess.run([*launcher, "true"], capture_output=True, timeout=TOUR_WAIT_S, check=True)
+        return launcher
+    return []
+
+
+class ScarcityChapter:
+    """One run of the chapter, with its files in the empty `directory`."""
+
+    def __init__(self, directory: Path, screen: TourScreen) -> None:
+        self.directory = directory
+        self.screen = screen
+        self.history = ScarcityHistory()
+        self._began_s = time.monotonic()
+
+    def run(self) -> ScarcityHistory:
+        """Run the chapter on a node of its own, and return what was observed. Raises LoggosError if a step fails."""
+        disk = self.directory / "disk"
+        disk.mkdir()
+        (self.directory / "fleet.toml").write_text(FLEET_FILE, "utf-8")
+        launcher = small_disk(disk)
+        with ExitStack() as stack:
+            server = stack.enter_context(closing(Server(launcher, TMPDIR=str(disk), **{IGNORE_VARIABLE: "1"})))
+            self._cluster = stack.enter_context(Cluster(server, 1, fleet=True))
+            self._loggos("fleet", "apply")
+            self._wait(self._is_served, "the first response through the proxy")
+            asyncio.run(self._overload())
+            if launcher:
+                self._fill_disk()
+            else:
+                self._event("the full disk is skipped, because this system lets no user mount a small one", "yellow")
+        return self.history
+
+    # --- the overload ---
+    async def _overload(self) -> None:
+        load = self.history.overload
+        began_s = time.monotonic()
+        for _ in range(CALM_REQUESTS):
+            await self._visit(TOUR_WAIT_S)
+        load.capacity_per_s = CALM_REQUESTS / (time.monotonic() - began_s)
+        load.sent_per_s = OVERLOAD_FACTOR * load.capacity_per_s
+        self._event(f"a replica serves {load.capacity_per_s:.0f} requests a second, and is sent {load.sent_per_s:.0f}", "red")
+        await self._send(OVERLOAD_S / 2)
+        asking = asyncio.create_task(asyncio.to_thread(self._loggos, "fleet", "why", "site", codes=(0, 1)))
+        visits = await self._send(OVERLOAD_S / 2)
+        while not asking.done():
+            await self._send(POLL_S)
+        load.verdict = await asking
+        ended_s = time.monotonic()
+        await asyncio.to_thread(self._wait, self._is_served, "a response after the overload")
+        load.recovery_s = time.monotonic() - ended_s
+        load.served_per_s = sum(await asyncio.gather(*visits)) / (OVERLOAD_S / 2)
+        tasks = json.loads(self._loggos("fleet", "show", "site.web", "--json"))["tasks"]
+        load.restarts = len(tasks) - 1 + sum(task["restarts"] for task in tasks)
+        self._event("the overload has ended, and the service answers at once", "green")
+
+    async def _send(self, seconds: float) -> list[asyncio.Task[bool]]:
+        """Start visits at the overload's rate, however long earlier ones take."""
+        per_s = self.history.overload.sent_per_s
+        began_s = time.monotonic()
+        visits = []
+        for number in range(max(round(seconds * per_s), 1)):
+            await asyncio.sleep(began_s + (number + 1) / per_s - time.monotonic())
+            visits.append(asyncio.create_task(self._visit(PATIENCE_S)))
+        return visits
+
+    async def _visit(self, patience_s: float) -> bool:
+        proxy = urlsplit(self._cluster.nodes[0]["proxy"])
+        with suppress(OSError):  # which includes the timeout
+            async with asyncio.timeout(patience_s):
+                reader, writer = await asyncio.open_connection(proxy.hostname, proxy.port)
+                with closing(writer):
+                    writer.write(b"GET / HTTP/1.1\r\nHost: site.localhost\r\nConnection: close\r\n\r\n")
+                    return (await reader.read()).startswith(b"HTTP/1.1 200")
+        return False
+
+    def _is_served(self) -> bool:
+        return asyncio.run(self._visit(PATIENCE_S))
+
+    # --- the full disk ---
+    def _fill_disk(self) -> None:
+        disk = self.history.disk = FullDisk()
+        files = LoggosFileSystem(self._cluster.hosts, profile=False)
+        video = os.urandom(VIDEO_MIB << 20)
+
+        def refusal_of(name: str) -> str:
+            try:
+                files.pipe_file(f"/videos/{name}", video)
+            except OSError as error:
+                return str(error)
+            return ""
+
+        while not (refusal := refusal_of(f"{disk.stored_mib}.mp4")):
+            disk.stored_mib += VIDEO_MIB
+        self._event(f"uploads have filled the node's disk of {DISK_MIB} MiB: {refusal}", "red")
+        problem = self._wait(self._full_disk, "the problem disk_full")
+        disk.cause = problem["cause"]
+        self._event(f"`loggos status`: {problem['what']}. {problem['remedy']}")
+        disk.is_serving = self._wait(self._is_served, "a response from the site") and files.cat_file("/videos/0.mp4") == video
+        disk.remedy = re.findall("`(loggos .*?)`", problem["remedy"])[0]
+        self._loggos(*shlex.split(disk.remedy)[1:])
+        freed_s = time.monotonic()
+        self._wait(lambda: not refusal_of("later.mp4"), "an upload after the remedy")
+        disk.recovery_s = time.monotonic() - freed_s
+        self._event("the remedy has freed the disk, and uploads work again", "green")
+
+    def _full_disk(self) -> dict[str, Any] | None:
+        """Return the problem, once the node has measured all that fills its disk."""
+        problems = json.loads(self._loggos("status", "--json", codes=(0, 1)))["problems"]
+        return next((each for each in problems if each["kind"] == "disk_full" and "`loggos fs rm" in each["remedy"]), None)
+
+    # --- their tools ---
+    def _event(self, what: str, style: str = "") -> None:
+        self.history.events.append((time.monotonic() - self._began_s, what))
+        self.screen.event(what, style)
+
+    def _wait(self, condition: Callable[[], T | None], what: str) -> T:
+        if not (found := poll(condition, TOUR_WAIT_S, POLL_S)):
+            raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s")
+        return found
+
+    def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
+        return run_loggos(words, self._cluster.hosts, self.directory, codes)

@@ -1,0 +1,82 @@
+"""Checks the results of the tour's chapter on an overload and a full disk, and renders them as HTML."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from html import escape
+from typing import Final
+
+from loggos.tour.lock_checks import CheckResult
+from loggos.tour.report import check_section, section, table
+
+SERVED_SHARE_MIN: Final = 0.4  # of the calm rate, also on a busy machine. Without a bounded queue, next to nothing is served
+_LOGS: Final = "the node's logs"
+
+
+@dataclass
+class Overload:
+    """What visitors got from a service that was sent more than it can serve. Rates are of answers that came in time."""
+
+    capacity_per_s: float = 0.0
+    sent_per_s: float = 0.0
+    served_per_s: float = 0.0  # in the second half, when an unbounded queue would hold only visitors who have left
+    verdict: str = ""  # the output of `loggos fleet why`
+    restarts: int = 0
+    recovery_s: float = 0.0
+
+
+@dataclass
+class FullDisk:
+    """What happened when uploads filled a node's disk."""
+
+    stored_mib: int = 0
+    cause: str = ""  # of the problem
+    is_serving: bool = False  # the site answered, and a stored file was read back unchanged
+    remedy: str = ""
+    recovery_s: float = 0.0
+
+
+@dataclass
+class ScarcityHistory:
+    """What the chapter observed. `disk` is None where no small disk can be mounted."""
+
+    overload: Overload = field(default_factory=Overload)
+    disk: FullDisk | None = None
+    events: list[tuple[float, str]] = field(default_factory=list)
+
+
+def run_checks(history: ScarcityHistory) -> list[CheckResult]:
+    """Check that each scarcity was named, that Loggos did not make it worse, and that it ended."""
+    load = history.overload
+    served = (
+        f"{load.served_per_s:.0f} of {load.sent_per_s:.0f} requests a second were answered in time; "
+        f"the replica can serve {load.capacity_per_s:.0f}"
+    )
+    verdict = next((line.strip(" !") for line in load.verdict.splitlines() if "workers" in line), "")
+    ended = f"{load.restarts} restarts; it answered {load.recovery_s:.1f} s after the overload"
+    checks = [
+        CheckResult(
+            "the overloaded service kept serving", load.served_per_s >= SERVED_SHARE_MIN * load.capacity_per_s, served, _LOGS
+        ),
+        CheckResult("`loggos fleet why` named the workers", bool(verdict), verdict or load.verdict, _LOGS),
+        CheckResult("the busy replica was not restarted", load.restarts == 0, ended, _LOGS),
+    ]
+    if disk := history.disk:
+        serving = f"uploads were refused after {disk.stored_mib} MiB; they worked {disk.recovery_s:.1f} s after `{disk.remedy}`"
+        checks += [
+            CheckResult("the problem named what filled the disk", "the bucket videos" in disk.cause, disk.cause, _LOGS),
+            CheckResult("the site and its files outlasted the full disk", disk.is_serving, serving, _LOGS),
+        ]
+    return checks
+
+
+def scarcity_body(history: ScarcityHistory, checks: Sequence[CheckResult]) -> str:
+    """Return the chapter's section of the report."""
+    intro = "A service with one worker was sent three times the requests that it can serve."
+    if history.disk:
+        intro += " Then uploads filled the disk of its node."
+    events = table(("at", "what"), [(f"{at_s:.1f} s", what) for at_s, what in history.events], (1,))
+    return f'<h1>When something runs out</h1><p class="soft">{escape(intro)}</p>{check_section(checks)}' + section(
+        "What happened", "", events
+    )
