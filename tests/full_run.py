@@ -34,6 +34,7 @@ JOBS = {
         "data": ("files/", "jobs/", "analytics/"),
         "fleet": ("fleet/", "cli/fleet/", "operations/capacity/"),
         "fleet-simulator": ("fleet/simulation/", "fleet/machine/", "fleet/controller/"),
+        "scarcity": ("fleet/scarcity/",),
         "databases": ("fleet/postgres/",),
         "failovers": ("fleet/postgres/test_failovers",),
         "busy-machine": ("fleet/test_busy_machine",),
@@ -65,6 +66,8 @@ def files_of(tier: str) -> dict[str, list[str]]:
 def pytest_command(tier: str, files: list[str]) -> list[str]:
     are_guests = all(file.startswith(GUESTS) for file in files)
     spread = ["-n", str(min(CORES, 2)), "--dist", "worksteal"] if are_guests else []  # a guest needs a core, and up to 4 GB
+    if all(file.startswith("tests/fleet/scarcity/") for file in files):
+        spread = ["-n0"]  # they exhaust the whole machine
     return dev.pytest(dev.Venv(), "-q", "--hypothesis-profile=full", *dev.test_arguments(tier, [*spread, *files], CORES))
 
 

@@ -60,9 +60,10 @@ def admitted_tasks(data):
 
 
 @contextmanager
-def up(data, *flags, nodes=1):
+def up(data, *flags, nodes=1, **variables):
     words = ["up", "--json", "--nodes", str(nodes), "--data", str(data), "--base-port", str(reserved_base(nodes)), *flags]
-    with subprocess.Popen([sys.executable, "-m", "loggos", *words], stdout=subprocess.PIPE, env=child_environment()) as process:
+    environment = child_environment() | variables
+    with subprocess.Popen([sys.executable, "-m", "loggos", *words], stdout=subprocess.PIPE, env=environment) as process:
         try:
             described = json.loads(process.stdout.readline())
             running = RunningFleet(described["nodes"], described.get("profile", ""))
