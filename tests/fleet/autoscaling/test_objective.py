@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from loggos.fleet.autoscaling.autoscaler import Autoscaler
 from loggos.fleet.autoscaling.surge import READING_S
-from loggos.fleet.history.recorder import TRAFFIC
+from loggos.fleet.history.recent import RecentSamples
+from loggos.fleet.history.recorder import RECENT, TRAFFIC
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
 from loggos.fleet.state.applications import Deploy
@@ -21,6 +22,7 @@ from loggos.operations.checks.autoscaling import autoscaling_problems
 from tests.fleet.history.test_holds import Context
 from tests.fleet.machine.world import World, service
 from tests.fleet.measure.simulated_service import Service, exponential, fixed
+from tests.fleet.resources.kit import STARVED
 
 BY_OBJECTIVE = Autoscale(Signal.OBJECTIVE, 1, 1, 16, down_after_ms=60_000)
 
@@ -44,7 +46,9 @@ class Loop(Context):
         self.counts = []
         self._start_s = start_s
         self._asked_s = 0
+        self.recent = RecentSamples(queues.sample_s)
         self._handlers[TRAFFIC] = self._traffic
+        self._handlers[RECENT] = self._recent
         self._autoscaler = Autoscaler(self)
 
     async def propose(self, command):
@@ -55,6 +59,9 @@ class Loop(Context):
         sample = self.queues.samples[-1]
         cores = sample.values.get(Key("service", "web", "cpu"), 0) / self.queues.count
         return Sample(sample.values | self.more, sample.latency, {task.id: cores for task in self.machine.tasks}, has_lag=True)
+
+    async def _recent(self, _):
+        return self.recent.recent()
 
     async def _traffic(self, _):
         return {"web": self.queues.traffic()}
@@ -127,6 +134,20 @@ def test_a_spike_adds_no_replica_beyond_the_measured_limit_of_a_shared_backend()
     loop.machine.measurements.put(Measurement("web", 1, 0, True, 20_000, shared="db", shared_milli=10_000))
     loop.run(60, 5)
     assert loop.run(60, 35) == 1 and "db, which its replicas share" in loop.said()[0]
+
+
+@pytest.mark.slow
+def test_on_a_starved_machine_a_higher_max_is_not_advised():
+    loop = Loop(Service(fixed(0.1)), Autoscale(Signal.OBJECTIVE, 1, 1, 2))
+
+    def advice():
+        loop.run(120, 35)
+        return [each.advice for each in loop.call("fleet.show", name="web").status.findings if "autoscaler" in each.what]
+
+    assert "Raise `max`." in advice()[0]
+    for step in range(15):
+        loop.recent.add(10 * step, STARVED, {})
+    assert "Node 1 is short of CPU, so end that first" in advice()[0]
 
 
 @pytest.mark.slow

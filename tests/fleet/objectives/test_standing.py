@@ -93,7 +93,7 @@ def test_an_overload_that_a_lock_causes_is_not_answered_with_replicas(recorded):
     scarce = (Resource(kind="lock", owner="db", scarce_s=10), Resource(kind="workers", owner="web", scarce_s=10))
     (problem,) = objective_problems(Standings(0, [found], {}), [], Resources(scarce, needs={"web": Needs(("db",))}))
     assert problem.cause.startswith("Queries of db wait for a lock. ")
-    assert problem.remedy == "further replicas would not help. `loggos fleet why web` shows what does"
+    assert problem.remedy == "end that first, since further replicas may only add to the wait. `loggos fleet why web` shows how"
 
 
 @pytest.mark.parametrize(

@@ -15,15 +15,17 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.agent.holds import HOLDS, Hold
 from loggos.fleet.autoscaling.connections import ConnectionBudget
 from loggos.fleet.autoscaling.decisions import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
-from loggos.fleet.autoscaling.limits import limit_of
+from loggos.fleet.autoscaling.limits import behind, limit_of
 from loggos.fleet.autoscaling.loads import counted_load, load_of
 from loggos.fleet.autoscaling.objective import LoadWatch
 from loggos.fleet.autoscaling.surge import FACTOR_MAX, READING_S
 from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.merge import merge_samples
 from loggos.fleet.history.recorder import TRAFFIC, ask_all, latest_samples, sleep_until_sample
+from loggos.fleet.history.resources_api import read_resources
 from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate import from_measurement
+from loggos.fleet.resources.records import Resources
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
 from loggos.fleet.state.commands import Scale
@@ -81,6 +83,7 @@ class Autoscaler:
         self._context = context
         self._scaled: dict[tuple[str, int], _Scaled] = {}  # by service and revision
         self._checked_s = 0.0
+        self._resources = Resources()  # read only while a service is at a limit
         self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
         self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
         self._read_s = 0.0
@@ -118,6 +121,8 @@ class Autoscaler:
         context = self._context
         await self._connections.refresh(workload for workload, _ in self._services())
         samples, missing = await latest_samples(context)
+        is_limited = any(each.hold for each in self._scaled.values())
+        self._resources = await read_resources(context) if is_limited else Resources()
         agents = [row.node for row in context.machine.nodes if row.is_live]
         brokers = [one.node for one in context.members.registrations if one.kind == DATA and one.state is RegistrationState.LIVE]
         measured = Measurements(samples, agents, brokers, missing)
@@ -186,6 +191,8 @@ class Autoscaler:
                 demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
         limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
         limit = self._connections.limit(workload, rule, demand) or limit
+        if limit is not None and (obstacle := self._resources.obstacle(spec.name)):
+            limit = behind(limit, obstacle, spec.name)
         scaled.note_limit(limit, demand.total if rule.signal is Signal.LAG else None, self._checked_s)
         return demand
 

@@ -9,6 +9,8 @@ from loggos.base.plurals import counted
 from loggos.fleet.autoscaling.decisions import Demand, Unknown
 from loggos.fleet.autoscaling.objective import LoadWatch
 from loggos.fleet.history.series import Key
+from loggos.fleet.resources.records import Resource
+from loggos.fleet.resources.wording import headline
 from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom, rate
 from loggos.fleet.state.table_rows import Task, TaskState
@@ -43,6 +45,11 @@ def limit_of(
     if rule.signal is Signal.CPU and watch and watch.is_strained and watch.is_suffering and is_queueing and needed <= len(active):
         return Unknown("its requests wait, while its replicas use less CPU than `cpu`", "Scale by `objective = true` instead.")
     return None
+
+
+def behind(limit: Unknown, obstacle: Resource, service: str) -> Unknown:
+    """Return a limit of a service that waits for `obstacle`. Its own advice, such as a higher `max`, would then mislead."""
+    return Unknown(limit.reason, f"{headline(obstacle)}, so end that first: `loggos fleet why {service}` shows how.")
 
 
 def _shared(spec: WorkloadSpec, values: Mapping[Key, float], watch: LoadWatch, measured: Headroom | None) -> Unknown | None:

@@ -72,7 +72,7 @@ def _problem(standing: Standing, obstacle: Resource | None) -> Problem:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
     elif obstacle is not None:
         cause = f"{headline(obstacle)}. {cause}"
-        remedy = f"further replicas would not help. `loggos fleet why {name}` shows what does"
+        remedy = f"end that first, since further replicas may only add to the wait. `loggos fleet why {name}` shows how"
     elif standing.is_overloaded:
         remedy = (
             f"add replicas with `loggos fleet scale {name} REPLICAS` or `autoscale`, or give each replica more workers. "
