@@ -29,9 +29,9 @@ class TourError(LoggosError):
     """The tour cannot continue, because a step timed out or a process exited unexpectedly."""
 
 
-def run_loggos(words: Sequence[str], hosts: str, directory: Path, codes: tuple[int, ...]) -> str:
+def run_loggos(words: Sequence[str], hosts: str, directory: Path, codes: tuple[int, ...], launcher: Sequence[str] = ()) -> str:
     """Run a command against `hosts`, and return its output. Raises TourError unless it exits with one of `codes`."""
-    command = [sys.executable, "-m", "loggos", *words, "--cluster", hosts]
+    command = [*launcher, sys.executable, "-m", "loggos", *words, "--cluster", hosts]
     environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
     try:
         done = subprocess.run(

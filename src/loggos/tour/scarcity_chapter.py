@@ -71,6 +71,12 @@ def small_disk(folder: Path) -> list[str]:
     return []
 
 
+def beside(pid: int, directory: Path) -> list[str]:
+    """Return the command that runs another one in `directory`, with the mounts of a process that `small_disk` has started."""
+    namespaces = ["--mount"] if os.geteuid() == 0 else ["--mount", "--user", "--preserve-credentials"]
+    return ["nsenter", f"--target={pid}", *namespaces, f"--wd={directory}"]
+
+
 class ScarcityChapter:
     """One run of the chapter, with its files in the empty `directory`."""
 
@@ -89,7 +95,9 @@ class ScarcityChapter:
         with ExitStack() as stack:
             server = stack.enter_context(closing(Server(launcher, TMPDIR=str(disk), **{IGNORE_VARIABLE: "1"})))
             self._cluster = stack.enter_context(Cluster(server, 1, fleet=True))
-            self._loggos("fleet", "apply")
+            # The node's token, which a deployment needs, is on the small disk.
+            inside = beside(self._cluster.nodes[0]["pid"], self.directory) if launcher else []
+            run_loggos(("fleet", "apply"), self._cluster.hosts, self.directory, (0,), inside)
             self._wait(self._is_served, "the first response through the proxy")
             asyncio.run(self._overload())
             if launcher:
