@@ -17,6 +17,7 @@ from tests.scale import SCALE_VARIABLE
 JOB_MAX_S = 45 * 60
 SEEDS, MUTANTS = 30, 120  # at scale 1
 CORES = os.cpu_count() or 1
+ALONE = ("tests/fleet/scarcity/", "tests/fleet/test_busy_machine")  # they exhaust the whole machine
 # The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
 JOBS = {
     "slow": {
@@ -66,8 +67,8 @@ def files_of(tier: str) -> dict[str, list[str]]:
 def pytest_command(tier: str, files: list[str]) -> list[str]:
     are_guests = all(file.startswith(GUESTS) for file in files)
     spread = ["-n", str(min(CORES, 2)), "--dist", "worksteal"] if are_guests else []  # a guest needs a core, and up to 4 GB
-    if all(file.startswith("tests/fleet/scarcity/") for file in files):
-        spread = ["-n0"]  # they exhaust the whole machine
+    if all(file.startswith(ALONE) for file in files):
+        spread = ["-n0"]
     return dev.pytest(dev.Venv(), "-q", "--hypothesis-profile=full", *dev.test_arguments(tier, [*spread, *files], CORES))
 
 
