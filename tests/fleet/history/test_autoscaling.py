@@ -124,7 +124,8 @@ def test_a_missing_sample_leaves_a_lower_bound(signal):
     tasks = [Task(task, "api", 1, 1, TaskState.RUNNING, node=task, is_ready=True) for task in (1, 2)]
     values = {Key("service", "api", "in_flight"): 2_000, Key("group", "workers", "lag"): 2_000}
     rule = Autoscale(signal, 500, 1, 9, "workers")
-    demand = demand_of("api", rule, tasks, measured({1: Sample(values, serving_cpu={1: 2.0}, has_lag=True)}, [1, 2], [1, 2]))
+    sample = Sample(values, serving_cpu={1: 2.0}, has_lag=True, backlogs={"near": {"celery": 2_000}})
+    demand = demand_of("api", rule, tasks, measured({1: sample}, [1, 2], [1, 2]), redis=["near", "far"])
     assert (demand.total, demand.is_lower_bound) == (2_000, True) and "node 2 are missing" in demand.gap.reason
     command = ScalingWindow().decide(Workload("api", 1, 7, 2, RolloutState.DONE), rule, demand, 0)
     assert command.replicas == 4 and dict(command.inputs)["demand"].startswith("at least 2")

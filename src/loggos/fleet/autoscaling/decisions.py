@@ -86,7 +86,10 @@ def _backlog_demand(rule: Autoscale, used: Sequence[str], measured: Measurements
         return Unknown("it uses no Redis that Loggos runs", "Name a `[redis.NAME]` in its `uses`.")
     backlogs = merge_backlogs(measured.samples.values())
     silent = [redis for redis in used if redis not in backlogs]
-    gap = Unknown(f"Redis {silent[0]} does not report its queues", f"See `loggos db show {silent[0]}`.") if silent else None
+    gap = None
+    if silent:  # its primary may be on a node whose sample is missing
+        unreported = Unknown(f"Redis {silent[0]} does not report its queues", f"See `loggos db show {silent[0]}`.")
+        gap = _missing_sample(measured.live_agents, measured) or unreported
     if gap is not None and len(silent) == len(used):
         return gap
     jobs = sum(count for redis in used for queue, count in backlogs.get(redis, {}).items() if rule.follows(queue))
