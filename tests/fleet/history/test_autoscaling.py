@@ -129,4 +129,4 @@ def test_a_missing_sample_leaves_a_lower_bound(signal):
     assert (demand.total, demand.is_lower_bound) == (2_000, True) and "node 2 are missing" in demand.gap.reason
     command = ScalingWindow().decide(Workload("api", 1, 7, 2, RolloutState.DONE), rule, demand, 0)
     assert command.replicas == 4 and dict(command.inputs)["demand"].startswith("at least 2")
-    assert "node 1 are missing" in demand_of("api", rule, tasks, measured({}, [1, 2], [1, 2])).reason
+    assert "node 1 are missing" in demand_of("api", rule, tasks, measured({}, [1, 2], [1, 2]), redis=["near"]).reason

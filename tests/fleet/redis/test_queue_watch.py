@@ -123,7 +123,8 @@ def test_a_backlog_scales_its_workers_and_is_in_the_history_but_is_no_service(tm
         fleet.cli("fleet", "exec", "shop.jobs", "--", "redis-cli", *words)
 
     def history():
-        series = json.loads(fleet.cli("fleet", "history", "queue/shop.jobs/celery", "backlog", "--json").stdout)["series"]
+        printed = fleet.cli("fleet", "history", "queue/shop.jobs/celery", "backlog", "--since", "10m", "--json").stdout
+        series = json.loads(printed)["series"]
         return [point["max"] for each in series for point in each["points"]]
 
     with running_fleet(1, secure=True) as fleet:
