@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from loggos.cli.fleet.waits import all_clear, print_waits
+from loggos.fleet.api import views
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseView, Finding
 from loggos.fleet.objectives.standing import Counts, Standing
@@ -51,6 +52,14 @@ def test_a_lock_and_its_blocker_come_before_the_workers_that_wait_for_it(capsys)
     print_waits(found, confirms_none=True)
     said = capsys.readouterr().out
     assert said.startswith("\n! Queries of db wait for a lock. ") and "Session 42 blocks 9.\n  > End it.\n" in said
+
+
+def test_a_databases_problem_follows_its_lock_and_is_not_repeated():
+    scarce = Resource(kind="lock", owner="db", scarce_s=10), Resource(kind="cpu", owner="2", scarce_s=170)
+    found = waits(*scarce, database=replace(DB, problems=(Finding("database_locks", "what", "cause", "remedy"),)))
+    assert [each.kind for each in found.found] == ["lock", "database_locks", "cpu"]
+    of_status = [views.Finding("database_locks", ""), views.Finding("restarts", "")]
+    assert (found.others("db", of_status), found.others("other", of_status)) == (of_status[1:], of_status)
 
 
 def test_a_risk_of_a_database_and_a_machines_burst_do_not_hide_an_overload():

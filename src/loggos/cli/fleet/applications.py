@@ -202,7 +202,8 @@ def explain_application(api: FleetClient, name: str, as_json: bool, cluster: Clu
     progress = "" if release.has_ended else f"Release {release.number} is {step_of(release, release.progress)}"
     for note in filter(None, (progress, release.warning)):
         print("", text.wrapped(note, "- "), sep="\n")
-    troubled = [(status, findings) for status in application.workloads if (findings := _further_findings(status, release))]
+    further = [(each, waits.others(each.name, _further_findings(each, release))) for each in application.workloads]
+    troubled = [(status, findings) for status, findings in further if findings]
     for status, findings in troubled:
         print(f"\n{text.headline(status)}")
         explain(api, status.name, findings, shown_task=release.log_task)

@@ -112,7 +112,7 @@ def _explain_workload(api: FleetClient, cluster: ClusterChoice, name: str, as_js
         return
     print(text.headline(status))
     print_waits(waits, confirms_none=status.kind == "service" and status.ready > 0)
-    explain(api, name, status.findings)
+    explain(api, name, waits.others(name, status.findings))
     print_standings(missed)
     if not (missed or status.findings or waits.has_problem):
         print(f"\n{all_clear(waits)}")
@@ -136,9 +136,10 @@ def _explain_all(api: FleetClient, cluster: ClusterChoice, as_json: bool) -> Non
         print(end="\n" * (number > 0))
         explain_application(api, application.name, as_json=False)
     explained = {status.name for application in failed for status in application.workloads}
-    for number, status in enumerate((each for each in statuses if each.name not in explained), len(failed)):
+    further = [each for each in statuses if each.name not in explained and waits.others(each.name, each.findings)]
+    for number, status in enumerate(further, len(failed)):
         print("\n" * (number > 0) + text.headline(status))
-        explain(api, status.name, status.findings)
+        explain(api, status.name, waits.others(status.name, status.findings))
     print_standings([each for each in missed if each.service not in explained])
     if not (failed or missed or statuses or waits.has_problem):
         print(all_clear(waits))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 
+from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.objectives.standing import Standing
 from loggos.fleet.resources.kinds import KINDS
@@ -42,6 +43,11 @@ class Waits(msgspec.Struct, frozen=True):
         """Whether more is amiss than a machine's burst."""
         return any(each.is_problem for each in self.found)
 
+    def others(self, workload: str, findings: Iterable[Finding]) -> list[Finding]:
+        """Return a workload's findings, without the problems of a database that are among the waits."""
+        shown = {each.kind for each in self.found if each.owner == workload and each.resource is None}
+        return [each for each in findings if each.kind not in shown]
+
     @property
     def summary(self) -> str:
         """The sentence that follows the waits, or "" if they say it all."""
@@ -71,6 +77,8 @@ def find_waits(
     of_databases = [wait for view in databases if view.name in needs.uses for wait in _of_database(view)]
     owners = {each.owner for each in causes}
     causes += [each for each in of_databases if each.owner in owners or _is_outage(each)]  # these say who blocks whom
+    ranks = list(dict.fromkeys(each.owner for each in causes))
+    causes.sort(key=lambda each: ranks.index(each.owner))  # so a database's problem follows its scarce resource
     risks = [each for each in of_databases if each not in causes]
     if any(each.is_problem for each in causes):
         effects = [_as_effect(each) for each in effects]
