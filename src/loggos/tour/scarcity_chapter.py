@@ -116,7 +116,7 @@ class ScarcityChapter:
         load.sent_per_s = OVERLOAD_FACTOR * load.capacity_per_s
         self._event(f"a replica serves {load.capacity_per_s:.0f} requests a second, and is sent {load.sent_per_s:.0f}", "red")
         await self._send(OVERLOAD_S / 2)
-        asking = asyncio.create_task(asyncio.to_thread(self._loggos, "fleet", "why", "site", codes=(0, 1)))
+        asking = asyncio.create_task(asyncio.to_thread(self._wait, self._first_wait, "a verdict of `loggos fleet why`"))
         visits = await self._send(OVERLOAD_S / 2)
         while not asking.done():
             await self._send(POLL_S)
@@ -128,6 +128,10 @@ class ScarcityChapter:
         tasks = json.loads(self._loggos("fleet", "show", "site.web", "--json"))["tasks"]
         load.restarts = len(tasks) - 1 + sum(task["restarts"] for task in tasks)
         self._event("the overload has ended, and the service answers at once", "green")
+
+    def _first_wait(self) -> str:
+        waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
+        return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
     async def _send(self, seconds: float) -> list[asyncio.Task[bool]]:
         """Start visits at the overload's rate, however long earlier ones take."""

@@ -21,7 +21,7 @@ class Overload:
     capacity_per_s: float = 0.0
     sent_per_s: float = 0.0
     served_per_s: float = 0.0  # in the second half, when an unbounded queue would hold only visitors who have left
-    verdict: str = ""  # the output of `loggos fleet why`
+    verdict: str = ""  # what `loggos fleet why` leads with
     restarts: int = 0
     recovery_s: float = 0.0
 
@@ -53,13 +53,12 @@ def run_checks(history: ScarcityHistory) -> list[CheckResult]:
         f"{load.served_per_s:.0f} of {load.sent_per_s:.0f} requests a second were answered in time; "
         f"the replica can serve {load.capacity_per_s:.0f}"
     )
-    verdict = next((line.strip(" !") for line in load.verdict.splitlines() if "workers" in line), "")
     ended = f"{load.restarts} restarts; it answered {load.recovery_s:.1f} s after the overload"
     checks = [
         CheckResult(
             "the overloaded service kept serving", load.served_per_s >= SERVED_SHARE_MIN * load.capacity_per_s, served, _LOGS
         ),
-        CheckResult("`loggos fleet why` named the workers", bool(verdict), verdict or load.verdict, _LOGS),
+        CheckResult("`loggos fleet why` named the workers", "wait for the workers" in load.verdict, load.verdict, _LOGS),
         CheckResult("the busy replica was not restarted", load.restarts == 0, ended, _LOGS),
     ]
     if disk := history.disk:

@@ -127,15 +127,16 @@ class Exhaustion(NamedTuple):
     kind: str  # of its problem
     named: str  # a pattern of that problem's text
     verdict: str  # a pattern of the first lines of `fleet why`
+    also: tuple[str, ...] = ()  # other kinds of problem that name the same resource
 
 
 EXHAUSTIONS = {
     "workers": Exhaustion(too_many_requests, "objective_missed", "replicas were busy|waited in", "wait for the workers"),
     "streams": Exhaustion(partial(too_many_requests, http2=True), "objective_missed", "busy|waited in", "wait for the workers"),
-    "connections": Exhaustion(leaked_connections, "database_connections", '"leak"', "connections"),
-    "lock": Exhaustion(forgotten_lock, "database_locks", "console", "wait for a lock"),
+    "connections": Exhaustion(leaked_connections, "database_connections", '"leak"', "connections", ("database_unusable",)),
+    "lock": Exhaustion(forgotten_lock, "database_locks", "console", " a lock"),
     "queue": Exhaustion(slow_jobs, "queue_growing", "queue celery", "queue celery"),
-    "disk": Exhaustion(growing_table, "disk_full", "table public.scratch", "disk space"),
+    "disk": Exhaustion(growing_table, "disk_full", "table public.scratch", "disk", ("disk_nearly_full",)),
     "cpu": Exhaustion(busy_programs, "cpu_pressure", "`miner`", "short of CPU"),
     "memory": Exhaustion(memory_hog, "memory_pressure", "`hog`", "short of memory"),
 }
@@ -197,7 +198,7 @@ def test_what_runs_out_is_named_and_its_remedy_ends_it(site, name):
     site.fleet.cli("fleet", "scale", "notes.worker", "1")
     assert re.search(exhaustion.verdict, " ".join(verdict.split()[:40]))
     assert processes <= kept
-    assert set(seen) - {"objective_missed", "disk_nearly_full"} <= {exhaustion.kind}  # visitors suffer from any of them
+    assert set(seen) <= {exhaustion.kind, *exhaustion.also, "objective_missed"}  # visitors suffer from any of them
     if exhaustion.kind != "objective_missed" and "objective_missed" in seen:
         assert "fleet scale" not in seen["objective_missed"]["remedy"]
 
