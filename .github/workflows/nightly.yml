@@ -26,6 +26,7 @@ jobs:
           - data
           - fleet
           - fleet-simulator
+          - scarcity
           - databases
           - failovers
           - busy-machine

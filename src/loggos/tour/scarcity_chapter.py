@@ -13,8 +13,10 @@ import shlex
 import subprocess
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from statistics import fmean
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
@@ -115,16 +117,11 @@ class ScarcityChapter:
         load.capacity_per_s = CALM_REQUESTS / (time.monotonic() - began_s)
         load.sent_per_s = OVERLOAD_FACTOR * load.capacity_per_s
         self._event(f"a replica serves {load.capacity_per_s:.0f} requests a second, and is sent {load.sent_per_s:.0f}", "red")
-        await self._send(OVERLOAD_S / 2)
-        asking = asyncio.create_task(asyncio.to_thread(self._wait, self._first_wait, "a verdict of `loggos fleet why`"))
-        visits = await self._send(OVERLOAD_S / 2)
-        while not asking.done():
-            await self._send(POLL_S)
-        load.verdict = await asking
+        load.verdict, answers = await self._send(load.sent_per_s)
+        load.served_per_s = load.sent_per_s * fmean(answers[len(answers) // 2 :])
         ended_s = time.monotonic()
         await asyncio.to_thread(self._wait, self._is_served, "a response after the overload")
         load.recovery_s = time.monotonic() - ended_s
-        load.served_per_s = sum(await asyncio.gather(*visits)) / (OVERLOAD_S / 2)
         tasks = json.loads(self._loggos("fleet", "show", "site.web", "--json"))["tasks"]
         load.restarts = len(tasks) - 1 + sum(task["restarts"] for task in tasks)
         self._event("the overload has ended, and the service answers at once", "green")
@@ -133,15 +130,19 @@ class ScarcityChapter:
         waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
         return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
-    async def _send(self, seconds: float) -> list[asyncio.Task[bool]]:
-        """Start visits at the overload's rate, however long earlier ones take."""
-        per_s = self.history.overload.sent_per_s
+    async def _send(self, per_s: float) -> tuple[str, list[bool]]:
+        """Start visits at a fixed rate until `fleet why` has a verdict. Return that, and whether each visit was served."""
         began_s = time.monotonic()
-        visits = []
-        for number in range(max(round(seconds * per_s), 1)):
-            await asyncio.sleep(began_s + (number + 1) / per_s - time.monotonic())
-            visits.append(asyncio.create_task(self._visit(PATIENCE_S)))
-        return visits
+        visits: list[asyncio.Task[bool]] = []
+        verdict: Future[str] | None = None
+        with ThreadPoolExecutor(1) as thread:
+            async with asyncio.TaskGroup() as group:
+                while len(visits) < OVERLOAD_S * per_s or verdict is None or not verdict.done():
+                    await asyncio.sleep(began_s + len(visits) / per_s - time.monotonic())
+                    visits.append(group.create_task(self._visit(PATIENCE_S)))
+                    if verdict is None and len(visits) >= OVERLOAD_S * per_s / 2:
+                        verdict = thread.submit(self._wait, self._first_wait, "a verdict of `loggos fleet why`")
+        return verdict.result(), [each.result() for each in visits]
 
     async def _visit(self, patience_s: float) -> bool:
         proxy = urlsplit(self._cluster.nodes[0]["proxy"])

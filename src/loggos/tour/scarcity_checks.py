@@ -53,7 +53,7 @@ def run_checks(history: ScarcityHistory) -> list[CheckResult]:
         f"{load.served_per_s:.0f} of {load.sent_per_s:.0f} requests a second were answered in time; "
         f"the replica can serve {load.capacity_per_s:.0f}"
     )
-    ended = f"{load.restarts} restarts; it answered {load.recovery_s:.1f} s after the overload"
+    ended = f"{load.restarts} restarts; it answered {load.recovery_s:.1f} s after the last visitor of the overload had finished"
     checks = [
         CheckResult(
             "the overloaded service kept serving", load.served_per_s >= SERVED_SHARE_MIN * load.capacity_per_s, served, _LOGS

@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.autoscaling.autoscaler import Autoscaler
 from loggos.fleet.autoscaling.surge import READING_S
-from loggos.fleet.history.recent import RecentSamples
-from loggos.fleet.history.recorder import RECENT, TRAFFIC
+from loggos.fleet.history.recorder import TRAFFIC
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
 from loggos.fleet.state.applications import Deploy
@@ -46,9 +45,7 @@ class Loop(Context):
         self.counts = []
         self._start_s = start_s
         self._asked_s = 0
-        self.recent = RecentSamples(queues.sample_s)
         self._handlers[TRAFFIC] = self._traffic
-        self._handlers[RECENT] = self._recent
         self._autoscaler = Autoscaler(self)
 
     async def propose(self, command):
@@ -59,9 +56,6 @@ class Loop(Context):
         sample = self.queues.samples[-1]
         cores = sample.values.get(Key("service", "web", "cpu"), 0) / self.queues.count
         return Sample(sample.values | self.more, sample.latency, {task.id: cores for task in self.machine.tasks}, has_lag=True)
-
-    async def _recent(self, _):
-        return self.recent.recent()
 
     async def _traffic(self, _):
         return {"web": self.queues.traffic()}

@@ -9,7 +9,8 @@ from loggos.fleet.agent.holds import HOLDS
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.autoscaling.autoscaler import LASTING_S, Autoscaler
-from loggos.fleet.history.recorder import SAMPLE
+from loggos.fleet.history.recent import RecentSamples
+from loggos.fleet.history.recorder import RECENT, SAMPLE
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.node.api import Call
@@ -34,7 +35,8 @@ class Context:
         self.env = SimpleNamespace(clock=self, spawner=self)
         self.now_s = 0.0
         self.refused = set()
-        self._handlers = {SAMPLE: self._sample}
+        self._handlers = {SAMPLE: self._sample, RECENT: self._recent}
+        self.recent = RecentSamples(10)
 
     def monotonic(self):
         return self.now_s
@@ -55,6 +57,9 @@ class Context:
         if (node, name) in self.refused:
             raise AgentUnreachableError(f"node {node}: its agent is busy")
         return msgspec.msgpack.decode(msgspec.msgpack.encode(await self._handlers[name](request)), type=reply)
+
+    async def _recent(self, _):
+        return self.recent.recent()
 
     async def _sample(self, _):
         return Sample({Key("service", "api", "in_flight"): 1.0})

@@ -28,7 +28,7 @@ def test_what_a_service_does_not_need_is_not_its_cause(capsys):
     of_others = Resource(kind="cpu", owner="3", scarce_s=170), replace(WORKERS, owner="other")
     found = waits(*of_others, database=replace(DB, name="other", state="down"))
     print_waits(found, confirms_none=True)
-    assert capsys.readouterr().out.strip() == f"- {NOTHING_SCARCE}"
+    assert capsys.readouterr().out.split() == f"- {NOTHING_SCARCE}".split()
     assert all_clear(found) == "Nothing is wrong."
 
 

@@ -24,6 +24,7 @@ from loggos.fleet.history.merge import merge_samples
 from loggos.fleet.history.recorder import TRAFFIC, ask_all, latest_samples, sleep_until_sample
 from loggos.fleet.history.resources_api import read_resources
 from loggos.fleet.history.series import Key
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.measure.estimate import from_measurement
 from loggos.fleet.resources.records import Resources
 from loggos.fleet.specs.goal import goal_of
@@ -152,7 +153,7 @@ class Autoscaler:
     def _used_redis(self, workload: Workload) -> list[str]:
         machine = self._context.machine
         used = filter(None, map(machine.workloads.get, machine.spec_of(workload).uses))
-        return [each.name for each in used if machine.spec_of(each).redis is not None]
+        return [each.name for each in used if managed_of(machine.spec_of(each)).has_job_queues]
 
     def _pause(self, workload: Workload) -> Unknown | None:
         """Return why a service's count must not change at present, or None."""

@@ -44,6 +44,7 @@ class Managed:
     has_node_port = False  # it listens on its node's `proxy_port` by default, so a node cannot run two of its replicas
     memory_variable = ""  # gives it its reservation in MiB. Its limits follow that, so low use is no reason to lower it
     rotates = False  # `loggos db rotate` can change its credentials
+    has_job_queues = False  # whose lengths the services that use it can be scaled by
     has_superuser = False  # as which a session can sign in
 
     def describes(self, spec: WorkloadSpec) -> bool:

@@ -23,6 +23,7 @@ class _Redis(Managed):
     needs_majority = True
     is_unprivileged = True
     rotates = True
+    has_job_queues = True
     memory_caveat = "Redis may fill half of its memory, and needs the rest while it rewrites its file."
     slow_starts = "the loading of its data, or a copy from the primary"
 

@@ -333,15 +333,18 @@ class Server:
                 result = programs and asdict(programs)
             case "written" | "read_page" | "retain_logs" | "erase_logs":
                 return self._handle_logs(call, request)
-            case "read_log" if request["stream"] not in STREAMS:
-                raise ValueError
             case "read_log":
-                directory = self._layout.output(int(request["task"]))
-                chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
-                result = asdict(chunk) | {"data": b64encode(chunk.data).decode()}
+                result = self._read_log(request)
             case unknown:
                 return {"error": f"{UNKNOWN_CALL} {unknown!r}: restart it, as `loggos restart` does"}
         return {"result": result}
+
+    def _read_log(self, request: Message) -> Message:
+        if request["stream"] not in STREAMS:
+            raise ValueError
+        directory = self._layout.output(int(request["task"]))
+        chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
+        return asdict(chunk) | {"data": b64encode(chunk.data).decode()}
 
     def _handle_logs(self, call: _Call, request: Message) -> Message | None:
         match request["call"]:
