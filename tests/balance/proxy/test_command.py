@@ -25,11 +25,11 @@ from tests.balance.proxy.rig import OK, POST, with_proxy
 from tests.waiting import async_wait_for
 
 
-def write_certificate(folder):
+def write_certificate(folder, days=1):
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "shop")])
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + days * day)
     certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("shop")]), False).sign(key, hashes.SHA256())
     pem = serialization.Encoding.PEM
     (folder / "proxy-cert").write_bytes(certificate.public_bytes(pem))

@@ -88,6 +88,14 @@ def test_the_problem_of_an_overload_says_that_requests_waited_and_were_refused(r
     assert "(120 were refused by the proxy because the replicas were busy, 6 got status 503; 150 waited in" in problem.cause
 
 
+@pytest.mark.parametrize(("scarce_s", "severities"), [(10, []), (60, ["warning"])])
+def test_a_lasting_overload_is_a_problem_before_it_has_burnt_the_budget(recorded, scarce_s, severities):
+    found = recorded(DEFAULT, [Traffic(30, 10, statuses={503: 10}, has_queue=True, refused=10, delayed=25)] * 6)
+    resources = Resources((Resource(kind="workers", owner="web", scarce_s=scarce_s),))
+    assert (found.state, found.burn) == ("missed", "")
+    assert [each.severity for each in objective_problems(Standings(0, [found], {}), [], resources)] == severities
+
+
 def test_an_overload_that_a_lock_causes_is_not_answered_with_replicas(recorded):
     found = recorded(DEFAULT, [Traffic(30, 21, statuses={503: 21}, has_queue=True, refused=20, delayed=25)] * 6)
     scarce = (Resource(kind="lock", owner="db", scarce_s=10), Resource(kind="workers", owner="web", scarce_s=10))

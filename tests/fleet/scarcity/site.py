@@ -16,7 +16,7 @@ from tests.balance.proxy.test_command import write_certificate
 from tests.chaos.volumes import ext4_volume
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.notes import HOST, NOTES, PASSWORD, steady_load, submit
-from tests.fleet.postgres.kit import query
+from tests.fleet.postgres.kit import query, url_of
 from tests.fleet.test_notes_example import NotesApp
 from tests.waiting import wait_for
 
@@ -29,7 +29,7 @@ from django.http import HttpResponse
 urlpatterns.append(path("report", lambda request: time.sleep({REPORT_S}) or HttpResponse("report")))
 urlpatterns.append(path("export", lambda request: HttpResponse(bytes(8 << 20), "application/octet-stream")))
 """
-PROXY = '[proxy]\ncertificate = "proxy-cert"\nkey = "proxy-key"'
+PROXY = '\n[proxy]\ncertificate = "proxy-cert"\nkey = "proxy-key"'
 
 
 class Site(NotesApp):
@@ -49,10 +49,11 @@ class Site(NotesApp):
         return httpx.Client(base_url=self.url, headers=headers, verify=False, trust_env=False, **options)
 
     def deploy(self):
-        write_certificate(self.scratch)
+        write_certificate(self.scratch, days=365)
         for name in ("proxy-cert", "proxy-key"):
             self.fleet.cli("secret", "set", name, input=(self.scratch / name).read_text())
-        self.append("fleet.toml", PROXY)
+        fleet_file = self.folder / "fleet.toml"
+        fleet_file.write_text(fleet_file.read_text().replace("[postgres.db]", '[postgres.db]\nsize = "1GiB"') + PROXY)
         self.append("notes/urls.py", PAGES)
         tasks = self.folder / "notes/tasks.py"
         seconds = f"2 * os.path.exists({str(self.slow_jobs)!r})"
@@ -62,7 +63,7 @@ class Site(NotesApp):
         self.apply()
         create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
         self.fleet.cli("fleet", "exec", "notes.web", "--", *create_user.split())
-        self.database_url = self.fleet.cli("fleet", "exec", "notes.web", "--", "printenv", "DATABASE_URL").stdout.strip()
+        self.database_url = url_of(self.fleet, "notes.worker").partition("?")[0]  # without the CA, whose file ends with its task
         wait_for(lambda: self.status_of("/login") == 200, "the site")
         with self.client(timeout=120) as patient:
             assert "Sign out" in submit(patient, "/login", username="ada", password=PASSWORD)

@@ -3,6 +3,7 @@
 The machine's pressure counts here, so nothing else may run beside this file. `-s` prints the problems and the times.
 """
 
+import json
 import os
 import re
 import shlex
@@ -126,19 +127,19 @@ class Exhaustion(NamedTuple):
     cause: Callable
     kind: str  # of its problem
     named: str  # a pattern of that problem's text
-    verdict: str  # a pattern of the first lines of `fleet why`
+    resource: str  # with which `fleet why` must lead
     also: tuple[str, ...] = ()  # other kinds of problem that name the same resource
 
 
 EXHAUSTIONS = {
-    "workers": Exhaustion(too_many_requests, "objective_missed", "replicas were busy|waited in", "wait for the workers"),
-    "streams": Exhaustion(partial(too_many_requests, http2=True), "objective_missed", "busy|waited in", "wait for the workers"),
     "connections": Exhaustion(leaked_connections, "database_connections", '"leak"', "connections", ("database_unusable",)),
-    "lock": Exhaustion(forgotten_lock, "database_locks", "console", " a lock"),
-    "queue": Exhaustion(slow_jobs, "queue_growing", "queue celery", "queue celery"),
+    "lock": Exhaustion(forgotten_lock, "database_locks", "console", "lock"),
+    "queue": Exhaustion(slow_jobs, "queue_growing", "queue celery", "queue"),
     "disk": Exhaustion(growing_table, "disk_full", "table public.scratch", "disk", ("disk_nearly_full",)),
-    "cpu": Exhaustion(busy_programs, "cpu_pressure", "`miner`", "short of CPU"),
-    "memory": Exhaustion(memory_hog, "memory_pressure", "`hog`", "short of memory"),
+    "cpu": Exhaustion(busy_programs, "cpu_pressure", "`miner`", "cpu"),
+    "memory": Exhaustion(memory_hog, "memory_pressure", "`hog`", "memory"),
+    "workers": Exhaustion(too_many_requests, "objective_missed", "replicas were busy|waited in", "workers"),
+    "streams": Exhaustion(partial(too_many_requests, http2=True), "objective_missed", "busy|waited in", "workers"),
 }
 
 
@@ -148,59 +149,17 @@ def running():
         yield site
 
 
+def kinds_of(site):
+    return {each["kind"] for each in site.problems()}
+
+
 @pytest.fixture
 def site(running):
-    """The site in use, without a problem. Afterwards, no note may be lost."""
+    """The site in use, without a problem. A missed objective stays one for minutes after its cause. No note may be lost."""
     with running.in_use():
-        wait_for(lambda: not running.problems(), "a site without problems", DETECTION_S, poll_s=2)
+        wait_for(lambda: kinds_of(running) <= {"objective_missed"}, "a site without problems", DETECTION_S, poll_s=2)
         yield running
     assert running.acknowledged and not running.lost_notes()
-
-
-def follow(site, remedy, started):
-    """Do the first thing that a remedy says."""
-    words = shlex.split(re.search("`(.*?)`", remedy)[1].replace("REPLICAS", REPLICAS))
-    if remedy.startswith("stop the program"):
-        for process in started[words[0]]:
-            process.kill()
-    else:
-        assert words[0] == "loggos"
-        site.fleet.cli(*words[1:])
-
-
-@pytest.mark.parametrize("name", EXHAUSTIONS)
-def test_what_runs_out_is_named_and_its_remedy_ends_it(site, name):
-    exhaustion = EXHAUSTIONS[name]
-    processes = site.processes()
-    seen = {}
-
-    def named_problem():
-        listed = {each["kind"]: each for each in site.problems()}
-        seen.update(listed)
-        found = listed.get(exhaustion.kind)
-        return found and re.search(exhaustion.named, f"{found['what']} {found['cause']}") and found
-
-    with exhaustion.cause(site) as started:
-        began = time.monotonic()
-        try:
-            problem = wait_for(named_problem, f"the problem {exhaustion.kind}", DETECTION_S, poll_s=2)
-        finally:
-            print(f"after {time.monotonic() - began:.0f} s:", *seen.values(), sep="\n")
-        verdict = site.fleet.cli("fleet", "why", "notes", check=False).stdout
-        print(verdict)
-        follow(site, problem["remedy"], started)
-        began = time.monotonic()
-        wait_for(lambda: all(site.is_served() for _ in range(3)), "the site's return", RETURN_S, poll_s=0.5)
-        print(f"{name}: served {time.monotonic() - began:.1f} s after the remedy")
-        wait_for(lambda: exhaustion.kind not in str(site.problems()), "the problem's end", DETECTION_S, poll_s=2)
-    kept = site.processes()
-    site.fleet.cli("fleet", "scale", "notes.web", "2")
-    site.fleet.cli("fleet", "scale", "notes.worker", "1")
-    assert re.search(exhaustion.verdict, " ".join(verdict.split()[:40]))
-    assert processes <= kept
-    assert set(seen) <= {exhaustion.kind, *exhaustion.also, "objective_missed"}  # visitors suffer from any of them
-    if exhaustion.kind != "objective_missed" and "objective_missed" in seen:
-        assert "fleet scale" not in seen["objective_missed"]["remedy"]
 
 
 def stays_well(site):
@@ -227,3 +186,52 @@ def test_a_release_a_backup_and_a_drill_raise_no_problem(site):
         site.fleet.cli("backup", "drill", store)
     assert seen == []
     stays_well(site)
+
+
+def scarce(site):
+    return {each["kind"] for each in site.fleet.call("resources.current")["resources"] if each["scarce_s"]}
+
+
+def follow(site, remedy, started):
+    """Do the first thing that a remedy says."""
+    words = shlex.split(re.search("`(.*?)`", remedy)[1].replace("REPLICAS", REPLICAS))
+    if remedy.startswith("stop the program"):
+        for process in started[words[0]]:
+            process.kill()
+    else:
+        assert words[0] == "loggos"
+        site.fleet.cli(*words[1:])
+
+
+@pytest.mark.parametrize("name", EXHAUSTIONS)
+def test_what_runs_out_is_named_and_its_remedy_ends_it(site, name):
+    exhaustion = EXHAUSTIONS[name]
+    processes = site.processes()
+    seen = {}
+
+    def named_problem():
+        if exhaustion.resource not in scarce(site):
+            return None
+        listed = {each["kind"]: each for each in site.problems()}
+        seen.update(listed)
+        found = listed.get(exhaustion.kind)
+        return found and re.search(exhaustion.named, f"{found['what']} {found['cause']}") and found
+
+    with exhaustion.cause(site) as started:
+        began = time.monotonic()
+        try:
+            problem = wait_for(named_problem, f"the problem {exhaustion.kind}", DETECTION_S, poll_s=2)
+        finally:
+            print(f"after {time.monotonic() - began:.0f} s:", *seen.values(), sep="\n")
+        waits = json.loads(site.fleet.cli("fleet", "why", "notes", "--json", check=False).stdout)["waits"]
+        follow(site, problem["remedy"], started)
+        began = time.monotonic()
+        wait_for(lambda: all(site.is_served() for _ in range(3)), "the site's return", RETURN_S, poll_s=0.5)
+        print(f"{name}: served {time.monotonic() - began:.1f} s after the remedy")
+        wait_for(lambda: not scarce(site) and kinds_of(site) <= {"objective_missed"}, "the problem's end", DETECTION_S, poll_s=2)
+    kept = site.processes()
+    site.fleet.cli("fleet", "scale", "notes.web", "2")
+    site.fleet.cli("fleet", "scale", "notes.worker", "1")
+    assert waits[0]["kind"] == exhaustion.resource
+    assert processes <= kept
+    assert set(seen) <= {exhaustion.kind, *exhaustion.also, "objective_missed"}  # visitors suffer from any of them

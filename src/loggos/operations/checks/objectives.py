@@ -13,6 +13,7 @@ from loggos.base.errors import LoggosError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.objectives.burn import HOUR_S
 from loggos.fleet.objectives.standing import Standing, Standings
+from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Resource, Resources
 from loggos.fleet.resources.wording import headline
 from loggos.operations.capacity.resources_client import ask_resources
@@ -29,7 +30,7 @@ def fetch_standings(target: Target) -> Standings:
 
 
 def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]:
-    """Return a problem for each service that burns its error budget, or has not been seen to recover."""
+    """Return a problem for each service that burns its error budget, misses for lack of a resource, or has not recovered."""
     standings = fetch_standings(target)
     resources = None
     if any(each.burn or each.state == "missed" for each in standings.services):
@@ -44,7 +45,9 @@ def objective_problems(standings: Standings, former: Sequence[Problem], resource
     found = []
     for standing in standings.services:
         before = known.get(standing.service)
-        if standing.burn or (before and standing.state == "missed"):
+        scarce = resources.waited_for([standing.service]) if resources else []
+        has_lasting_cause = any(each.is_lasting and not KINDS[each.kind].must_grow for each in scarce)  # so it will burn
+        if standing.burn or (standing.state == "missed" and (before or has_lasting_cause)):
             obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
             now = _problem(standing, obstacle)
             found.append(replace(now, what=before.what) if before else now)
