@@ -187,7 +187,7 @@ class ScarcityChapter:
     def _full_disk(self) -> dict[str, Any] | None:
         """Return the problem, once the node has measured all that fills its disk."""
         problems = json.loads(self._loggos("status", "--json", codes=(0, 1)))["problems"]
-        return next((each for each in problems if each["kind"] == "disk_full" and "`loggos fs rm" in each["remedy"]), None)
+        return next((each for each in problems if each["kind"] == "disk_full" and "/videos/" in each["remedy"]), None)
 
     # --- their tools ---
     def _event(self, what: str, style: str = "") -> None:

@@ -93,6 +93,10 @@ class Site(NotesApp):
             return self.write() and self.status_of("/") == 200 and time.monotonic() - began < 2
         return False
 
+    def warm_up(self):
+        """A worker's first note imports Celery and boto3, which takes seconds."""
+        wait_for(lambda: all(self.is_served() for _ in range(20)), "warm workers")
+
     def lost_notes(self):
         return self.acknowledged - {text for (text,) in query(self.database_url, "SELECT text FROM notes_note")}
 

@@ -157,6 +157,7 @@ def kinds_of(site):
 def site(running):
     """The site in use, without a problem. A missed objective stays one for minutes after its cause. No note may be lost."""
     with running.in_use():
+        running.warm_up()
         wait_for(lambda: kinds_of(running) <= {"objective_missed"}, "a site without problems", DETECTION_S, poll_s=2)
         yield running
     assert running.acknowledged and not running.lost_notes()
@@ -185,6 +186,7 @@ def test_a_release_a_backup_and_a_drill_raise_no_problem(site):
         site.fleet.cli("backup", store)
         site.fleet.cli("backup", "drill", store)
     assert seen == []
+    site.warm_up()
     stays_well(site)
 
 
