@@ -10,13 +10,14 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
+from loggos.base.disk_ladder import DiskLadder
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.specs.workloads import Kind, LabelConstraint
 from loggos.host.processes import child_environment
 from loggos.node import ports
 from loggos.operations.artifacts.uploads import upload_folder
-from tests.chaos.volumes import fill, small_volume
+from tests.chaos.volumes import fill, leave_bytes, small_volume
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, RunningFleet, service
 from tests.fleet.test_balancing import load, wait_until_served, web
@@ -235,7 +236,9 @@ def test_maintenance_names_the_services_that_it_stops_and_the_tasks_that_it_cann
 def test_an_upload_passes_over_the_agent_whose_disk_is_short(tmp_path):
     (tmp_path / "code").mkdir()
     (tmp_path / "code" / "main.py").write_text("print(42)")
-    with small_volume(tmp_path / "data" / "node1", 200), up(tmp_path / "data", nodes=3) as (_, first, _):
+    with small_volume(tmp_path / "data" / "node1", 1_200), up(tmp_path / "data", nodes=3) as (_, first, _):
+        ladder = DiskLadder.of(1_200 << 20)
+        leave_bytes(tmp_path / "data" / "node1" / "foreign", (ladder.unpacking + ladder.freeing) // 2)
         only_first = RunningFleet([first])
         with only_first.api:
             upload_folder(tmp_path / "code", only_first.api)

@@ -145,7 +145,7 @@ EXHAUSTIONS = {
 
 @pytest.fixture(scope="module")
 def running():
-    with running_site(**{IGNORE_VARIABLE: os.environ.get("BUSY", "")}) as site:
+    with running_site(**{IGNORE_VARIABLE: ""}) as site:
         yield site
 
 

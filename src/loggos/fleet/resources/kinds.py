@@ -30,7 +30,7 @@ class Kind(NamedTuple):
 
 # A kind can cause the scarcity of those below it. For example, sessions that wait for a lock use up the connections.
 KINDS: Final = {
-    "disk": Kind("node", "disk space", "disk_short", 1, ("disk",), "disk_total", "bytes"),
+    "disk": Kind("node", "disk space", "disk_short", 1, ("disk",), "disk_total", "bytes", lasting_s=1),  # writes fail at once
     "memory": Kind(
         "node",
         "memory",
