@@ -226,12 +226,12 @@ class Node:
 
     def send(self, *problems, is_silenced=False):
         """Check the problems until one delivery has finished."""
-        view = ProblemList(node=self._context.node, leader=1, problems=problems)
+        view = ProblemList(node=self._context.node, leader=self._context.node, problems=problems)
         deadline_s = time.monotonic() + 120
         log, failures = dict(self.outbox.dispatcher.memory.log), self.outbox.dispatcher.failures
         while (self.outbox.dispatcher.memory.log, self.outbox.dispatcher.failures) == (log, failures):
             assert time.monotonic() < deadline_s
-            self.outbox.dispatch(view, lambda _: is_silenced, 0)
+            self.outbox.dispatch(view, lambda _: is_silenced)
             self._context.changed.wait(0.1)
             self._context.changed.clear()
             self.outbox.collect()
