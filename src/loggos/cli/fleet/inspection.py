@@ -133,12 +133,15 @@ def _explain_all(api: FleetClient, cluster: ClusterChoice, as_json: bool) -> Non
         print(paragraph, end="\n\n")
     failed = failed_applications(api)
     for number, application in enumerate(failed):
-        print(end="\n" * (number > 0))
+        if number > 0:
+            print()
         explain_application(api, application.name, as_json=False)
     explained = {status.name for application in failed for status in application.workloads}
     further = [each for each in statuses if each.name not in explained and waits.others(each.name, each.findings)]
     for number, status in enumerate(further, len(failed)):
-        print("\n" * (number > 0) + text.headline(status))
+        if number > 0:
+            print()
+        print(text.headline(status))
         explain(api, status.name, waits.others(status.name, status.findings))
     print_standings([each for each in missed if each.service not in explained])
     if not (failed or missed or statuses or waits.has_problem):

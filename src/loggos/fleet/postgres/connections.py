@@ -1,4 +1,4 @@
-"""Finds who holds the connections of a PostgreSQL, and says how to free them. This module is pure."""
+"""Finds the clients that hold the connections of a PostgreSQL, and the command that frees them. This module is pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 
 def holders_of(backends: Sequence[Backend]) -> tuple[Holder, ...]:
-    """Return who holds the clients' connections, the largest holder first."""
+    """Return the holders of the clients' connections, the largest first."""
     groups: dict[tuple[str, str, str], list[Backend]] = defaultdict(list)
     for each in (each for each in backends if each.is_client):
         workload = workload_of(each.name)
