@@ -98,6 +98,11 @@ def test_every_kind_has_its_words(kind):
     assert all(text and "{" not in text for text in (headline(resource), evidence(resource), remedy(resource)))
 
 
+@pytest.mark.parametrize(("used", "words"), [(0.98, "1 core of 1 core is"), (0.9, "0.9 cores of 1 core are")])
+def test_one_core_is_singular(used, words):
+    assert evidence(Resource(kind="cpu", owner="1", used=used, limit=1, wait=0.9, scarce_s=60)).endswith(f"{words} in use")
+
+
 def test_lasting_pressure_is_a_problem_that_names_the_largest_user():
     assert resource_problems(assessed([STARVED] * 11, users=FFMPEG), []) == []
     (found,) = resource_problems(assessed([STARVED] * 12, users=FFMPEG), [])

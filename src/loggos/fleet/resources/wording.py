@@ -19,6 +19,7 @@ class _Texts(NamedTuple):
 
 
 _LARGER: Final = "or add a node, or use a larger machine"
+_ONE_CORE: Final = "1 core"
 _TEXTS: Final = {
     "disk": _Texts(
         "Node {owner} is short of disk space",
@@ -93,9 +94,9 @@ def evidence(resource: Resource) -> str:
         wait = min(resource.wait, 1) if resource.is_of_node else resource.wait
         clauses.append(_TEXTS[resource.kind].measured.format(wait=wait))
     if resource.used is not None and resource.limit:
-        clauses.append(
-            f"{_amount(min(resource.used, resource.limit), kind.unit)} of {_amount(resource.limit, kind.unit)} are in use"
-        )
+        used = _amount(min(resource.used, resource.limit), kind.unit)
+        verb = "is" if used == _ONE_CORE else "are"
+        clauses.append(f"{used} of {_amount(resource.limit, kind.unit)} {verb} in use")
     if resource.user is not None:
         clauses.append(f"the largest user is {_named(resource.user)}, with {_amount(resource.user.amount, kind.unit)}")
     return "; ".join(filter(None, clauses))
@@ -130,7 +131,7 @@ def _amount(value: float, unit: str) -> str:
     if unit == "bytes":
         return format_size(value)
     if unit == "cores":
-        return f"{round(value, 1):g} cores"
+        return _ONE_CORE if round(value, 1) == 1 else f"{round(value, 1):g} cores"
     if not unit:
         return f"{format_size(value)}/s"
     return f"{value:,.0f}"
