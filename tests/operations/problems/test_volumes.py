@@ -3,7 +3,7 @@
 import pytest
 
 from loggos.fleet.volumes.views import VolumeView
-from loggos.operations.checks.volumes import filling_problems
+from loggos.operations.checks.volumes import confirmed_problems, filling_problems
 
 
 def volume(used_gib, size_gib=100, free_gib=1_000):
@@ -26,3 +26,11 @@ def volume(used_gib, size_gib=100, free_gib=1_000):
 def test_a_volume_fills_its_size_or_its_disk(measured, begins, lasts):
     assert bool(filling_problems([measured], [])) == begins
     assert bool(filling_problems([measured], filling_problems([volume(99)], []))) == lasts
+
+
+@pytest.mark.parametrize(("used_gib", "causes"), [([10], []), ([97, 10], []), ([90, 97], ["97 GiB of 100 GiB"])])
+def test_a_problem_rests_on_the_measurement_that_the_first_reading_has_begun(used_gib, causes):
+    """A runner answers with a large volume's last measurement, which may be from before its space was freed."""
+    readings = [[volume(each)] for each in used_gib]
+    found = confirmed_problems(lambda: filling_problems(readings.pop(0), []), pause_s=0)
+    assert ([each.cause.rpartition("uses ")[2] for each in found], readings) == (causes, [])

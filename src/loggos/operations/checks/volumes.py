@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from loggos.base.sizes import format_size
@@ -18,6 +20,7 @@ from loggos.operations.problems.model import Problem
 
 CLEAR_SHARE: Final = 0.8
 FREE_BYTES_MIN: Final = 64 << 20  # on its disk, however small a volume is
+MEASURING_S: Final = 2.0  # for the runners, which examine a thousand files at a time
 
 
 class VolumeCheck:
@@ -29,9 +32,23 @@ class VolumeCheck:
     def __call__(self, target: Target, former: Sequence[Problem]) -> list[Problem]:
         """Return the problems in the runners' latest measurements, and in the trends."""
         with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-            volumes = read_volumes(fleet)
-            usage = self._history.of_volumes(fleet, volumes)
+            return confirmed_problems(partial(self._find, fleet, former))
+
+    def _find(self, fleet: FleetClient, former: Sequence[Problem]) -> list[Problem]:
+        volumes = read_volumes(fleet)
+        usage = self._history.of_volumes(fleet, volumes)
         return filling_problems(volumes, former, volume_fillings(usage, volumes, {each.subject for each in former}))
+
+
+def confirmed_problems(find: Callable[[], list[Problem]], pause_s: float = MEASURING_S) -> list[Problem]:
+    """Return the problems of a second reading, if the first has any.
+
+    Reading a volume with many files only begins its measurement. The answer is the last one, which may be a minute old.
+    """
+    if not find():
+        return []
+    time.sleep(pause_s)
+    return find()
 
 
 def filling_problems(volumes: Sequence[VolumeView], former: Sequence[Problem], trends: Sequence[Filling] = ()) -> list[Problem]:
