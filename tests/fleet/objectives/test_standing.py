@@ -109,6 +109,23 @@ def test_an_overload_that_has_passed_is_not_answered_with_replicas(recorded):
     assert "replicas" not in problem.remedy and "ends by itself" in problem.remedy
 
 
+@pytest.mark.parametrize(
+    ("kind", "owner", "cause", "remedy"),
+    [
+        ("workers", "web", "Requests wait for the workers of web. ", "add replicas"),
+        ("lock", "db", "Queries of db wait for a lock. ", "end that first"),
+        ("queue", "db", "its requests succeed again", "wait: "),  # for which no request waits
+        ("cpu", "1", "its requests succeed again", "wait: "),  # which has not harmed them
+    ],
+)
+def test_waiting_is_not_the_advice_if_a_recovering_service_is_held_up_again(kind, owner, cause, remedy):
+    former = problems(standing((600, BAD)))
+    recovering = standing((600, BAD), (70, GOOD))
+    resources = Resources((Resource(kind=kind, owner=owner, scarce_s=10),), needs={"web": Needs(("db",), (1,))})
+    (problem,) = objective_problems(Standings(0, [recovering], {}), former, resources)
+    assert problem.cause.startswith(cause) and problem.remedy.startswith(remedy)
+
+
 def test_an_overload_that_a_lock_causes_is_not_answered_with_replicas(recorded):
     found = recorded(DEFAULT, [Traffic(30, 21, statuses={503: 21}, has_queue=True, refused=20, delayed=25)] * 6)
     scarce = (Resource(kind="lock", owner="db", scarce_s=10), Resource(kind="workers", owner="web", scarce_s=10))

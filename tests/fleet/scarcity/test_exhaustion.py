@@ -23,6 +23,7 @@ import psycopg
 import pytest
 
 from loggos.fleet.history.pressure import IGNORE_VARIABLE
+from loggos.operations.problems.waits import RECOVERING
 from tests.fleet import databases
 from tests.fleet.notes import HOST, steady_load
 from tests.fleet.postgres.kit import query
@@ -41,6 +42,7 @@ DETECTION_S = 300
 QUIET_S = 60  # for which a site is watched that must have no problem
 WORKERS = 4  # of the two replicas of notes.web
 REPLICAS = "6"  # for a remedy that leaves the number to the owner
+OVERLOAD = "wait for the workers|replicas were busy|waited in"
 HOG = "import time; held = [b'x' * (64 << 20) for _ in range({count})]; time.sleep(900)"
 
 
@@ -138,8 +140,8 @@ EXHAUSTIONS = {
     "disk": Exhaustion(growing_table, "disk_full", "table public.scratch", "disk", ("disk_nearly_full",)),
     "cpu": Exhaustion(busy_programs, "cpu_pressure", "`miner`", "cpu"),
     "memory": Exhaustion(memory_hog, "memory_pressure", "`hog`", "memory"),
-    "workers": Exhaustion(too_many_requests, "objective_missed", "replicas were busy|waited in", "workers"),
-    "streams": Exhaustion(partial(too_many_requests, http2=True), "objective_missed", "busy|waited in", "workers"),
+    "workers": Exhaustion(too_many_requests, "objective_missed", OVERLOAD, "workers"),
+    "streams": Exhaustion(partial(too_many_requests, http2=True), "objective_missed", OVERLOAD, "workers"),
 }
 
 
@@ -217,6 +219,8 @@ def test_what_runs_out_is_named_and_its_remedy_ends_it(site, name):
         listed = {each["kind"]: each for each in site.problems()}
         seen.update(listed)
         found = listed.get(exhaustion.kind)
+        if found and found["remedy"] == RECOVERING:  # it is an earlier row's, until the next check sees this cause
+            return None
         return found and re.search(exhaustion.named, f"{found['what']} {found['cause']}") and found
 
     with exhaustion.cause(site) as started:

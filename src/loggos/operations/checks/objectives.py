@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -22,6 +23,11 @@ from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem, Severity
 from loggos.operations.problems.waits import RECOVERING
 from loggos.operations.problems.wording import named_link, named_nodes
+
+_MORE_REPLICAS: Final = (
+    "add replicas with `loggos fleet scale {name} REPLICAS` or `autoscale`, or give each replica more workers. "
+    "If its traffic has not risen, its requests have become slower: check what it uses, and its last release"
+)
 
 
 def fetch_standings(target: Target) -> Standings:
@@ -50,7 +56,8 @@ def objective_problems(standings: Standings, former: Sequence[Problem], resource
         has_lasting_cause = any(each.is_lasting and not KINDS[each.kind].must_grow for each in scarce)  # so it will burn
         if standing.burn or (standing.state == "missed" and (before or has_lasting_cause)):
             obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
-            now = _problem(standing, obstacle)
+            holdup = next((each for each in scarce if not each.is_of_node and not KINDS[each.kind].must_grow), None)
+            now = _problem(standing, obstacle, holdup)
             found.append(replace(now, what=before.what) if before else now)
             if standing.burn != "fast":
                 severity = before.severity if before and not standing.is_recovering else Severity.WARNING
@@ -66,24 +73,25 @@ def _has_ended(standing: Standing, standings: Standings) -> bool:
     return not standings.missing and (standing.state == "met" or standing.is_clean)  # the misses may be on a missing node
 
 
-def _problem(standing: Standing, obstacle: Resource | None) -> Problem:
+def _problem(standing: Standing, obstacle: Resource | None, holdup: Resource | None) -> Problem:
+    """`holdup` is what its requests wait for at present, which shows before they fail."""
     name = standing.service
     began = datetime.fromtimestamp(standing.since_s, UTC)
     what = f"Service {name} has missed its objective since {began:%Y-%m-%d %H:%M} UTC"
     cause = f"{standing.summary}. The objective is {standing.goal}"
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
-    if standing.is_recovering:
+    if standing.is_recovering and holdup is None:
         remedy = RECOVERING
     elif standing.failing_nodes and not standing.last_5m.missed:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
     elif obstacle is not None:
         cause = f"{headline(obstacle)}. {cause}"
         remedy = f"end that first, since further replicas may only add to the wait. `loggos fleet why {name}` shows how"
+    elif standing.is_recovering and holdup is not None:
+        cause = f"{headline(holdup)}. {cause}"
+        remedy = _MORE_REPLICAS.format(name=name)
     elif standing.is_overloaded:
-        remedy = (
-            f"add replicas with `loggos fleet scale {name} REPLICAS` or `autoscale`, or give each replica more workers. "
-            "If its traffic has not risen, its requests have become slower: check what it uses, and its last release"
-        )
+        remedy = _MORE_REPLICAS.format(name=name)
     elif 2 * standing.last_5m.slow > standing.last_5m.missed:
         remedy = f"see with `loggos top` whether it needs more replicas or CPU. Otherwise {remedy}"
     release = standing.release and f" ({standing.release})"
