@@ -36,7 +36,6 @@ with start_cluster(3, secure=True, fleet=True) as cluster:
 """
 PHASES: Final = ("upload", "build", "release command", "start of a replica", "trials and replacement", "total")
 THIS: Final = "this checkout"
-SURGE: Final = "with `surge = 2`"
 SETTLE_S: Final = 20
 IDLE_RISE_MAX: Final = 1.1
 
@@ -124,22 +123,15 @@ def measure_idle(sites: dict[str, Site], label: str, seconds: float, samples: Sa
 
 def measure(sites: dict[str, Site], given: argparse.Namespace, times: Samples, idle: Samples) -> None:
     """Add all samples. The first change is not counted, because it may bring the packages to a further node."""
-
-    def release(column: str, site: Site) -> None:
-        for phase, seconds in site.release().items():
-            times[phase, column].append(seconds)
-
     measure_idle(sites, "without workloads", given.seconds, idle)
     with ThreadPoolExecutor() as pool:
         list(pool.map(Site.deploy, sites.values()))
         list(pool.map(Site.release, sites.values()))
     for number in range(given.rounds):
         for column in list(sites)[:: -1 if number % 2 else 1]:
-            release(column, sites[column])
+            for phase, seconds in sites[column].release().items():
+                times[phase, column].append(seconds)
     measure_idle(sites, "with the example", given.seconds, idle)
-    sites[THIS].replace("fleet.toml", "replicas = 2\n", "replicas = 2\nsurge = 2\n")
-    for _ in range(given.rounds):
-        release(SURGE, sites[THIS])
 
 
 def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Table:
@@ -153,7 +145,7 @@ def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Tab
 def main() -> int:
     """Run the rounds."""
     parser = argparse.ArgumentParser(prog="python -m bench.release_time", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="releases of each kind")
+    parser.add_argument("--rounds", type=int, default=3, help="releases on each cluster")
     parser.add_argument("--seconds", type=float, default=30, help="for which an idle cluster is watched")
     parser.add_argument("--data", type=Path, help="where the sources are unpacked")
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
@@ -166,12 +158,12 @@ def main() -> int:
         sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
         sites = {column: stack.enter_context(running_site(each, each.with_name("notes"))) for column, each in sources.items()}
         measure(sites, given, times, idle)
-    ratios = [median(times["total", each]) / median(times["total", LAST_RELEASE]) for each in (THIS, SURGE)]
+    ratio = median(times["total", THIS]) / median(times["total", LAST_RELEASE])
     result.facts["method"] = "the phases are read from the cluster's rows; each replica's trial lasts 10 s on both sides"
-    result.facts["ratio"] = "{:.2f} of the release's time, and {:.2f} with `surge = 2`; floor 1, goal 0.5".format(*ratios)
-    result.tables.append(_table("Seconds of each phase", times, (LAST_RELEASE, THIS, SURGE)))
+    result.facts["ratio"] = f"{ratio:.2f} of the release's time; floor 1, goal 0.5"
+    result.tables.append(_table("Seconds of each phase", times, (LAST_RELEASE, THIS)))
     result.tables.append(_table("An idle cluster, all processes", idle, (LAST_RELEASE, THIS)))
-    if ratios[0] > 1:
+    if ratio > 1:
         result.problems.append(f"a release takes longer than with {LAST_RELEASE}")
     for row in dict.fromkeys(row for row, _ in idle):
         if median(idle[row, THIS]) > IDLE_RISE_MAX * median(idle[row, LAST_RELEASE]):
