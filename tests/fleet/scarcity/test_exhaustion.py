@@ -41,6 +41,7 @@ RETURN_S = 30
 DETECTION_S = 300
 QUIET_S = 60  # for which a site is watched that must have no problem
 WORKERS = 4  # of the two replicas of notes.web
+LEAK_ROUNDS = 20
 REPLICAS = "6"  # for a remedy that leaves the number to the owner
 OVERLOAD = "wait for the workers|replicas were busy|waited in"
 HOG = "import time; held = [b'x' * (64 << 20) for _ in range({count})]; time.sleep(900)"
@@ -102,10 +103,13 @@ def growing_table(site):
 
 @contextmanager
 def leaked_connections(site):
+    """A job or the probe may hold the last connection for a moment. If that stayed free, nobody would be refused."""
     with ExitStack() as stack:
-        with pytest.raises(psycopg.OperationalError, match=r"connection slots|too many"):
-            while True:
-                stack.callback(psycopg.connect(site.database_url, application_name="leak").close)
+        for _ in range(LEAK_ROUNDS):
+            with pytest.raises(psycopg.OperationalError, match=r"connection slots|too many"):
+                while True:
+                    stack.callback(psycopg.connect(site.database_url, application_name="leak").close)
+            time.sleep(0.25)
         yield {}
 
 
