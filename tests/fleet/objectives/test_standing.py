@@ -118,7 +118,7 @@ def test_an_overload_that_has_passed_is_not_answered_with_replicas(recorded):
         ("cpu", "1", "its requests succeed again", "wait: "),  # which has not harmed them
     ],
 )
-def test_waiting_is_not_the_advice_if_a_recovering_service_is_held_up_again(kind, owner, cause, remedy):
+def test_waiting_is_not_the_advice_if_a_recovering_services_requests_queue_again(kind, owner, cause, remedy):
     former = problems(standing((600, BAD)))
     recovering = standing((600, BAD), (70, GOOD))
     resources = Resources((Resource(kind=kind, owner=owner, scarce_s=10),), needs={"web": Needs(("db",), (1,))})

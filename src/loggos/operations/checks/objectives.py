@@ -56,8 +56,8 @@ def objective_problems(standings: Standings, former: Sequence[Problem], resource
         has_lasting_cause = any(each.is_lasting and not KINDS[each.kind].must_grow for each in scarce)  # so it will burn
         if standing.burn or (standing.state == "missed" and (before or has_lasting_cause)):
             obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
-            holdup = next((each for each in scarce if not each.is_of_node and not KINDS[each.kind].must_grow), None)
-            now = _problem(standing, obstacle, holdup)
+            awaited = next((each for each in scarce if not each.is_of_node and not KINDS[each.kind].must_grow), None)
+            now = _problem(standing, obstacle, awaited)
             found.append(replace(now, what=before.what) if before else now)
             if standing.burn != "fast":
                 severity = before.severity if before and not standing.is_recovering else Severity.WARNING
@@ -73,22 +73,22 @@ def _has_ended(standing: Standing, standings: Standings) -> bool:
     return not standings.missing and (standing.state == "met" or standing.is_clean)  # the misses may be on a missing node
 
 
-def _problem(standing: Standing, obstacle: Resource | None, holdup: Resource | None) -> Problem:
-    """`holdup` is what its requests wait for at present, which shows before they fail."""
+def _problem(standing: Standing, obstacle: Resource | None, awaited: Resource | None) -> Problem:
+    """`awaited` is what its requests wait for at present, which shows before they fail."""
     name = standing.service
     began = datetime.fromtimestamp(standing.since_s, UTC)
     what = f"Service {name} has missed its objective since {began:%Y-%m-%d %H:%M} UTC"
     cause = f"{standing.summary}. The objective is {standing.goal}"
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
-    if standing.is_recovering and holdup is None:
+    if standing.is_recovering and awaited is None:
         remedy = RECOVERING
     elif standing.failing_nodes and not standing.last_5m.missed:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
     elif obstacle is not None:
         cause = f"{headline(obstacle)}. {cause}"
         remedy = f"end that first, since further replicas may only add to the wait. `loggos fleet why {name}` shows how"
-    elif standing.is_recovering and holdup is not None:
-        cause = f"{headline(holdup)}. {cause}"
+    elif standing.is_recovering and awaited is not None:
+        cause = f"{headline(awaited)}. {cause}"
         remedy = _MORE_REPLICAS.format(name=name)
     elif standing.is_overloaded:
         remedy = _MORE_REPLICAS.format(name=name)
