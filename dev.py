@@ -351,8 +351,14 @@ def do_test_gates(venv: "Venv", arguments: "list[str]") -> "int":
     return exec_command(pytest(venv, *test_arguments("gate", arguments, os.cpu_count() or 1)))
 
 
+def resumed(arguments: "list[str]") -> "list[str]":
+    """Return the arguments of test-all, with --resume if it runs everything. A named path is always run again."""
+    is_whole = not named_paths(arguments) and not {"--changed", "--record-costs", "-k", "-m"}.intersection(arguments)
+    return ["--resume", *arguments] if is_whole else arguments
+
+
 def do_test_all(venv: "Venv", arguments: "list[str]") -> "int":
-    return exec_command(pytest(venv, *test_arguments("quick,gate,slow", arguments, os.cpu_count() or 1)))
+    return exec_command(pytest(venv, *test_arguments("quick,gate,slow", resumed(arguments), os.cpu_count() or 1)))
 
 
 def do_test_full(venv: "Venv", arguments: "list[str]") -> "int":
@@ -375,7 +381,7 @@ COMMANDS = {
     "tour": (do_tour, "run the guided tour: a three-node cluster on this machine, with injected faults"),
     "test": (do_test, "run the quick tests, which need only Python (--changed: also the slow tests of your change)"),
     "test-gates": (do_test_gates, "run the slow tests that guard the promises of the README and the guarantees"),
-    "test-all": (do_test_all, "run the quick tests, the gates and all slow tests"),
+    "test-all": (do_test_all, "run the quick tests, the gates and all slow tests; continues an interrupted run"),
     "test-full": (do_test_full, "run the nightly jobs, or the named ones: all that CI leaves out (see --help)"),
     "check": (do_check, "run ruff, mypy --strict, and the layer, API and tidy checks; takes under a minute"),
     "docs": (do_docs, "write the generated pages of docs/reference, and build the manual's site; needs npm"),

@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests import changes, costs, gates, tiers
+from tests import changes, costs, gates, resuming, tiers
 from tests.scale import SCALE
 from tests.skip_ledger import Row, Skip, is_ci, parse, unexpected
 
@@ -112,6 +112,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--changed", action="store_true", help="also run the slow tests of what has changed, within a budget")
     group.addoption("--base", default="", help="the commit with which --changed compares [default: origin, or the last release]")
     group.addoption("--record-costs", action="store_true", help="write the time of each file that ran into tests/costs.txt")
+    group.addoption("--resume", action="store_true", help="leave out the files that have passed on this very source")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -130,6 +131,10 @@ def pytest_configure(config: pytest.Config) -> None:
         plugin = changes.ChangedTests(config.option.base, recorded, wanted)
         register(plugin, "changed-tests")
         changed = list(plugin.choice.chosen)
+    if config.option.resume:
+        if config.option.changed or config.option.record_costs or "::" in " ".join(config.args):
+            raise pytest.UsageError("--resume remembers whole files: use it without --changed, --record-costs and `::`")
+        resuming.resume(config)
     rows = tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))
     gate_ids = gates.node_ids(gates.load())
     register(tiers.Tiers(rows, gate_ids, wanted, changed), "tiers")

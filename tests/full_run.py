@@ -124,6 +124,8 @@ def main(arguments: list[str]) -> int:
         return 0
     if options.record_costs:
         jobs |= {job: [*jobs[job], "--record-costs"] for job in JOBS["full"]}
+    else:
+        jobs |= {job: [*jobs[job], "--resume"] for tier in JOBS for job in JOBS[tier]}
     return run({name: jobs[name] for name in options.names or jobs}, options.scale)
 
 

@@ -165,6 +165,13 @@ def test_help_describes_a_command_and_does_not_run_it(command, capsys):
     assert capsys.readouterr().out.startswith(f"usage: python3 dev.py {command}")
 
 
+@pytest.mark.parametrize(
+    ("given", "resumes"), [("", True), ("-v -x", True), ("tests/node", False), ("-k lease", False), ("--record-costs", False)]
+)
+def test_only_a_whole_run_of_test_all_is_resumed(given, resumes):
+    assert ("--resume" in dev.resumed(given.split())) == resumes
+
+
 def test_steps_continue_after_a_failure_and_the_whole_fails(tmp_path: Path) -> None:
     mark = tmp_path / "ran"
     bad = [sys.executable, "-c", "raise SystemExit(3)"]
