@@ -20,6 +20,8 @@ from loggos.fleet.runner.cgroups import Cgroup, Memory
 from loggos.fleet.runner.processes import Process, descendants, proportional_bytes, read_proc
 
 INTERVAL_MS: Final = 2_000
+STILL_BYTES: Final = 1 << 20  # a task's processes are not read until one of its cgroup's figures has moved this far
+STILL_INTERVALS_MAX: Final = 15  # version 1 counts the fault of a huge page as that of a small one, so a spike may not show
 FILLED_SHARE: Final = 0.98  # of the limit; from here the kernel evicts page cache to make room
 
 
@@ -68,6 +70,7 @@ class PeakMeter:
         self._last = Reading()
         self._summed_bytes = 0  # the highest sum of the processes' marks, in which shared pages count repeatedly
         self._exited_bytes = 0
+        self._intervals = 0  # since the last reading
         self.peak_bytes = 0
         self.ceiling_bytes = 0
 
@@ -78,8 +81,20 @@ class PeakMeter:
             with suppress(OSError):  # version 2 has no peak before Linux 5.19
                 self._mark = self._cgroup.open_peak()
 
+    def is_still(self) -> bool:
+        """Return whether this interval's reading can wait, because the task's memory has hardly changed since the last one."""
+        self._intervals += 1
+        if self._cgroup is None or self._mark is None or not self.peak_bytes or self._intervals >= STILL_INTERVALS_MAX:
+            return False
+        try:
+            memory = self._cgroup.memory()
+        except OSError:
+            return False
+        return all(abs(now - before) < STILL_BYTES for now, before in zip(memory, self._last.memory, strict=True))
+
     def read(self) -> None:
         """Take account of the time since the last call."""
+        self._intervals = 0
         processes = descendants(os.getpid()) if sys.platform == "linux" else []
         marks = list(map(_marks, processes))
         falls = [fall for fall, _ in marks]

@@ -340,7 +340,8 @@ class Shim:
 
     def _follow_peak(self) -> None:
         """Read the peak, and again after an interval for as long as the command runs."""
-        self._peaks.read()
+        if self._run is None or not self._peaks.is_still():
+            self._peaks.read()
         before = dict(self._measured)
         self._measured["peak_bytes"] = self._peaks.peak_bytes
         if kernel.IS_LINUX or not self._launch.restarts:  # elsewhere only a process that has exited has a mark
