@@ -9,6 +9,7 @@ Keep the syntax and annotations valid in Python 3.6, so that an old Python repor
 error.
 """
 
+import ast
 import compileall
 import contextlib
 import hashlib
@@ -20,12 +21,20 @@ import time
 
 ROOT = os.path.dirname(os.path.abspath(__file__))
 PYTHON_MIN = (3, 11)
-PURE_SOURCES = "hdfs,docopt"  # published without wheels
+PURE_SOURCES = ("hdfs", "docopt")  # published without wheels
 EXTRAS = "dev"
 TEST_PROCESSES_MAX = 4  # more processes would only wait for the disk that real nodes sync to
 SERIAL_OPTIONS = {"-s", "--capture=no", "--pdb", "--trace", "--collect-only", "--co"}
 STAMP_VERSION = "1"  # increment when the setup procedure changes
 PIP = ["-m", "pip", "--disable-pip-version-check", "--no-input"]
+UV_VARIABLES = {  # for the settings of pip that uv does not read, with the separator of their values
+    "index-url": ("UV_INDEX_URL", " "),
+    "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
+    "find-links": ("UV_FIND_LINKS", ","),
+    "trusted-host": ("UV_INSECURE_HOST", " "),
+    "cert": ("SSL_CERT_FILE", " "),
+}
+ONLY_PIP = ("no-index", "proxy", "client-cert")  # with these settings, uv would go where it must not, or be refused
 NO_PIP = (
     "cannot create .venv: this Python has neither ensurepip nor pip; "
     "install python3-venv (Debian, Ubuntu: apt-get install python3-venv) or any Python >= 3.11 with pip, and run this again"
@@ -57,6 +66,22 @@ def ensure_python() -> None:
 
 
 # --- the virtual environment ---------------------------------------------------------------------------------------------
+
+
+def uv_variables(pip_settings: "str") -> "dict[str, str] | None":
+    """Return the variables that give uv the indexes in the output of `pip config list`, or None if it cannot use them."""
+    variables = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # as pip chooses among several indexes
+    for section in ("global.", "install.", ":env:."):  # each overrides the one before
+        for line in pip_settings.splitlines():
+            if not line.startswith(section):
+                continue
+            key, _, value = line[len(section) :].partition("=")
+            if key in ONLY_PIP:
+                return None
+            if key in UV_VARIABLES:
+                name, separator = UV_VARIABLES[key]
+                variables[name] = separator.join(ast.literal_eval(value).split())
+    return variables
 
 
 class Venv:
@@ -113,7 +138,7 @@ class Venv:
         started = time.monotonic()
         if not os.access(self.root, os.W_OK):
             raise DevError("cannot create .venv: %s is not writable; use a checkout that you own" % self.root)
-        print_status("dev.py: setting up .venv (needed once; takes two or three minutes)")
+        print_status("dev.py: setting up .venv (needed once; takes a minute or two)")
         if self.is_moved() or not self.has_pip():
             self.create()
         self.install()
@@ -185,21 +210,29 @@ class Venv:
         """Install the pinned dependencies without a compiler, then the checkout itself in editable mode."""
         with contextlib.suppress(FileNotFoundError):
             os.remove(self.stamp_path)  # an interrupted installation must not look current
-        pip = [self.python, *PIP, "install", "--quiet", "--no-compile", "--constraint", self.constraints]
-        project = "%s[%s]" % (self.root, EXTRAS)
-        for arguments in (
-            ["--only-binary", ":all:", "setuptools"],
-            ["--only-binary", ":all:", "--no-binary", PURE_SOURCES, "--no-build-isolation", "--editable", project],
-        ):
-            if not self.run(pip + arguments):
-                with open(os.path.join(self.path, "setup.log"), "w", encoding="utf-8") as log:
-                    log.write(self.log)
-                raise DevError(
-                    "cannot install the dependencies: %s; check that a package index is reachable, and see .venv/setup.log"
-                    % self.error_line()
-                )
+        pip = [self.python, *PIP, "install", "--no-compile"]
+        wheels = ["--quiet", "--constraint", self.constraints, "--only-binary", ":all:"]
+        project = [*wheels, "--no-build-isolation", "--editable", "%s[%s]" % (self.root, EXTRAS)]
+        project += ["--no-binary=" + name for name in PURE_SOURCES]
+        if not (self.run([*pip, *wheels, "setuptools", "uv"]) and (self.install_by_uv(project) or self.run(pip + project))):
+            with open(os.path.join(self.path, "setup.log"), "w", encoding="utf-8") as log:
+                log.write(self.log)
+            raise DevError(
+                "cannot install the dependencies: %s; check that a package index is reachable, and see .venv/setup.log"
+                % self.error_line()
+            )
         # pip would compile on one core and include the packages' tests. A failure here only makes imports slower.
         self.run([self.python, "-m", "compileall", "-qq", "-j", "0", "-x", r"site-packages.*[/\\]tests[/\\]", self.path])
+
+    def install_by_uv(self, arguments: "list[str]") -> "bool":
+        """Install with uv, which is several times faster than pip, from the indexes that pip would use."""
+        variables = uv_variables(self.log) if self.run([self.python, *PIP, "config", "list"]) else None
+        if variables is None:
+            return False
+        if self.run([os.path.join(self.bin, "uv"), "pip", "install", "--python", self.python, *arguments], **variables):
+            return True
+        print_status("dev.py: uv has failed (%s), so pip takes over" % self.last_line())
+        return False
 
     def run(self, command: "list[str]", **environment: "str") -> "bool":
         """Run a command, store its output in `log`, and return whether it succeeded."""

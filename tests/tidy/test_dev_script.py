@@ -125,6 +125,27 @@ def test_a_failed_install_shows_its_error_line_and_is_not_taken_for_done(tmp_pat
     assert "more noise" in (Path(machine.path) / "setup.log").read_text(encoding="utf-8")
 
 
+def test_uv_installs_the_project_and_pip_does_if_that_fails(tmp_path, capsys):
+    def installers(folder, works):
+        folder.mkdir()
+        machine = Machine(folder, works)
+        machine.ensure()
+        assert machine.is_current()
+        return [line.split()[0] for line in machine.commands if "--editable" in line]
+
+    assert installers(tmp_path / "usual", lambda line: True) == [".venv/bin/uv"]
+    assert installers(tmp_path / "broken", without("bin/uv")) == [".venv/bin/uv", ".venv/bin/python"]
+    assert "uv has failed" in capsys.readouterr().err
+
+
+def test_uv_gets_the_indexes_of_pip_or_is_not_used():
+    settings = ":env:.index-url='https://b.example/simple'\nglobal.index-url='https://a.example/simple'\n"
+    variables = dev.uv_variables(settings + "install.find-links='\\n/wheels\\n/more'\ndownload.cert='/other'")
+    assert (variables["UV_INDEX_URL"], variables["UV_FIND_LINKS"]) == ("https://b.example/simple", "/wheels,/more")
+    assert "SSL_CERT_FILE" not in variables
+    assert dev.uv_variables(settings + "global.proxy='http://proxy.example:3128'") is None
+
+
 def test_wheels_only_at_the_tested_versions(tmp_path: Path) -> None:
     machine = Machine(tmp_path, lambda line: True)
     machine.ensure()
