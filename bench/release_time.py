@@ -85,12 +85,16 @@ class Site:
         spans = [*zip(times, [*times[1:], outcome["ended_wall_ms"]], strict=True), (began_ms, outcome["ended_wall_ms"])]
         return {phase: (end - start) / 1000 for phase, (start, end) in zip(PHASES, spans, strict=True)}
 
-    def use(self) -> dict[int, tuple[float, int]]:
-        """Return the CPU seconds and the proportional memory of each process."""
+    def processes(self) -> set[psutil.Process]:
+        """Return the cluster's processes, including its tasks."""
         home = str(Path(self._nodes[0]["data"]).parent)  # A runner leaves its parent, and names its directory.
         roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
+        return {each for root in (self._holder, *roots) for each in (root, *root.children(recursive=True))}
+
+    def use(self) -> dict[int, tuple[float, int]]:
+        """Return the CPU seconds and the proportional memory of each process."""
         use = {}
-        for process in {each for root in (self._holder, *roots) for each in (root, *root.children(recursive=True))}:
+        for process in self.processes():
             with suppress(psutil.Error):
                 use[process.pid] = sum(process.cpu_times()[:4]), process.memory_full_info().pss
         return use
