@@ -21,7 +21,7 @@ import time
 
 ROOT = os.path.dirname(os.path.abspath(__file__))
 PYTHON_MIN = (3, 11)
-PURE_SOURCES = ("hdfs", "docopt")  # published without wheels
+PURE_SOURCES = ("loggos", "hdfs", "docopt")  # the checkout, and the packages that are published without wheels
 EXTRAS = "dev"
 TEST_PROCESSES_MAX = 4  # more processes would only wait for the disk that real nodes sync to
 SERIAL_OPTIONS = {"-s", "--capture=no", "--pdb", "--trace", "--collect-only", "--co"}
@@ -138,7 +138,7 @@ class Venv:
         started = time.monotonic()
         if not os.access(self.root, os.W_OK):
             raise DevError("cannot create .venv: %s is not writable; use a checkout that you own" % self.root)
-        print_status("dev.py: setting up .venv (needed once; takes a minute or two)")
+        print_status("dev.py: setting up .venv (needed once; takes about a minute)")
         if self.is_moved() or not self.has_pip():
             self.create()
         self.install()
@@ -211,18 +211,26 @@ class Venv:
         with contextlib.suppress(FileNotFoundError):
             os.remove(self.stamp_path)  # an interrupted installation must not look current
         pip = [self.python, *PIP, "install", "--no-compile"]
-        wheels = ["--quiet", "--constraint", self.constraints, "--only-binary", ":all:"]
-        project = [*wheels, "--no-build-isolation", "--editable", "%s[%s]" % (self.root, EXTRAS)]
-        project += ["--no-binary=" + name for name in PURE_SOURCES]
-        if not (self.run([*pip, *wheels, "setuptools", "uv"]) and (self.install_by_uv(project) or self.run(pip + project))):
+        project = self.project_arguments()
+        has_tools = self.run([*pip, *self.wheel_arguments(), "setuptools", "uv"])
+        if not (has_tools and (self.install_by_uv(project) or self.run(pip + project))):
             with open(os.path.join(self.path, "setup.log"), "w", encoding="utf-8") as log:
                 log.write(self.log)
             raise DevError(
                 "cannot install the dependencies: %s; check that a package index is reachable, and see .venv/setup.log"
                 % self.error_line()
             )
-        # pip would compile on one core and include the packages' tests. A failure here only makes imports slower.
-        self.run([self.python, "-m", "compileall", "-qq", "-j", "0", "-x", r"site-packages.*[/\\]tests[/\\]", self.path])
+        # The installers would include the packages' tests, and pip uses one core. A failure here only makes imports slower.
+        folders = [os.path.join(self.root, "src"), self.path]
+        self.run([self.python, "-m", "compileall", "-qq", "-j", "0", "-x", r"site-packages.*[/\\]tests[/\\]", *folders])
+
+    def wheel_arguments(self) -> "list[str]":
+        return ["--quiet", "--constraint", self.constraints, "--only-binary", ":all:"]
+
+    def project_arguments(self) -> "list[str]":
+        """Return the arguments with which both pip and uv install the checkout."""
+        sources = ["--no-binary=" + name for name in PURE_SOURCES]
+        return [*self.wheel_arguments(), *sources, "--no-build-isolation", "--editable", "%s[%s]" % (self.root, EXTRAS)]
 
     def install_by_uv(self, arguments: "list[str]") -> "bool":
         """Install with uv, which is several times faster than pip, from the indexes that pip would use."""

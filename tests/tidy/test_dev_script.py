@@ -10,8 +10,15 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+import uv
+
+from tests.fleet.code.projects import write_wheel
 
 ROOT = Path(__file__).parents[2]
+SMALL_PROJECT = """
+build-system = { requires = [], build-backend = "backend", backend-path = ["."] }
+project = { name = "loggos", dynamic = ["version"], optional-dependencies = { dev = [] } }
+"""
 
 
 def load() -> ModuleType:
@@ -136,6 +143,24 @@ def test_uv_installs_the_project_and_pip_does_if_that_fails(tmp_path, capsys):
     assert installers(tmp_path / "usual", lambda line: True) == [".venv/bin/uv"]
     assert installers(tmp_path / "broken", without("bin/uv")) == [".venv/bin/uv", ".venv/bin/python"]
     assert "uv has failed" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_the_real_uv_accepts_the_arguments_for_a_checkout(tmp_path):
+    """Unlike pip, uv applies `--only-binary` to the checkout too. This one brings its own build backend, so it needs no index."""
+    venv = dev.Venv(str(tmp_path))
+    (tmp_path / "constraints.txt").touch()
+    (tmp_path / "pyproject.toml").write_text(SMALL_PROJECT, encoding="utf-8")
+    wheel = write_wheel(tmp_path, "loggos", "1")
+    backend = (
+        f"import shutil\ndef build_editable(folder, *_):\n    shutil.copy({str(wheel)!r}, folder)\n    return {wheel.name!r}"
+    )
+    (tmp_path / "backend.py").write_text(backend, encoding="utf-8")
+    assert venv.run([sys.executable, "-m", "venv", "--without-pip", venv.path])
+    install = [uv.find_uv_bin(), "pip", "install", "--offline", "--no-cache", "--python", venv.python]
+    assert venv.run([*install, *venv.project_arguments()]), venv.log
+    assert venv.run([venv.python, "-I", "-c", "import loggos"]), venv.log
 
 
 def test_uv_gets_the_indexes_of_pip_or_is_not_used():
