@@ -38,11 +38,12 @@ def typed(page: str) -> list[list[str]]:
 def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
     screen = "\n".join(README.splitlines()[:FIRST_SCREEN_LINES])
     commands = [" ".join(words) for words in typed(screen)]
-    for beginning in ("pip install .[all]", "loggos up", "loggos fleet apply", "curl", "python3 dev.py test"):
+    for beginning in ("loggos up", "loggos fleet apply", "curl", "python3 dev.py test"):
         assert any(command.startswith(beginning) for command in commands), beginning
+    assert [command for command in commands if "pip" in command] == ["pip install ."]
     production = README[README.index("## In production") :].partition("\n## ")[0]
     assert "loggos init" in production and "loggos join" in production
-    for other_way in ('pip install "loggos[all] @ git+', "pip wheel "):
+    for other_way in ('pip install "loggos @ git+', "pip wheel "):
         assert f"`{other_way}" in OPERATIONS
 
 

@@ -3,13 +3,13 @@
 import os
 import shutil
 import subprocess
-import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.cli.kit import DEADLINE_S, environment
+from tests.docs import installation
 from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 
@@ -17,25 +17,35 @@ ROOT = Path(__file__).parents[2]
 
 
 class Terminal:
-    """Runs commands in `directory`, with `variables`. None of those names a cluster. `loggos up` runs in `home`."""
+    """Runs commands in `directory`, with `variables`. None of those names a cluster. `loggos up` runs in `home`.
+
+    Its Python has only Loggos, and what the reader has installed.
+    """
 
     def __init__(self, stack, directory):
         self.directory = directory
         self.home = directory.with_name(f"{directory.name}-home")
         self.home.mkdir()
-        (self.home / "loggos").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m loggos "$@"\n')
-        (self.home / "loggos").chmod(0o755)
-        path = f"{self.home}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+        self._python = self.install("loggos")
+        path = f"{self._python.parent}:{os.environ['PATH']}"
         self.variables = environment(PATH=path, LOGGOS_JOBS=str(self.home / "jobs"), no_proxy="*")
         self.variables["AWS_EC2_METADATA_DISABLED"] = "true"
         self._stack = stack
         self._inside = PrivateNetwork(stack).switch
 
+    def install(self, *requirements):
+        """Add packages to the terminal's Python, and return its interpreter."""
+        return installation.install(self.home / "venv", *requirements)
+
+    def install_named_in(self, text):
+        """Add the extras and packages that a part of a page names."""
+        self.install(*installation.named_in(text))
+
     def __call__(self, text, language="sh", timeout_s=DEADLINE_S):
         """Run a block of code, which must succeed, and return its output."""
         script = self.directory / ("example.py" if language == "python" else "example.sh")
         script.write_text(text, "utf-8")
-        command = [*self._inside, *([sys.executable] if language == "python" else ["sh", "-e"]), script]
+        command = [*self._inside, *([self._python] if language == "python" else ["sh", "-e"]), script]
         done = subprocess.run(command, cwd=self.directory, env=self.variables, capture_output=True, text=True, timeout=timeout_s)
         assert done.returncode == 0, f"{text}\n{done.stderr}"
         return done.stdout

@@ -1,7 +1,8 @@
 """The examples of a page run unedited, in the page's order, and print what the page shows.
 
-Each page gets a plain `loggos up` in a network namespace of its own, where the default ports are free. The guides whose examples
-need more set-up have their own tests, next to the tests of their service.
+Each page gets a plain `loggos up` in a network namespace of its own, where the default ports are free. An example finds
+only the packages that the page has named above it. The guides whose examples need more set-up have their own tests, next to the
+tests of their service.
 """
 
 import json
@@ -31,15 +32,17 @@ def run_page(page, directory, count=None):
     A block whose first line is a comment with only a file name is saved under that name instead. With `count`, only so many
     blocks are used: the others are fragments, or need another system.
     """
-    blocks = re.findall(r"^```(python|sh|text|toml)\n(.*?)^```", read(page), re.M | re.S)
+    blocks = list(re.finditer(r"^```(python|sh|text|toml)\n(.*?)^```", read(page), re.M | re.S))
     outputs = []
     with terminal(directory) as run:
-        for language, text in blocks[:count]:
+        for found in blocks[:count]:
+            language, text = found.groups()
             if language == "text":
                 assert outputs[-1] == text
             elif named := re.match(r"# (\w+\.\w+)\n", text):
                 (directory / named[1]).write_text(text, "utf-8")
             elif language != "toml" and not text.startswith("def test_"):
+                run.install_named_in(found.string[: found.start()])
                 outputs.append(run(text, language))
     return outputs
 
@@ -91,6 +94,7 @@ def test_the_console_guide(tmp_path):
     assert up == "loggos up"
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     with terminal(tmp_path) as run:
+        run.install_named_in(page.partition("```")[0])
         run(deploy)
         assert json.loads(run(order))["product"] == "tea"
         assert "<html" in run("curl -fsL " + re.search(r"`(http://[\d.:]+)`", page)[1])
@@ -127,6 +131,7 @@ def test_the_recipes(tmp_path):
     for text in named:
         (tmp_path / re.match(r'"""(\w+\.py)', text)[1]).write_text(text, "utf-8")
     with terminal(tmp_path) as run:
+        run.install_named_in(page)
         run.variables.update(re.findall(r"^    export (\w+)=(.*)", page, re.M))
         assert run('loggos status --cluster "$ZOOKEEPER"').count("follower") == 2
         assert run("python report.py; python report.py").count("is made") == 1
@@ -148,6 +153,7 @@ def test_the_readme_of_the_shop(tmp_path):
     commands = re.findall(r"^    (.*)", read("examples/shop/README.md").partition("\n## ")[0], re.M)
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     with terminal(tmp_path) as run:
+        run.install_named_in(read("examples/shop/README.md"))
         _, order, listing, report, _ = map(run, commands)
         assert json.loads(order)["product"] == "tea"
         assert "promotions" in listing and "total" in report

@@ -18,7 +18,7 @@ NOT_RUN = {
     "loggos user add ci": DEPLOYER,
     "loggos grant ci application shop --op deploy": DEPLOYER,
     "loggos grant ci files /shop-uploads": DEPLOYER,
-    'pip install "loggos[all] @ git+<URL of this repository>"': "it needs a published repository",
+    'pip install "loggos @ git+<URL of this repository>"': "it needs a published repository",
     "pip wheel --no-deps -w dist .": "tests/guest/image.py runs it on a copy of the source, without build isolation",
     "sudo apt install postgresql redis-server": "it needs a package mirror",
     "sudo systemctl disable --now postgresql redis-server": "it concerns only Debian's own units",

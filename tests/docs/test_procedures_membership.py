@@ -91,6 +91,7 @@ def test_lost_data_and_a_lost_machine_are_replaced(site):
 def test_the_loss_of_a_last_copy_is_accepted(site):
     a, b, c = site.set_up()
     laptop = site.laptop
+    site.add_extra("streams")
     laptop.run("loggos topic create single --partitions 3 --replication 1")
     send = "for key in a b c d e f g h; do loggos topic send single --key $key --value 1; done"
     laptop.run(send)

@@ -24,6 +24,7 @@ def may(machine, user, command):
 
 def test_security_is_tried_on_one_machine(site):
     laptop = site.laptop
+    site.add_extra("streams")
     laptop.start(printed("loggos up --secure"), until="admin.profile")
     commands = [
         printed("export LOGGOS_PROFILE=loggos-data/admin.profile"),
@@ -37,6 +38,7 @@ def test_security_is_tried_on_one_machine(site):
 def test_users_get_and_lose_their_grants(site):
     site.set_up()
     laptop = site.laptop
+    site.add_extra("streams")
     laptop.run("loggos znode create /billing; loggos fs mkdir /data; loggos topic create orders")
     laptop.run(printed("loggos user add alice --role analysts"))
     laptop.path("fleet.toml").write_text('[task.shop-report]\ncommand = "true"\ncode = false\n')

@@ -1,16 +1,17 @@
 """The README's commands and programs run as printed, in its order, from the installation in a clone to the last example.
 
 They run in a network namespace of their own, where the default ports are free. Only `pip install` runs outside it, to download
-setuptools. The nodes take the packages of the application and of its database from cached wheels.
+setuptools. The environment has only the packages that the commands so far have asked for.
+The nodes take the packages of the application and of its database from cached wheels.
 With `-s`, the test prints the time of each step.
 """
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.kit import DEADLINE_S, environment
+from tests.docs import installation
 from tests.fleet import notes
 from tests.fleet.postgres import programs
 from tests.fleet.postgres.kit import needs_postgres
@@ -96,12 +98,11 @@ class Reader:
         return output
 
     def _install(self, command):
-        """Let pip build and install Loggos, but find the dependencies among those of the tests, which saves a minute.
-
-        tests/guest runs Loggos with only the dependencies that it declares.
-        """
-        (packages,) = Path(self._variables["VIRTUAL_ENV"]).glob("lib/python*/site-packages")
-        (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"), "utf-8")
+        """Let pip install Loggos or an extra, but link the packages that it would download, which saves a minute."""
+        (requirement,) = shlex.split(command)[2:]
+        needed = installation.needed_by([re.sub(r"^\.", "loggos", requirement)])
+        del needed["loggos"]
+        installation.link(Path(self._variables["VIRTUAL_ENV"]), needed.values())
         return self._run(["sh", "-ec", command], {"PIP_COMPILE": "false"})
 
     def _run(self, words, more):
@@ -149,6 +150,17 @@ def test_the_commands_run_as_printed(tmp_path):
         assert output_of("cluster.topic(") == "{'pieces': 3}\n"
         assert "/sorted/_SUCCESS" in output_of("fs ls")
         assert "<svg" in (folder / "plan.html").read_text("utf-8")
+
+
+@pytest.mark.slow
+def test_an_environment_of_the_tests_has_an_extra_only_once_it_is_named(tmp_path):
+    def can_import(requirement):
+        python = installation.install(tmp_path / "venv", requirement)
+        modules = ("loggos.cli.main", "confluent_kafka", "numpy", "pytest")
+        return [subprocess.run([python, "-Ic", f"import {each}"], capture_output=True).returncode == 0 for each in modules]
+
+    assert can_import("loggos") == [True, False, False, False]
+    assert can_import("loggos[streams]") == [True, True, False, False]
 
 
 def test_the_commands_that_cannot_run_in_a_test_are_run_by_ci():

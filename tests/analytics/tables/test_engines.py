@@ -129,6 +129,7 @@ def site(request, tmp_path_factory):
     """A cluster with the table: DuckDB's rows, a terminal, and the commands with which a reader begins."""
     is_secured = request.param
     with terminal(tmp_path_factory.mktemp("reader"), "--secure" * is_secured) as shell:
+        shell.install("loggos[sql]")
         shell.variables = {name: value for name, value in shell.variables.items() if not name.endswith("_CA_BUNDLE")}
         as_admin = f"export LOGGOS_PROFILE={shell.home}/loggos-data/admin.profile" * is_secured
         if is_secured:

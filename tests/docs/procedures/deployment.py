@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs import installation
 from tests.docs.procedures.machine import Machine
 from tests.docs.procedures.pages import block, printed
 from tests.operations.members.network import PrivateNetwork
@@ -26,14 +27,23 @@ def token_of(command):
 
 
 class Deployment:
-    """`nodes` are the machines that must serve, and `laptop` is the administrator's. `rounds` counts the checks so far."""
+    """`nodes` are the machines that must serve, and `laptop` is the administrator's. `rounds` counts the checks so far.
+
+    All machines have Loggos without extras, as the manual installs it.
+    """
 
     def __init__(self, stack, root):
         network = PrivateNetwork(stack)
-        self.machine = lambda number: Machine(stack, network, root, number)
+        self._environment = root / "venv"
+        python = installation.install(self._environment, "loggos")
+        self.machine = lambda number: Machine(stack, network, root, number, python=python)
         self.laptop = self.machine(100)
         self.nodes = []
         self.rounds = 0
+
+    def add_extra(self, name):
+        """Install an extra on all machines."""
+        installation.install(self._environment, f"loggos[{name}]")
 
     def set_up(self):
         """Follow the beginning of docs/membership.md, and return the three machines."""

@@ -28,19 +28,19 @@ mount -n --bind ../../mnt /mnt
 COVER_CGROUPS = "mount -n -t tmpfs -o ro tmpfs /sys/fs/cgroup"  # or a runner that loses power leaves its cgroups on the host
 # A first deployment installs Patroni and the application's packages on each machine, and all machines share the host's cores.
 APPLY_DEADLINE_S = 3 * DEADLINE_S
-PROGRAMS = {"loggos": f'exec "{sys.executable}" -m loggos "$@"', "sudo": 'exec env -u LOGGOS_PROFILE "$@"'}
+SUDO = 'exec env -u LOGGOS_PROFILE "$@"'
 
 
 class Machine:
-    """Runs shell commands as root in `home`, with `variables`. Its address is 10.0.0.`number`."""
+    """Runs shell commands as root in `home`, with `variables`. Its address is 10.0.0.`number`, and `python` runs its Loggos."""
 
-    def __init__(self, stack, network, root, number, has_cgroups=False):
+    def __init__(self, stack, network, root, number, has_cgroups=False, python=sys.executable):
         self.home = root / str(number) / "home"
         self.log = self.home.parent / "output"
         programs = self.home.parent / "bin"
         for folder in (self.home, programs, self.home.parent / "lib", root / "mnt"):
             folder.mkdir(parents=True, exist_ok=True)
-        for name, script in PROGRAMS.items():
+        for name, script in {"loggos": f'exec "{python}" -m loggos "$@"', "sudo": SUDO}.items():
             (programs / name).write_text(f"#!/bin/sh\n{script}\n")
             (programs / name).chmod(0o755)
         inherited = {name: value for name, value in environment().items() if not name.lower().endswith("_proxy")}
