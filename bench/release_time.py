@@ -138,7 +138,9 @@ def measure(sites: dict[str, Site], given: argparse.Namespace, times: Samples, i
     measure_idle(sites, "with the example", given.seconds, idle)
 
 
-def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Table:
+def table_of(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Table:
+    """Return a table of medians, each with its range."""
+
     def cell(values: list[float]) -> str:
         return f"{median(values):.1f}" + (f" ({min(values):.1f} to {max(values):.1f})" if len(values) > 1 else "")
 
@@ -165,8 +167,8 @@ def main() -> int:
     ratio = median(times["total", THIS]) / median(times["total", LAST_RELEASE])
     result.facts["method"] = "the phases are read from the cluster's rows; each replica's trial lasts 10 s on both sides"
     result.facts["ratio"] = f"{ratio:.2f} of the release's time; floor 1, goal 0.5"
-    result.tables.append(_table("Seconds of each phase", times, (LAST_RELEASE, THIS)))
-    result.tables.append(_table("An idle cluster, all processes", idle, (LAST_RELEASE, THIS)))
+    result.tables.append(table_of("Seconds of each phase", times, (LAST_RELEASE, THIS)))
+    result.tables.append(table_of("An idle cluster, all processes", idle, (LAST_RELEASE, THIS)))
     if ratio > 1:
         result.problems.append(f"a release takes longer than with {LAST_RELEASE}")
     for row in dict.fromkeys(row for row, _ in idle):

@@ -6,12 +6,20 @@ import sys
 from pathlib import Path
 
 import pytest
+from bench.first_run import ACTIVATE, INSTALL, RESPONSE, UP, first_commands
 from bench.micro import scheduler
 
 
 @pytest.mark.parametrize("tasks", [1, 100, 250, 10_000])
 def test_the_schedulers_jobs_have_the_requested_number_of_tasks(tasks):
     assert sum(job.count for job in scheduler.jobs(tasks)) == tasks
+
+
+def test_the_first_run_follows_the_first_screen_of_the_readme():
+    readme = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
+    commands = first_commands(readme)
+    assert (commands[INSTALL], commands[UP]) == ("pip install .", "loggos up")
+    assert f"{ACTIVATE}\n" in readme and f"# prints: {RESPONSE}" in readme
 
 
 @pytest.mark.slow

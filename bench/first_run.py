@@ -1,0 +1,197 @@
+"""Measures a newcomer's waits: from a clone to the README's first response, and a first `dev.py test` with its set-up.
+
+The last commit and the last release take turns. Each run has a fresh clone and empty caches of pip and uv, and follows the README
+of its own commit. It needs a package index, PostgreSQL, curl, the git history, and the default ports of `loggos up`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+from bench.release_time import THIS, Samples, table_of
+from loggos.bench import report, workspace
+from loggos.bench.against_releases import LAST_RELEASE, ROOT
+
+ACTIVATE: Final = ". venv/bin/activate"
+# Each phase is named by the beginning of its command in the README.
+CREATE: Final = "python3 -m venv"
+INSTALL: Final = "pip install"
+UP: Final = "loggos up"
+APPLY: Final = "loggos fleet apply"
+VISIT: Final = "curl"
+PHASES: Final = (CREATE, INSTALL, UP, APPLY, VISIT)
+RESPONSE: Final = "Visit number 1\n"
+PORTS: Final = (2181, 8000)  # to which the README's commands connect
+NOT_INHERITED: Final = ("LOGGOS_", "PYTHON", "VIRTUAL_ENV")
+ERROR_CHARACTERS: Final = 2_000  # enough for pytest's summary
+TOTAL: Final = "total"
+
+
+class StepFailedError(Exception):
+    """A command of the README has failed, so the run has no valid time."""
+
+
+def first_commands(readme: str) -> dict[str, str]:
+    """Return the README's first command for each phase, without its comment."""
+    blocks = re.findall(r"^```sh\n(.*?)^```", readme, re.M | re.S)
+    lines = [line.partition(" # ")[0].strip() for line in "".join(blocks).splitlines()]
+    return {phase: next(line for line in lines if line.startswith(phase)) for phase in PHASES}
+
+
+def newcomer_variables(home: Path) -> dict[str, str]:
+    """Return the variables of a terminal with empty caches, whose `python3` is this interpreter without its environment."""
+    (home / "bin").mkdir()
+    (home / "bin/python3").symlink_to(Path(sys.executable).resolve())
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(NOT_INHERITED)}
+    caches = {name: str(home / name.lower()) for name in ("PIP_CACHE_DIR", "UV_CACHE_DIR", "XDG_CACHE_HOME")}
+    return variables | caches | {"PATH": f"{home / 'bin'}{os.pathsep}{variables['PATH']}"}
+
+
+class Newcomer:
+    """Clones a commit below `home`, and types commands in the clone. `seconds` has the time of each phase."""
+
+    def __init__(self, commit: str, home: Path) -> None:
+        self.seconds: dict[str, float] = {}
+        self.clone = home / "loggos"
+        self.clone.mkdir()
+        self._options: dict[str, Any] = {"cwd": self.clone, "env": newcomer_variables(home), "stdin": subprocess.DEVNULL}
+        self.type("git clone", f"git clone --quiet --no-checkout {shlex.quote(str(ROOT))} . && git checkout --quiet {commit}")
+
+    def type(self, phase: str, command: str) -> str:
+        """Run a command and return its standard output. Raises StepFailedError."""
+        began = time.monotonic()
+        done = subprocess.run(["sh", "-ec", command], capture_output=True, text=True, check=False, **self._options)
+        self.seconds[phase] = time.monotonic() - began
+        if done.returncode:
+            output = done.stdout[-ERROR_CHARACTERS:] + done.stderr[-ERROR_CHARACTERS:]
+            raise StepFailedError(f"`{command}` exited with {done.returncode}:\n{output}")
+        return done.stdout
+
+    @contextmanager
+    def cluster(self, command: str) -> Iterator[None]:
+        """Run `loggos up` during the block, which begins when the console's address is printed. Raises StepFailedError."""
+        screen = self.clone.with_name("screen")
+        began = time.monotonic()
+        with ExitStack() as stack:
+            output = stack.enter_context(screen.open("w"))
+            words = ["sh", "-ec", f"{ACTIVATE}; exec {command}"]
+            process = stack.enter_context(subprocess.Popen(words, stdout=output, stderr=output, **self._options))
+            stack.callback(process.terminate)
+            while not re.search(r"console.*http", screen.read_text("utf-8")):
+                if process.poll() is not None:
+                    raise StepFailedError(f"`{command}` exited with {process.returncode}:\n{screen.read_text('utf-8')}")
+                time.sleep(0.05)
+            self.seconds[UP] = time.monotonic() - began
+            yield
+
+
+def require_free_ports() -> None:
+    """Raise StepFailedError if a port is in use, because the README's commands would then reach another cluster."""
+    for port in PORTS:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError as error:
+            raise StepFailedError(f"the README needs port {port}: {error.strerror}. Stop the program that uses it.") from None
+
+
+def first_response(newcomer: Newcomer) -> None:
+    """Follow the README until its application responds."""
+    commands = first_commands((newcomer.clone / "README.md").read_text("utf-8"))
+    newcomer.type(CREATE, commands[CREATE])
+    newcomer.type(INSTALL, f"{ACTIVATE}; {commands[INSTALL]}")
+    require_free_ports()
+    with newcomer.cluster(commands[UP]):
+        newcomer.type(APPLY, f"{ACTIVATE}; {commands[APPLY]}")
+        response = newcomer.type(VISIT, commands[VISIT])
+    if response != RESPONSE:
+        raise StepFailedError(f"the application's response is {response!r}, and not {RESPONSE!r}")
+
+
+def first_test(newcomer: Newcomer) -> None:
+    """Run the quick tests. Their set-up runs by itself first, so that it has a time of its own."""
+    newcomer.type("set-up", "python3 dev.py venv")
+    newcomer.type("tests", "python3 dev.py test")
+
+
+class Figure(NamedTuple):
+    """What is timed, with its floor and its goal as shares of the release's time."""
+
+    title: str
+    follow: Callable[[Newcomer], None]
+    floor: float
+    goal: float
+
+
+FIGURES: Final = {
+    "response": Figure("from a clone to the README's first response", first_response, 0.5, 0.25),
+    "test": Figure("a first `dev.py test`, with its set-up", first_test, 0.7, 0.5),
+}
+
+
+def measure(figure: Figure, commits: dict[str, str], home: Path, rounds: int) -> Samples:
+    """Return the seconds of each phase and of the whole, for each commit."""
+    samples: Samples = defaultdict(list)
+    for number in range(rounds):
+        for column in list(commits)[:: -1 if number % 2 else 1]:
+            with tempfile.TemporaryDirectory(dir=home, ignore_cleanup_errors=True) as folder:
+                newcomer = Newcomer(commits[column], Path(folder))
+                figure.follow(newcomer)
+            total_s = sum(newcomer.seconds.values())
+            print(f"{column}: {figure.title}: {total_s:.0f} s", file=sys.stderr)
+            for phase, seconds in (newcomer.seconds | {TOTAL: total_s}).items():
+                samples[phase, column].append(seconds)
+    return samples
+
+
+def add_figure(result: report.Report, figure: Figure, samples: Samples) -> None:
+    """Add a figure's phases and its share of the release's time to the report."""
+    ours = median(samples[TOTAL, THIS])
+    released = median(samples[TOTAL, LAST_RELEASE])
+    share = f"a share of {ours / released:.2f}; floor {figure.floor}, goal {figure.goal}"
+    result.facts[figure.title] = f"{ours:.0f} s against {released:.0f} s, {share}"
+    result.tables.append(table_of(f"Seconds: {figure.title}", samples, (LAST_RELEASE, THIS)))
+    if ours > figure.floor * released:
+        result.problems.append(f"{figure.title}: the floor is missed")
+
+
+def main() -> int:
+    """Run the rounds."""
+    parser = argparse.ArgumentParser(prog="python -m bench.first_run", description=__doc__)
+    parser.add_argument("--only", choices=FIGURES, help="measure only this figure")
+    parser.add_argument("--rounds", type=int, default=2, help="runs of each commit")
+    parser.add_argument("--data", type=Path, help="where the clones and their caches are kept")
+    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
+    given = parser.parse_args()
+    if given.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
+    result = report.Report("A newcomer's first run, with empty caches")
+    head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
+    with workspace.directory(given.data, result) as home:
+        for name in [given.only] if given.only else FIGURES:
+            try:
+                samples = measure(FIGURES[name], {LAST_RELEASE: LAST_RELEASE, THIS: head}, home, given.rounds)
+            except StepFailedError as error:
+                result.problems.append(f"{FIGURES[name].title}: {error}")
+            else:
+                add_figure(result, FIGURES[name], samples)
+    return report.conclude(result, given.record, parser.prog)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
