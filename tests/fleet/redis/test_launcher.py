@@ -249,9 +249,28 @@ def _starved(pid):
         yield
 
 
+def _sentinel(group, replica):
+    return Connection(HOST, group.members[replica].sentinel_port, None, "root", timeout_s=120)
+
+
 def _down_after_s(group, replica):
-    sentinel = Connection(HOST, group.members[replica].sentinel_port, None, "root", timeout_s=120)
-    return int(exchange(sentinel, lambda each: each.fields("SENTINEL", "MASTER", "main"))["down-after-milliseconds"]) // 1_000
+    master = exchange(_sentinel(group, replica), lambda each: each.fields("SENTINEL", "MASTER", "main"))
+    return int(master["down-after-milliseconds"]) // 1_000
+
+
+@needs_redis
+def test_idle_launchers_settle_and_still_notice_what_only_a_sentinel_knows(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        primary = group.settled()
+        wait_for(lambda: all(group.report(each).is_settled for each in group.processes), "settled launchers")
+        term = group.report(primary).term
+        sender = (primary + 1) % 3
+        sender_id = exchange(_sentinel(group, sender), lambda each: each.call("SENTINEL", "MYID"))
+        epoch = term.epoch + 1  # with the same primary, so that no Redis shows a change
+        hello = f"{HOST},{group.members[sender].sentinel_port},{sender_id},{epoch},main,{term.host},{term.port},{epoch}"
+        exchange(_sentinel(group, primary), lambda each: each.call("PUBLISH", "__sentinel__:hello", hello))
+        wait_for(lambda: all(group.report(each).term.epoch >= epoch for each in group.processes), "the higher epoch")
 
 
 @needs_redis

@@ -13,7 +13,18 @@ from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.impact.engine import what_if
 from loggos.fleet.impact.inputs import Scenario
-from loggos.fleet.redis.election import BUSY_S, DOWN_AFTER_S, EMPTY, PATIENCE_S, Position, Report, down_after_s, may_claim
+from loggos.fleet.redis.election import (
+    BUSY_S,
+    DOWN_AFTER_S,
+    EMPTY,
+    PATIENCE_S,
+    Position,
+    Report,
+    Term,
+    down_after_s,
+    is_steady,
+    may_claim,
+)
 from loggos.fleet.redis.instance import Instance, Member
 from tests.fleet.export.test_application import NOTES, variables_of
 from tests.fleet.export.test_export import objects_of
@@ -24,6 +35,16 @@ def test_sentinel_waits_longer_only_around_starvation():
     assert down_after_s(None, BUSY_S) == down_after_s(Report(), BUSY_S) == DOWN_AFTER_S
     assert DOWN_AFTER_S < down_after_s(None, 0) == down_after_s(Report(), 0) < PATIENCE_S  # or no standby could be promoted
     assert down_after_s(Report(is_starved=True), 0) > PATIENCE_S
+
+
+def test_a_redis_is_steady_only_with_all_members_in_their_roles():
+    instance = Instance("jobs", 1, Member(0, 0), (Member(1, 1), Member(2, 2)), "", 128, (), "", {})
+    primary = Report(leads=True)
+    standby = Report(is_standby=True)
+    assert is_steady(instance, [standby, primary, standby])
+    for third in [], [Report(is_linked=True)], [primary], [Report(is_standby=True, term=Term(2))]:
+        assert not is_steady(instance, [standby, primary, *third])
+    assert not is_steady(instance, [standby] * 3)
 
 
 def spec_of(keys=""):

@@ -1,5 +1,5 @@
 """Redis or Valkey as a managed service, with fail-over by Sentinel (docs/decisions/databases.md).
 
 agent (launch.py) --instance file--> launcher (replica.py) --> redis-server and Sentinel
-                                     launcher <--reports--> the other replicas' launchers (election.py)
+                                     launcher <--reports--> the other replicas' launchers (election.py, peers.py, api.py)
 """

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +17,7 @@ from loggos.fleet.redis.instance import Instance, secret_path
 from loggos.lib.task_clock import TaskClock, task_timeout
 
 REPORT: Final = "report"
+WAKE: Final = "wake"  # asks for the report too; 0.23 rejects it, but never reports that it is settled
 SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
 FAILURES: Final = (OSError, LoggosError, ValueError)  # of any call here
 
@@ -62,8 +63,19 @@ class Connection:
     async def call(self, *words: object) -> Any:
         """Return the reply to a command, with text for bytes."""
         async with self._exchange() as (reader, writer):
-            writer.write(_encoded(*words))
+            _send(writer, _encoded(*words))
             return await _reply(reader)
+
+    async def follow_events(self, on_event: Callable[[], None]) -> None:
+        """Call `on_event` after subscribing to all channels, and for each message. Raises one of FAILURES when that ends."""
+        async with self._exchange() as (reader, writer):
+            _send(writer, _encoded("PSUBSCRIBE", "*"))
+            await _reply(reader)
+        with suppress(EOFError, asyncio.LimitOverrunError):
+            while True:
+                on_event()
+                await _reply(reader)
+        raise ConnectionError("it has closed the connection")
 
     async def fields(self, *words: object) -> dict[str, str]:
         """Return the reply to INFO, or one that alternates names and values."""
@@ -75,12 +87,12 @@ class Connection:
     async def ask(self, line: str) -> bytes:
         """Return a launcher's answer."""
         async with self._exchange() as (reader, writer):
-            writer.write(f"{line}\n".encode())
+            _send(writer, f"{line}\n".encode())
             return await reader.readuntil()
 
-    async def report(self) -> Report:
+    async def report(self, request: str = REPORT) -> Report:
         """Return a launcher's report."""
-        return msgspec.json.decode(await self.ask(REPORT), type=Report)
+        return msgspec.json.decode(await self.ask(request), type=Report)
 
     @asynccontextmanager
     async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
@@ -89,7 +101,7 @@ class Connection:
                 if self._streams is None:
                     self._streams = await asyncio.open_connection(*self.address, ssl=self._tls)
                     if self._login:
-                        self._streams[1].write(_encoded("AUTH", *self._login))
+                        _send(self._streams[1], _encoded("AUTH", *self._login))
                         await _reply(self._streams[0])
                 yield self._streams
         except BaseException as error:
@@ -97,6 +109,12 @@ class Connection:
             if isinstance(error, EOFError | TimeoutError | asyncio.LimitOverrunError):
                 raise ConnectionError("it does not answer") from None
             raise
+
+
+def _send(writer: asyncio.StreamWriter, data: bytes) -> None:
+    if writer.is_closing():  # uvloop would raise RuntimeError
+        raise EOFError
+    writer.write(data)
 
 
 def _encoded(*words: object) -> bytes:

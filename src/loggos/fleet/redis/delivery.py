@@ -14,7 +14,8 @@ from loggos.fleet.redis.names import INSTANCE_FILE
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
-PAUSE_S: Final = 0.2
+PAUSE_S: Final = 0.2  # between two rounds, so that a burst of changes costs one
+RETRY_S: Final = 1.0
 
 
 async def keep_instances_informed(host: Host) -> None:
@@ -30,14 +31,16 @@ async def keep_instances_informed(host: Host) -> None:
         fleet = agent.machine
         tasks = [each for each in fleet.tasks_on(agent.config.id) if each.port and fleet.spec_of(each).redis is not None]
         delivered = {task.id: delivered.get(task.id, b"") for task in tasks}
+        outdated = {task.id for task in tasks}
         for task in tasks:
             from loggos.fleet.redis.launch import instance_of
 
             with suppress(LoggosError, OSError):  # the next round tries again
                 data = msgspec.json.encode(await instance_of(host, task))
-                if data != delivered[task.id] and await agent.runner.put_file(task.id, INSTANCE_FILE, data):
+                if data == delivered[task.id] or await agent.runner.put_file(task.id, INSTANCE_FILE, data):
                     delivered[task.id] = data
+                    outdated.remove(task.id)
         await asyncio.sleep(PAUSE_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(5 * PAUSE_S if tasks else None):
+            async with asyncio.timeout(RETRY_S if outdated else None):
                 await changed.wait()

@@ -72,6 +72,7 @@ class Report(msgspec.Struct):
     is_linked: bool = False  # its Redis hears from the primary of `term`
     is_standby: bool = False  # it is in sync, and Sentinel may promote it
     is_starved: bool = False  # its Redis has recently waited for a CPU much of the time
+    is_settled: bool = False  # its launcher has seen no recent sign of a change, and may sleep longer (pace.py)
     users: tuple[str, ...] = ()  # of the application
     # The rest is for the status.
     obstacle: str = ""  # why no instance claims a term
@@ -90,6 +91,14 @@ def down_after_s(primary: Report | None, calm_s: float) -> int:
     if primary is not None and primary.is_starved:
         return STARVED_DOWN_AFTER_S
     return BUSY_DOWN_AFTER_S if calm_s < BUSY_S else DOWN_AFTER_S
+
+
+def is_steady(instance: Instance, reports: Collection[Report]) -> bool:
+    """Return whether all members have reported, this one included, and are the primary and the standbys of one term."""
+    has_all = len(reports) == len(instance.others) + 1
+    has_one_term = len({each.term for each in reports}) == 1
+    has_one_primary = sum(each.leads for each in reports) == 1
+    return has_all and has_one_term and has_one_primary and all(each.leads or each.is_standby for each in reports)
 
 
 def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:

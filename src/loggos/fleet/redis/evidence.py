@@ -18,7 +18,7 @@ from loggos.fleet.redis.connection import FAILURES, Connection
 from loggos.fleet.redis.instance import Instance, own_port
 from loggos.fleet.redis.names import namespace_of
 from loggos.fleet.redis.queues import QueueWatch
-from loggos.fleet.redis.replica import STEP_S, Replica
+from loggos.fleet.redis.replica import Replica
 from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import load_profile
 
@@ -58,7 +58,7 @@ async def keep_testing(replica: Replica) -> None:
         if not replica.is_serving:
             report.wrote_ms = 0
             report.write_failure = ""
-            await asyncio.sleep(STEP_S)
+            await replica.pace.next_round()
             continue
         login = next(iter(replica.instance.logins.items()))
         connection = Connection(replica.host, own_port(), replica.tls, *login, clock=replica.clock)
@@ -87,7 +87,7 @@ async def keep_publishing(replica: Replica, watch: QueueWatch, publish: Publish)
     published: object = None
     due_s = 0.0
     while True:
-        await asyncio.sleep(STEP_S)
+        await replica.pace.next_round()
         _measure(replica)
         failures = (report.obstacle, report.write_failure, report.disk_failure)
         lengths = None if watch.views is None else [(each.name, each.jobs) for each in watch.views]

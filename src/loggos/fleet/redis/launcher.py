@@ -9,8 +9,7 @@ import os
 import signal
 import ssl
 import sys
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
@@ -18,49 +17,49 @@ import msgspec
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.redis import names
-from loggos.fleet.redis.connection import FAILURES, REPORT, SWITCHOVER, RedisError
+from loggos.fleet.redis.api import ApiConnection
+from loggos.fleet.redis.connection import FAILURES, REPORT, SWITCHOVER, WAKE, RedisError
 from loggos.fleet.redis.evidence import Publish, keep_publishing, keep_testing, znode_writer
 from loggos.fleet.redis.instance import Instance, own_port, secret_path
+from loggos.fleet.redis.pace import CALM_STEP_S, LATE_S, Pace
 from loggos.fleet.redis.queues import QueueWatch, keep_measuring
-from loggos.fleet.redis.replica import STEP_S, Replica
+from loggos.fleet.redis.replica import Replica
 from loggos.fleet.redis.starvation import keep_clock, keep_reporting, keep_sentinel_patient
+from loggos.host.loop import new_loop
 from loggos.host.process_role import show_role
 
 logger = logging.getLogger("loggos.redis")
 
 HUNG_S: Final = 60.0  # without an answer from Redis, on its clock
-IDLE_S: Final = 10.0
-SYNC_S: Final = 1.0  # as often as Redis syncs its AOF
-
-
-async def _unless_idle(reading: Awaitable[bytes]) -> bytes:
-    # Python 3.11's wait_for drops a cancellation that coincides with the result, and the launcher would then never exit.
-    async with asyncio.timeout(IDLE_S):
-        return await reading
+QUIET_S: Final = 10.0  # for which steps may fail before that is logged
+SYNC_S: Final = CALM_STEP_S - LATE_S  # at least between two syncs of the position, so that each calm second has one
 
 
 class Launcher:
-    """Runs one instance."""
+    """Runs one instance. Create it in the running event loop."""
 
     def __init__(self) -> None:
-        self._replica = Replica()
+        self._pace = Pace()
+        self._replica = Replica(self._pace)
         self._is_stopping = False
-        self._quiet_until_s = monotonic() + IDLE_S
-        self._switchover: asyncio.Future[str] | None = None
+        self._quiet_until_s = monotonic() + QUIET_S
+        self._switchover: asyncio.Future[bytes] | None = None
+        self._has_stepped = asyncio.Event()
 
     async def run(self, publish: Publish) -> None:
         """Return after SIGTERM. Raises RedisError if Redis ends."""
         replica = self._replica
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, setattr, self, "_is_stopping", True)
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGTERM, self._stop)
         tls = None
         if replica.instance.is_secured:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(secret_path(names.CERTIFICATE_FILE))
-        await asyncio.start_server(self._serve, os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
+        await loop.create_server(lambda: ApiConnection(self), os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
         others = {0, 1, 2} - {replica.instance.own.replica}
         watch = QueueWatch()
         reporting = (keep_testing(replica), keep_measuring(replica, watch), keep_publishing(replica, watch, publish))
-        loops = (*map(replica.listen, others), *reporting, self._keep_syncing())
+        loops = (*map(replica.peers.listen, others), replica.follow_sentinel(), *reporting, self._keep_syncing())
         starvation = (keep_clock(replica), keep_reporting(replica), keep_sentinel_patient(replica))
         tasks = list(map(asyncio.create_task, (*starvation, *loops)))
         try:
@@ -68,6 +67,7 @@ class Launcher:
                 for ended in filter(asyncio.Task.done, tasks):
                     ended.result()
                 await self._step()
+                await self._pace.next_round()
             if replica.report.leads and replica.instance.others and (failure := await self._hand_over()):
                 logger.warning("the primary stops without a successor: %s", failure)
         finally:
@@ -75,22 +75,29 @@ class Launcher:
             replica.sentinel.kill()
             replica.volume.sync()
 
+    def _stop(self) -> None:
+        self._is_stopping = True
+        self._pace.disturb()
+
     async def _step(self) -> None:
         replica = self._replica
         await replica.check_server()
         if replica.instance.is_secured != (replica.tls is not None):
             raise RedisError("the cluster's security has changed, so this instance restarts")
         if self._switchover is not None:
-            self._switchover.set_result(await self._hand_over())
+            self._switchover.set_result((await self._hand_over()).encode())
             self._switchover = None
+        await replica.peers.await_answers()
         try:
             await replica.step()
-            self._quiet_until_s = monotonic() + IDLE_S
+            self._quiet_until_s = monotonic() + QUIET_S
         except FAILURES as error:  # usually, Redis is starting or busy
+            self._pace.disturb()
             if monotonic() >= self._quiet_until_s:
                 logger.warning("Redis cannot be checked or configured: %s", error)
                 self._quiet_until_s = monotonic() + HUNG_S
-        await asyncio.sleep(STEP_S)
+        self._has_stepped.set()
+        self._pace.end_round(replica.calm_step_s)
 
     async def _hand_over(self) -> str:
         try:
@@ -100,23 +107,18 @@ class Launcher:
         return ""
 
     async def _keep_syncing(self) -> None:
+        """Make the position durable right after a step has recorded it, without delaying the next step."""
+        volume = self._replica.volume
+        due_s = 0.0
         while True:
-            await asyncio.sleep(SYNC_S)
-            await asyncio.to_thread(self._replica.volume.sync)
+            await self._has_stepped.wait()
+            self._has_stepped.clear()
+            if not volume.is_synced and monotonic() >= due_s:
+                due_s = monotonic() + SYNC_S
+                await asyncio.to_thread(volume.sync)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(*FAILURES, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
-            while words := (await _unless_idle(reader.readline())).decode().split():
-                if words[0] == "GET":
-                    await _unless_idle(reader.readuntil(b"\r\n\r\n"))
-                    status = "200 OK" if self._passes("".join(words[1:2])) else "503 Service Unavailable"
-                    writer.write(f"HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
-                    break
-                writer.write(await self._answer(words) + b"\n")
-                await writer.drain()
-        writer.close()
-
-    def _passes(self, check: str) -> bool:
+    def passes(self, check: str) -> bool:
+        """Return whether the instance passes the check with this path."""
         replica = self._replica
         passes = {
             "/primary": replica.is_serving,
@@ -125,13 +127,23 @@ class Launcher:
         }
         return passes.get(check, False)
 
-    async def _answer(self, words: list[str]) -> bytes:
-        if words == [REPORT]:
-            return msgspec.json.encode(self._replica.report)
-        if not hmac.compare_digest(" ".join(words).encode(), f"{SWITCHOVER} {self._replica.instance.admin_password}".encode()):
-            raise RedisError("the request is unknown")
+    def answer(self, words: list[str]) -> bytes | asyncio.Future[bytes] | None:
+        """Return the answer to another launcher or to an agent, or None if the request is unknown."""
+        replica = self._replica
+        if words == [WAKE]:
+            self._pace.wake()
+        if words in ([REPORT], [WAKE]):
+            replica.report.is_settled = self._pace.is_settled
+            return msgspec.json.encode(replica.report)
+        if not hmac.compare_digest(" ".join(words).encode(), f"{SWITCHOVER} {replica.instance.admin_password}".encode()):
+            return None
         self._switchover = self._switchover or asyncio.get_running_loop().create_future()
-        return (await asyncio.shield(self._switchover)).encode()
+        self._pace.disturb()
+        return self._switchover
+
+
+async def _run(make_publisher: Callable[[Instance], Publish]) -> None:
+    await Launcher().run(make_publisher(Instance.load()))
 
 
 def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | None:
@@ -140,7 +152,8 @@ def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | 
     logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
     logger.setLevel(logging.INFO)
     try:
-        asyncio.run(Launcher().run(make_publisher(Instance.load())))
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(_run(make_publisher))
     except (LoggosError, OSError) as failure:
         return str(failure)
     return None

@@ -30,13 +30,14 @@ def find_server() -> str:
     )
 
 
-def check_version(server: str) -> None:
-    """Raise RedisError if a server is too old for its configuration."""
+def check_version(server: str) -> int:
+    """Return a server's major version, or 0 if it is unknown. Raises RedisError if it is too old for its configuration."""
     done = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
     found = re.search(r"v=(\d+)\.(\d+)", done.stdout)
     if found and (int(found[1]), int(found[2])) < (6, 2):
         remedy = f"install Redis 6.2 or later, or Valkey, on every node. {_ON_UBUNTU}"
         raise RedisError(f"{server} has the version {found[1]}.{found[2]}: {remedy}")
+    return int(found[1]) if found else 0
 
 
 def cannot_load(server: str, folder: Path) -> bool:

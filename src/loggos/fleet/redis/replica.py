@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from time import monotonic, time_ns
 from typing import Final
@@ -17,7 +17,6 @@ from loggos.fleet.redis import names
 from loggos.fleet.redis.configuration import FENCED, GROUP, sentinel_lines, server_lines, user_rules
 from loggos.fleet.redis.connection import FAILURES, Connection, RedisError, trusting
 from loggos.fleet.redis.election import (
-    BUSY_DOWN_AFTER_S,
     DOWN_AFTER_S,
     LEASE_S,
     PATIENCE_S,
@@ -26,19 +25,22 @@ from loggos.fleet.redis.election import (
     Term,
     claim_obstacle,
     claimed_term,
+    is_steady,
     may_claim,
 )
 from loggos.fleet.redis.instance import Instance, local_host, own_port, volume_path
+from loggos.fleet.redis.pace import CALM_STEP_S, LEASE_STEP_S, STEP_S, Pace
+from loggos.fleet.redis.peers import Peers
 from loggos.fleet.redis.programs import Program, cannot_load, check_version
 from loggos.fleet.redis.volume import Volume
 from loggos.lib.task_clock import TaskClock
 
 logger = logging.getLogger("loggos.redis")
 
-STEP_S: Final = 0.2
 CATCH_UP_S: Final = 20.0  # for which a primary that hands over waits for a standby
 STOP_S: Final = 20.0
 _GUARD: Final = "min-replicas-to-write"
+_INFO_SECTIONS: Final = ("replication", "persistence", "memory", "clients")  # Redis 6.2 accepts only one, or none for all
 _RELAY_S: Final = 0.3  # after which a relay checks the primary again before it passes a connection on
 
 
@@ -49,11 +51,12 @@ def _loaded() -> Instance:
 
 
 class Replica:
-    """One task calls `step` and `hand_over`, and others `listen`."""
+    """One task calls `step` and `hand_over`, and others run `follow_sentinel` and `peers.listen`."""
 
-    def __init__(self) -> None:
+    def __init__(self, pace: Pace) -> None:
+        self.pace = pace
         self.instance = instance = _loaded()
-        check_version(instance.program)
+        self._info_sections = _INFO_SECTIONS if check_version(instance.program) >= 7 else ()
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path())
@@ -67,7 +70,7 @@ class Replica:
         self.report = Report(instance.own.replica, instance.own.volume, instance.task)
         self.info: dict[str, str] = {}
         self.answered_s = clock.monotonic()
-        self._peers: dict[int, tuple[float, Report]] = {}  # by replica, with the time of the request
+        self.peers = Peers(lambda: self.instance.others, self.tls, pace)
         self._headed_s = monotonic()  # when there was last a sign of a primary
         self._serves_until_s = -inf
         self._confirmed_s = -inf
@@ -95,44 +98,35 @@ class Replica:
 
     @property
     def _others(self) -> list[Report]:
-        volumes = {each.volume for each in self.instance.others}
-        return [report for _, report in self._peers.values() if report.volume in volumes]
+        return [report for _, report in self.peers.answers]
 
-    async def listen(self, replica: int) -> None:
-        """Keep another replica's report current, until cancelled."""
-        connection = None
+    @property
+    def calm_step_s(self) -> float:
+        """The time between two rounds while this launcher is settled."""
+        if not all(each.is_settled for each in self._others):
+            return STEP_S
+        return LEASE_STEP_S if self.report.leads and self.instance.others else CALM_STEP_S
+
+    def connect_sentinel(self) -> Connection:
+        """Return a further connection to Sentinel, for another task."""
+        return Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, self.instance.admin_password, clock=self.clock)
+
+    async def follow_sentinel(self) -> None:
+        """Disturb the pace at each of Sentinel's events, and while they could be missed. This runs until it is cancelled."""
         while True:
-            member = next((each for each in self.instance.others if each.replica == replica and each.port), None)
-            if connection is not None and (member is None or connection.address != (member.host, member.api_port)):
-                connection.close()
-                connection = None
-            try:
-                if member is None:
-                    raise ConnectionError
-                connection = connection or Connection(member.host, member.api_port, self.tls)
-                await self._ask(replica, connection)
-            except FAILURES:
-                self._peers.pop(replica, None)
-            await asyncio.sleep(STEP_S)
-
-    async def _ask(self, replica: int, launcher: Connection) -> None:
-        """Get a report, which counts only within LEASE_S. A starved launcher has longer to answer, which saves it a handshake."""
-        is_busy = self.down_after_s > DOWN_AFTER_S
-        launcher.timeout_s = BUSY_DOWN_AFTER_S if is_busy else LEASE_S
-        asked_s = monotonic()
-        expiry = asyncio.get_running_loop().call_later(LEASE_S, self._peers.pop, replica, None)
-        try:
-            report = await launcher.report()
-        finally:
-            expiry.cancel()
-        if monotonic() - asked_s < LEASE_S:
-            self._peers[replica] = (asked_s, report)
-        else:
-            self._peers.pop(replica, None)
+            await self.pace.next_round()
+            if self.instance.others:
+                self.pace.disturb()
+            if self.sentinel.process is not None:
+                with suppress(*FAILURES), closing(self.connect_sentinel()) as sentinel:
+                    await sentinel.follow_events(self.pace.disturb)
+                self.pace.disturb()
 
     async def step(self) -> None:
         """Do what the reports call for. Raises one of FAILURES if Redis does not answer."""
-        self.instance = _loaded()
+        if (instance := _loaded()) != self.instance:
+            self.instance = instance
+            self.pace.disturb()
         try:
             await self._learn_term()
             if self.server.process is None:
@@ -146,6 +140,10 @@ class Replica:
             self._watch_members()
         finally:
             self._note()
+        is_ready = self.is_serving or self.report.is_standby
+        is_busy = self.down_after_s > DOWN_AFTER_S
+        if not is_ready or is_busy or not is_steady(self.instance, [self.report, *self._others]):
+            self.pace.disturb()
 
     def _note(self) -> None:
         record = self.volume.record
@@ -172,7 +170,8 @@ class Replica:
         return None
 
     async def _learn_term(self) -> None:
-        own = await self._sentinel_term() if self.sentinel.process else None
+        may_have_news = self.sentinel.process is not None and not self.pace.is_settled  # see `follow_sentinel`
+        own = await self._sentinel_term() if may_have_news else None
         terms = [each.term for each in self._others]
         if own and own.address in (each.address for each in (self.instance.own, *self.instance.others)):
             terms.append(own)
@@ -183,6 +182,7 @@ class Replica:
 
     async def _enter(self, term: Term) -> None:
         logger.info("the primary is %s:%d in epoch %d", term.host, term.port, term.epoch)
+        self.pace.disturb()
         if self.report.leads and term.address != self.instance.own.address:
             self._is_deposed = True
             self._may_lead_until_s = -inf
@@ -267,7 +267,7 @@ class Replica:
 
     async def _observe(self) -> None:
         try:
-            self.info = info = await self.server.connection.fields("INFO")
+            self.info = info = await self.server.connection.fields("INFO", *self._info_sections)
         except FAILURES:
             self.report.is_linked = self.report.is_standby = False
             raise
@@ -290,7 +290,7 @@ class Replica:
         report.leads = True
         report.is_linked = report.is_standby = self._is_synced = self._is_deposed = False
         # Among at most three members, one other makes a majority.
-        agreed_s = (asked_s for asked_s, each in self._peers.values() if each in others and each.term == record.term)
+        agreed_s = (asked_s for asked_s, each in self.peers.answers if each.term == record.term)
         self._confirmed_s = max([self._confirmed_s, *agreed_s])
         until_s = self._confirmed_s + LEASE_S if report.needs_majority else inf
         if until_s > -inf:

@@ -1,6 +1,7 @@
 """Makes an instance's Sentinel wait longer for a primary while Redis is starved of CPU (docs/reference/timeouts.md).
 
 Only the primary's launcher can measure that, so it reports it to the others. Waiting longer extends no lease.
+It measures only while it is not settled (pace.py), which begins with the first late answer from Redis.
 """
 
 from __future__ import annotations
@@ -11,15 +12,13 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from loggos.fleet.redis import names
 from loggos.fleet.redis.configuration import GROUP
-from loggos.fleet.redis.connection import FAILURES, Connection
-from loggos.fleet.redis.election import DOWN_AFTER_S, down_after_s
-from loggos.fleet.redis.instance import own_port
-from loggos.fleet.redis.replica import STEP_S, Replica
+from loggos.fleet.redis.connection import FAILURES
+from loggos.fleet.redis.election import BUSY_DOWN_AFTER_S, DOWN_AFTER_S, LEASE_S, down_after_s
+from loggos.fleet.redis.replica import Replica
 from loggos.lib.starvation import StarvationMeter
 
-ROUND_S: Final = 1.0  # shorter than WATCH_S, so that the clock is always measured
+ROUND_S: Final = 1.0  # shorter than WATCH_S, so that the clock is measured throughout
 STARVED_SHARE: Final = 0.4  # of a round, from which Redis counts as starved; one of the round's two measurements can reach it
 HOLD_S: Final = (
     10.0  # for which it counts so afterwards, since each change makes Sentinel write its file; below BUSY_DOWN_AFTER_S
@@ -42,6 +41,8 @@ async def keep_reporting(replica: Replica) -> None:
     clock = replica.clock
     starved_until_s = -inf
     while True:
+        while replica.pace.is_settled and not replica.report.is_starved:
+            await replica.pace.next_round()
         clock.watch()
         began_s = monotonic()
         starved_before_s = clock.starved_s
@@ -57,19 +58,19 @@ async def keep_sentinel_patient(replica: Replica) -> None:
     applied_s: int | None = DOWN_AFTER_S
     last_starved_s = -inf
     while True:
-        await asyncio.sleep(STEP_S)
+        await replica.pace.next_round()
         primary = replica.primary
         if replica.report.is_starved or (primary is not None and primary.is_starved):
             last_starved_s = monotonic()
         wanted_s = replica.down_after_s = down_after_s(primary, monotonic() - last_starved_s)
+        # A starved launcher has longer to answer, which saves it a handshake.
+        replica.peers.timeout_s = BUSY_DOWN_AFTER_S if wanted_s > DOWN_AFTER_S else LEASE_S
         if replica.sentinel.process is not process:
             process = replica.sentinel.process
             applied_s = DOWN_AFTER_S  # as in its configuration
         if process is None or wanted_s == applied_s:
             continue
         applied_s = None  # unknown, if the call fails
-        port = own_port(names.SENTINEL_PORT)
-        sentinel = Connection(replica.host, port, replica.tls, replica.instance.admin_password, clock=replica.clock)
-        with suppress(*FAILURES), closing(sentinel):
+        with suppress(*FAILURES), closing(replica.connect_sentinel()) as sentinel:
             await sentinel.call("SENTINEL", "SET", GROUP, "down-after-milliseconds", wanted_s * 1_000)
             applied_s = wanted_s

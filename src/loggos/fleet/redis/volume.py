@@ -47,6 +47,8 @@ class Volume:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.is_damaged = False
+        self.is_synced = False  # no record was written since the last `sync` began
+        self._written = b""
         self.record = read_record(folder) or Record(position=_UNRECORDED)
         self._file = os.open(folder / RECORD, os.O_WRONLY | os.O_CREAT, 0o600)
         for abandoned in (*folder.glob("temp-*.rdb"), *folder.glob("temp-*.aof")):  # by a Redis that was killed
@@ -67,10 +69,15 @@ class Volume:
 
     def write(self) -> None:
         """Store the record, without waiting for the disk."""
-        os.pwrite(self._file, msgspec.json.encode(self.record).ljust(_RECORD_BYTES), 0)
+        data = msgspec.json.encode(self.record)
+        if data != self._written:
+            os.pwrite(self._file, data.ljust(_RECORD_BYTES), 0)
+            self._written = data
+            self.is_synced = False
 
     def sync(self) -> None:
         """Wait until the stored record is durable."""
+        self.is_synced = True
         os.fsync(self._file)
 
     def clear(self) -> None:

@@ -1,0 +1,69 @@
+"""Times the rounds in which all loops of a launcher do their work, so that they share one wake-up.
+
+Rounds are STEP_S apart. Only a round that has ended in time, in a *settled* launcher, postpones the next one. So a step that
+hangs or fails makes the other loops run more often, never less. No lease depends on the pace: each ends by the clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import Final
+
+STEP_S: Final = 0.2
+CALM_STEP_S: Final = 1.0  # as often as Redis syncs its AOF, which the recorded position must keep up with
+LEASE_STEP_S: Final = 0.5  # of a primary that renews its lease, which then outlasts a stall of 2.5 s
+LATE_S: Final = 0.1  # a round that takes longer may be the first sign of a fault or of starvation
+UNSETTLED_S: Final = 2.0  # after a disturbance; long enough for the next stage of a fail-over, and to measure starvation
+
+
+class Pace:
+    """Create it in the running event loop. The first round begins after STEP_S."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._began_s = self._loop.time()
+        self._settles_s = -inf
+        self._has_ended = True
+        self._has_begun = asyncio.Event()
+        self._timer = self._loop.call_later(STEP_S, self._begin_round)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether nothing has disturbed this launcher for UNSETTLED_S."""
+        return self._loop.time() >= self._settles_s
+
+    async def next_round(self) -> None:
+        """Return when the next round begins."""
+        await self._has_begun.wait()
+
+    def end_round(self, period_s: float) -> None:
+        """Begin the next round `period_s` after the start of this one, if the launcher is settled."""
+        self._has_ended = True
+        if self._loop.time() - self._began_s >= LATE_S:
+            self.disturb()
+        elif self.is_settled:
+            self._schedule(period_s)
+
+    def wake(self) -> None:
+        """Begin the next round as soon as STEP_S allows."""
+        self._schedule(STEP_S)
+
+    def disturb(self) -> None:
+        """Wake, and keep the rounds STEP_S apart for UNSETTLED_S."""
+        self._settles_s = self._loop.time() + UNSETTLED_S
+        self.wake()
+
+    def _schedule(self, period_s: float) -> None:
+        self._timer.cancel()
+        self._timer = self._loop.call_later(max(self._began_s + period_s - self._loop.time(), 0), self._begin_round)
+
+    def _begin_round(self) -> None:
+        self._began_s = self._loop.time()
+        if self._has_ended:
+            self.wake()
+        else:
+            self.disturb()
+        self._has_ended = False
+        self._has_begun.set()
+        self._has_begun.clear()
