@@ -15,6 +15,8 @@ T = TypeVar("T")
 DEADLINE_S = 300.0  # Stops a test that hangs. It is long enough for a slow machine, and does not test speed.
 FIRST_POLL_S = 0.01
 POLL_S = 0.05
+COSTLY_POLL_S = 0.25  # the longest pause after a costly check, such as a command or a request on a fresh TLS connection
+PAUSE_PER_CHECK = 4  # so that the checks take at most a fifth of the time, and leave the cores to what they wait for
 
 
 class WaitedTooLong(AssertionError):
@@ -24,16 +26,25 @@ class WaitedTooLong(AssertionError):
         super().__init__(f"not within {seconds:g} s: {what}")
 
 
+def longest_pause_s(check_s: float) -> float:
+    """The limit on the pause after a check that has taken `check_s`."""
+    return min(max(PAUSE_PER_CHECK * check_s, POLL_S), COSTLY_POLL_S)
+
+
 def wait_for(
     condition: Callable[[], T | None],
     what: str = "",
     deadline_s: float = DEADLINE_S,
     *,
-    poll_s: float = POLL_S,
+    poll_s: float | None = None,
     step: Callable[[], object] | None = None,
 ) -> T:
-    """Return the first true value of `condition()`. Between checks, call `step`, or sleep for at most `poll_s`."""
-    deadline = time.monotonic() + deadline_s
+    """Return the first true value of `condition()`. Between checks, call `step`, or sleep for at most `poll_s`.
+
+    By default, that limit grows with the time that a check takes.
+    """
+    checked_at = time.monotonic()
+    deadline = checked_at + deadline_s
     pause_s = FIRST_POLL_S
     while not (value := condition()):
         if time.monotonic() > deadline:
@@ -41,8 +52,10 @@ def wait_for(
         if step:
             step()
         else:
+            limit_s = longest_pause_s(time.monotonic() - checked_at) if poll_s is None else poll_s
             time.sleep(pause_s)
-            pause_s = min(2 * pause_s, poll_s)
+            pause_s = min(2 * pause_s, limit_s)
+        checked_at = time.monotonic()
     return value
 
 
