@@ -120,6 +120,7 @@ class Crowd:
         self._contexts = {kind.protocol: ssl.create_default_context(cafile=certificate) for kind in (Http1, Http2)}
         for protocol, context in self._contexts.items():
             context.set_alpn_protocols([protocol])
+            context.set_ecdh_curve("prime256v1")  # some systems prefer P-384, whose handshake takes five times the CPU time
 
     def connect(self, kind):
         """Return a client that has carried 200 KB."""
