@@ -1,6 +1,7 @@
 """Every link and every path that the manual or the source names leads somewhere, and every page can be reached."""
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ def prose(page):
     return re.sub(r"^```.*?^```", "", page.read_text("utf-8"), flags=re.M | re.S)
 
 
+@cache
 def anchors(page):
     """The anchors that GitHub derives from the headings."""
     headings = re.findall(r"^#+ (.*)$", prose(page), re.M)

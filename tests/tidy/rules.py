@@ -35,21 +35,29 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 class Source(NamedTuple):
-    """One Python file: its path from the root of the checkout, its text, its syntax tree."""
+    """One Python file: its path from the root of the checkout, its text, its syntax tree and all nodes of that."""
 
     path: str
     text: str
     tree: ast.Module
+    nodes: tuple[ast.AST, ...]
 
 
 def source(path: str, text: str) -> Source:
     """Parse; SyntaxError names the file."""
-    return Source(path, text, ast.parse(text, filename=path))
+    tree = ast.parse(text, filename=path)
+    return Source(path, text, tree, tuple(ast.walk(tree)))
+
+
+def statements_in(node: ast.AST) -> list[ast.AST]:
+    """The children of a node that are statements or can hold some. Most nodes of a tree are expressions, which cannot."""
+    fields = ("body", "handlers", "cases", "orelse", "finalbody")
+    return [child for field in fields for child in getattr(node, field, ())]
 
 
 def functions(tree: ast.AST, prefix: str = "") -> Iterator[tuple[str, Function]]:
     """Every function with its qualified name (`Class.method`, `outer.inner`)."""
-    for child in ast.iter_child_nodes(tree):
+    for child in statements_in(tree):
         if isinstance(child, Function):
             yield prefix + child.name, child
         inner = f"{prefix}{child.name}." if isinstance(child, Function | ast.ClassDef) else prefix
@@ -90,8 +98,8 @@ def broad_excepts(file: Source, allowed: Collection[tuple[str, str]] = ()) -> It
     A handler that cleans up and ends in a bare `raise` hides nothing.
     """
     broad = {"Exception", "BaseException"}
-    for node in ast.walk(file.tree):
-        if not isinstance(node, ast.ExceptHandler | ast.Call):
+    for node in file.nodes:
+        if not isinstance(node, (ast.ExceptHandler, ast.Call)):
             continue
         caught: list[ast.expr | None] = []
         line = node.lineno
@@ -114,7 +122,7 @@ def called(node: ast.Call) -> str:
 
 
 def prints(file: Source) -> Iterator[str]:
-    for node in ast.walk(file.tree):
+    for node in file.nodes:
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "print":
             yield f"{file.path}:{node.lineno}: print outside the command line; log, or return the text"
 
@@ -126,7 +134,7 @@ def kind_checks(file: Source) -> Iterator[str]:
         parts = node.elts if isinstance(node, ast.Tuple | ast.Set | ast.List) else [node]
         return any(isinstance(part, ast.Name) and part.id == "PROXY" for part in parts)
 
-    for node in ast.walk(file.tree):
+    for node in file.nodes:
         if isinstance(node, ast.Attribute) and node.attr in ("postgres", "redis"):
             kind = node.attr
         elif isinstance(node, ast.Compare):
@@ -140,13 +148,13 @@ def kind_checks(file: Source) -> Iterator[str]:
 
 def bare_tasks(file: Source, allowed: Collection[tuple[str, str]] = ()) -> Iterator[str]:
     """A task that nobody supervises dies in silence: use Spawner.spawn, or an asyncio.TaskGroup."""
-    items = [item for node in ast.walk(file.tree) if isinstance(node, ast.AsyncWith) for item in node.items]
+    items = [item for node in file.nodes if isinstance(node, ast.AsyncWith) for item in node.items]
     groups = {
         f"{item.optional_vars.id}.create_task"
         for item in items
         if isinstance(item.optional_vars, ast.Name) and ast.unparse(item.context_expr).endswith("TaskGroup()")
     }
-    for node in ast.walk(file.tree):
+    for node in file.nodes:
         if isinstance(node, ast.Call) and called(node) in ("create_task", "ensure_future"):
             if ast.unparse(node.func) in groups:
                 continue
@@ -169,7 +177,9 @@ def hollow_functions(file: Source) -> Iterator[str]:
 
 def monkeypatches(file: Source) -> Iterator[str]:
     """Tests inject through constructors; they do not rewrite other modules."""
-    for node in ast.walk(file.tree):
+    for node in file.nodes:
+        if not isinstance(node, (ast.arg, ast.Name, ast.Attribute, ast.Import, ast.ImportFrom)):
+            continue
         argument = isinstance(node, ast.arg) and node.arg == "monkeypatch"
         name = isinstance(node, ast.Name) and node.id in ("MonkeyPatch", "monkeypatch")
         attribute = isinstance(node, ast.Attribute) and node.attr == "MonkeyPatch"
@@ -183,7 +193,7 @@ def monkeypatches(file: Source) -> Iterator[str]:
 
 def constant_asserts(file: Source) -> Iterator[str]:
     """`assert True`, or an assert on a tuple: it cannot fail."""
-    for node in ast.walk(file.tree):
+    for node in file.nodes:
         if isinstance(node, ast.Assert) and (
             (isinstance(node.test, ast.Constant) and node.test.value) or (isinstance(node.test, ast.Tuple) and node.test.elts)
         ):
@@ -212,8 +222,8 @@ def imports(file: Source) -> list[tuple[int, str]]:
 
 
 def runtime_nodes(tree: ast.AST) -> Iterator[ast.AST]:
-    """Like ast.walk, without what stands under `if TYPE_CHECKING:`."""
-    for child in ast.iter_child_nodes(tree):
+    """All statements, without what stands under `if TYPE_CHECKING:`."""
+    for child in statements_in(tree):
         if isinstance(child, ast.If) and "TYPE_CHECKING" in ast.dump(child.test):
             for other in child.orelse:
                 yield other

@@ -13,7 +13,7 @@ from packaging.utils import canonicalize_name
 
 from loggos.base.extras import EXTRAS
 from tests.tidy import rules
-from tests.tidy.test_tidy import ROOT, report, source_modules
+from tests.tidy.test_tidy import ROOT, files_in, report, source_modules
 
 pytestmark = pytest.mark.slow
 
@@ -38,6 +38,13 @@ GUARDED_ELSEWHERE = {  # by module, or by module and function
     "loggos.ui.files.parquet_decoder": "`preview_parquet` checks before it starts this program",
 }
 modules = cache(source_modules)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def trees_end_with_their_file():
+    yield
+    modules.cache_clear()
+    files_in.cache_clear()
 
 
 def provided_by(requirements):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import tomllib
 from collections.abc import Collection, Iterable, Iterator
@@ -21,11 +22,31 @@ INSTALL_FILES = ("pyproject.toml", "constraints.txt", "dev.py", "Makefile", ".ci
 
 
 @cache
+def files_in(folder: str) -> dict[str, Source]:
+    """The Python files of one folder, by path from the root."""
+    paths = sorted((ROOT / folder).rglob("*.py"))
+    named = {path.relative_to(ROOT).as_posix(): path for path in paths if not any(p.startswith(".") for p in path.parts[-3:])}
+    gc.disable()  # the trees have millions of objects, and no cycles
+    try:
+        return {name: rules.source(name, path.read_text(encoding="utf-8")) for name, path in named.items()}
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def trees_end_with_their_file() -> Iterator[None]:
+    """Or every full garbage collection of a later test in this process would visit them."""
+    yield
+    files_in.cache_clear()
+
+
 def python_files() -> dict[str, Source]:
     """Every Python file of ours, by path from the root."""
-    paths = [ROOT / "dev.py", *(path for folder in CODE for path in sorted((ROOT / folder).rglob("*.py")))]
-    named = {path.relative_to(ROOT).as_posix(): path for path in paths if not any(p.startswith(".") for p in path.parts[-3:])}
-    return {name: rules.source(name, path.read_text(encoding="utf-8")) for name, path in named.items()}
+    files = {"dev.py": rules.source("dev.py", (ROOT / "dev.py").read_text(encoding="utf-8"))}
+    for folder in CODE:
+        files |= files_in(folder)
+    return files
 
 
 def under(*folders: str) -> list[Source]:
@@ -35,10 +56,9 @@ def under(*folders: str) -> list[Source]:
 def source_modules() -> dict[str, Source]:
     """The files of the package, by module name."""
     modules = {}
-    for path, file in python_files().items():
-        if path.startswith("src/"):
-            name = path.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
-            modules[name] = file
+    for path, file in files_in("src").items():
+        name = path.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+        modules[name] = file
     return modules
 
 
