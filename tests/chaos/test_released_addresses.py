@@ -16,6 +16,7 @@ from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
 from tests.fleet.redis.group import needs_redis
 from tests.fleet.running import RunningFleet
 from tests.interop.cluster import HOST, ProcessCluster
+from tests.live_processes import matching
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_800), needs_postgres, needs_redis]
@@ -45,7 +46,7 @@ def connects(script, environment):
 
 def relay_of(fleet):
     runner = psutil.Process(fleet.ready("shop.web")[0]["pid"]).parents()[1]
-    return next(each for each in runner.children() if each.name() == "loggos-relay")
+    return matching(runner.children(), lambda each: each.name() == "loggos-relay")[0]
 
 
 def test_urls_keep_their_tls_until_a_change_is_applied_to_upgraded_nodes(tmp_path):

@@ -26,6 +26,7 @@ from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
 from loggos.security.profile import load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import CREDENTIALS_PER_USER_MAX
+from tests.live_processes import listening_addresses
 from tests.operations.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 
@@ -106,8 +107,7 @@ def test_plain_http_is_pointed_to_https(secured):
 def test_every_port_refuses_plain_text_and_all_but_the_client_ports_need_a_certificate(secured):
     (node,) = secured.nodes
     main = psutil.Process(node["pid"])
-    sockets = [each for process in (main, *main.children(recursive=True)) for each in process.net_connections("tcp")]
-    listening = {tuple(each.laddr) for each in sockets if each.status == psutil.CONN_LISTEN}
+    listening = listening_addresses([main, *main.children(recursive=True)])
     for_clients = {split_address(node[key].removeprefix("https://")) for key in ("zookeeper", "kafka", "webhdfs", "console")}
     assert for_clients < listening and len(listening - for_clients) == 3  # peers, partition replicas and blocks
     for address in listening:

@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
+from tests.live_processes import matching
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1_800), needs_postgres]
@@ -74,7 +75,7 @@ def test_a_database_that_refuses_writes_is_failing_until_it_is_repaired(live, da
 def test_a_probe_that_hangs_makes_the_state_unknown(live, database):
     shown(live, "ready")
     children = psutil.Process(live.ready("shop.db")[0]["pid"]).children(recursive=True)
-    (reader,) = [each for each in children if each.is_running() and each.environ().get("PGAPPNAME") == "loggos-health"]
+    (reader,) = matching(children, lambda each: each.environ().get("PGAPPNAME") == "loggos-health")
     reader.send_signal(signal.SIGSTOP)
     shown(live, "unknown")
     wait_for(lambda: problems(live) == {"database_unchecked"}, "the problem", poll_s=2)

@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
+from tests.live_processes import with_word
 from tests.operations.everywhere.harness import watching
 from tests.waiting import wait_for
 
@@ -40,7 +41,7 @@ def test_a_switchover_lag_and_a_failing_archive_are_shown(live, tab, tmp_path):
 
     (task,) = [each for each in live.ready("shop.db", 3) if each["number"] == standby]
     processes = psutil.Process(task["pid"]).parent().children(recursive=True)
-    (replaying,) = [each for each in processes if each.is_running() and "startup" in " ".join(each.cmdline())]
+    (replaying,) = with_word(processes, "startup")
     keys = "database_lag:shop.db", "database_archive_failing:shop.db"
     with watching(live.cluster) as watch:
         watch.hold_alerts()

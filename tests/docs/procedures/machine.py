@@ -14,6 +14,7 @@ import psutil
 
 from loggos.fleet.runner.layout import Layout
 from tests.cli.kit import DEADLINE_S, environment
+from tests.live_processes import with_word
 from tests.waiting import wait_for, wait_gone
 
 # /mnt is common to all machines.
@@ -73,7 +74,7 @@ class Machine:
 
     def shut_down(self):
         """Stop the runner and then the node, as systemd does, and switch the machine off."""
-        (runner,) = [each for each in self._init.children() if "loggos.fleet.runner" in each.cmdline()]
+        (runner,) = with_word(self._init.children(), "loggos.fleet.runner")
         lock = Layout(Path(json.loads(runner.cmdline()[-1])["directory"])).lock
         self.run(f"flock {lock} sleep infinity > /dev/null 2>&1 &")  # or the agent would start another runner
         runner.terminate()

@@ -19,6 +19,7 @@ from loggos.fleet.postgres.names import INSTANCE_FILE, SUPERUSER
 from tests.fleet.postgres.failovers import suspended
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
 from tests.fleet.running import is_alive, running_fleet
+from tests.live_processes import with_word
 from tests.waiting import WaitedTooLong, wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_200), needs_postgres]
@@ -205,7 +206,7 @@ def test_a_standby_whose_slot_was_invalidated_returns(database):
 def test_a_primary_that_cannot_write_yields_to_the_synchronous_standby(database):
     """https://github.com/patroni/patroni/issues/2819. A limit on the size of files stands in for the full disk."""
     primary, successor = database.having(PRIMARY), database.having(SYNC_STANDBY)
-    (patroni,) = (each for each in primary.launcher.children() if "patroni" in each.cmdline())
+    (patroni,) = with_word(primary.launcher.children(), "patroni")
     for process in patroni, primary.postmaster, *primary.postmaster.children():
         limit_files(process, 100_000)
     assert primary.sql("SELECT pg_logical_emit_message(true, '', repeat('x', 200000))") is None

@@ -17,6 +17,7 @@ from tests.chaos.test_disks import ended
 from tests.chaos.volumes import fill, small_volume
 from tests.cli.forked import run_loggos
 from tests.interop.cluster import ProcessCluster
+from tests.live_processes import with_word
 from tests.operations.receivers import MailServer, Webhook
 
 pytestmark = pytest.mark.process
@@ -125,7 +126,7 @@ def test_one_node_sends_and_another_takes_over():
         hook.wait_for("WARNING task_failed:b")
         hook.node = 0
         children = psutil.Process(cluster.nodes[leader - 1]["pid"]).children()
-        [monitor] = [each for each in children if "operations.monitor" in " ".join(each.cmdline())]
+        [monitor] = with_word(children, "loggos.operations.monitor.process")
         monitor.suspend()
         operator.report("a", "b", "c")
         hook.wait_for("WARNING task_failed:c")

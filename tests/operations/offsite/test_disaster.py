@@ -10,6 +10,7 @@ import pytest
 
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
 from tests.fleet.running import RunningFleet
+from tests.live_processes import with_word
 from tests.operations.backup.test_restored_fleet import machine_at
 from tests.operations.offsite.kit import PASSPHRASE, Site
 from tests.waiting import wait_for
@@ -91,7 +92,7 @@ def test_a_commit_that_patroni_has_not_recorded_is_not_promised(tmp_path):
             launcher = psutil.Process(fleet.ready("shop.db")[0]["pid"])
         site.cli("backup", "schedule", tmp_path / "store", "--drill-every", "off")
         wait_for(lambda: (loss := site.loss("shop.db")) and loss.lost_ms == 0, "the idle database is wholly safe", poll_s=1)
-        (patroni,) = [child for child in launcher.children() if "patroni" in child.cmdline()]
+        (patroni,) = with_word(launcher.children(), "patroni")
         with psycopg.connect(url, autocommit=True) as connection:
             patroni.suspend()
             try:
