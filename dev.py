@@ -306,6 +306,7 @@ def check_steps(venv: "Venv") -> "list[tuple[str, list[str]]]":
         ("layers", [os.path.join(venv.bin, "lint-imports"), "--no-logo"]),
         ("api", [venv.python, "-m", "tests.release.public_api"]),
         ("tidy", pytest(venv, "-q", "--tb=short", "--tiers=quick,gate,slow", "tests/tidy")),
+        ("costs", pytest(venv, "-qqq", "--collect-only", "--check-costs")),
     ]
 
 
@@ -394,7 +395,7 @@ def do_test_gates(venv: "Venv", arguments: "list[str]") -> "int":
 
 def resumed(arguments: "list[str]") -> "list[str]":
     """Return the arguments of test-all, with --resume if it runs everything. A named path is always run again."""
-    is_whole = not named_paths(arguments) and not {"--changed", "--record-costs", "-k", "-m"}.intersection(arguments)
+    is_whole = not named_paths(arguments) and not {"--changed", "-k", "-m"}.intersection(arguments)
     return ["--resume", *arguments] if is_whole else arguments
 
 
@@ -437,7 +438,7 @@ TEST_OPTIONS = """
   PATH           run only the tests of this file or directory; a FILE::TEST runs regardless of its tier
   --changed      also run the slow tests of what differs from origin, or from the last release if nothing does
   --base COMMIT  with --changed, compare with this commit
-  --record-costs write the time of each file into tests/costs.txt
+  --record-costs write the wall and CPU time of each file into tests/costs.txt
 
 Other options go to pytest, and `.venv/bin/pytest --help` lists them. See also tests/README.md."""
 

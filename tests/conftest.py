@@ -9,7 +9,7 @@ from __future__ import annotations
 import gc
 import os
 import warnings
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,7 +17,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests import changes, costs, gates, resuming, tiers
+from loggos.testing.cluster import preload
+from tests import changes, costs, gates, resuming, scheduling, tiers
+from tests.file_results import is_skip
 from tests.scale import SCALE
 from tests.skip_ledger import Row, Skip, is_ci, parse, unexpected
 
@@ -74,7 +76,7 @@ class SkipLedger:
         self.unexpected: list[Skip] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.skipped and not hasattr(report, "wasxfail"):
+        if is_skip(report):
             self.skips.append(Skip(report.nodeid, reason_of(report)))
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
@@ -112,33 +114,64 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--changed", action="store_true", help="also run the slow tests of what has changed, within a budget")
     group.addoption("--base", default="", help="the commit with which --changed compares [default: origin, or the last release]")
     group.addoption("--record-costs", action="store_true", help="write the time of each file that ran into tests/costs.txt")
+    group.addoption("--check-costs", action="store_true", help="fail if tests/costs.txt lacks a selected test's file and tier")
     group.addoption("--resume", action="store_true", help="leave out the files that have passed on this very source")
 
 
+def check_options(config: pytest.Config) -> None:
+    option = config.option
+    if not set(option.tiers.split(",")) <= set(tiers.TIERS):
+        raise pytest.UsageError(f"--tiers={option.tiers} names an unknown tier; the tiers are {', '.join(tiers.TIERS)}")
+    names_tests = "::" in " ".join(config.args)
+    is_filtered = option.keyword or option.markexpr or option.deselect
+    if option.record_costs and (option.changed or names_tests or is_filtered):
+        raise pytest.UsageError("--record-costs measures whole files: use it without --changed, -k, -m, --deselect and `::`")
+    if option.resume and (option.changed or names_tests):
+        raise pytest.UsageError("--resume remembers whole files: use it without --changed and `::`")
+
+
 def pytest_configure(config: pytest.Config) -> None:
+    check_options(config)
     register, recorded = config.pluginmanager.register, costs.load()
     wanted = set(config.option.tiers.split(","))
-    if not wanted <= set(tiers.TIERS):
-        raise pytest.UsageError(f"--tiers={config.option.tiers} names an unknown tier; the tiers are {', '.join(tiers.TIERS)}")
     changed = []
     if hasattr(config, "workerinput"):  # a process of a parallel run
         changed = config.workerinput.get("changed", [])
-    elif config.option.record_costs:
-        if config.option.changed or config.option.keyword or config.option.markexpr or "::" in " ".join(config.args):
-            raise pytest.UsageError("--record-costs measures whole files: use it without --changed, -k, -m and `::`")
-        register(costs.Recorder(wanted), "cost-recorder")
     elif config.option.changed:
         plugin = changes.ChangedTests(config.option.base, recorded, wanted)
         register(plugin, "changed-tests")
         changed = list(plugin.choice.chosen)
     if config.option.resume:
-        if config.option.changed or config.option.record_costs or "::" in " ".join(config.args):
-            raise pytest.UsageError("--resume remembers whole files: use it without --changed, --record-costs and `::`")
-        resuming.resume(config)
+        resuming.resume(config, [costs.TABLE] if config.option.record_costs else [])
+    if config.option.record_costs:
+        costs.record(config, wanted)
+    if config.option.check_costs:
+        register(costs.CostCheck(recorded), "cost-check")
     rows = tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))
     gate_ids = gates.node_ids(gates.load())
     register(tiers.Tiers(rows, gate_ids, wanted, changed), "tiers")
     register(gates.GateCheck(gate_ids, is_ci=is_ci()), "gate-check")
-    register(costs.FileOrder(recorded), "file-order")
+    register(scheduling.Scheduling(recorded, wanted, changed), "scheduling")
     register(SkipLedger(parse(LEDGER.read_text(encoding="utf-8"))), "skip-ledger")
-    config.option.loadscopereorder = False  # or pytest-xdist would order the files again
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the imported modules and the collected tests from the garbage collector, which takes a second to visit them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Start the clusters' fork server before any test runs, or it would keep the variables that its first user has set."""
+    needs_servers = any(item.get_closest_marker("process") for item in session.items)
+    if needs_servers and not session.config.option.collectonly:
+        preload()
+
+
+def pytest_sessionfinish() -> None:
+    gc.freeze()  # a simulation has undone the first call, and pytest and Python collect several times before they exit

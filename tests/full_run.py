@@ -11,6 +11,7 @@ import time
 
 import dev
 
+from tests import costs
 from tests.changes import GUESTS, ROOT, all_test_files
 from tests.scale import SCALE_VARIABLE
 
@@ -87,6 +88,13 @@ def commands(scale: int) -> dict[str, list[str]]:
     }
 
 
+def unmeasured_commands(recorded: costs.Costs) -> dict[str, list[str]]:
+    """The command of each job of the full tier that has unmeasured files, for only those files."""
+    unmeasured = set(costs.unmeasured(recorded, "full"))
+    left = {job: sorted(unmeasured.intersection(files)) for job, files in files_of("full").items()}
+    return {job: pytest_command("full", files) for job, files in left.items() if files}
+
+
 def run(jobs: dict[str, list[str]], scale: int) -> int:
     """Run the jobs in turn, also after a failure, and return the exit code."""
     rows, failed = [], []
@@ -112,21 +120,24 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("names", nargs="*", metavar="JOB", help="run only these jobs [default: all, which takes hours]")
     parser.add_argument("--list", action="store_true", help="print the names of the jobs as JSON")
     parser.add_argument("--scale", type=int, default=1, metavar="N", help="make the long searches N times as large")
-    parser.add_argument("--record-costs", action="store_true", help="write the time of each file into tests/costs.txt")
+    parser.add_argument("--record-costs", action="store_true", help="write the times of each file into tests/costs.txt")
+    parser.add_argument("--unmeasured", action="store_true", help="with --record-costs, run only the files that have no cost")
     options = parser.parse_intermixed_args(arguments)
+    if options.unmeasured and not options.record_costs:
+        parser.error("--unmeasured applies only to --record-costs; add that option")
     if options.scale < 1 or (options.record_costs and options.scale > 1):
         parser.error("--scale must be at least 1, and exactly 1 with --record-costs")
     jobs = commands(options.scale)
     if unknown := [name for name in options.names if name not in jobs]:
         parser.error(f"{unknown[0]} is not a job; the jobs are {', '.join(jobs)}")
+    if options.unmeasured:
+        jobs = unmeasured_commands(costs.load())
     if options.list:
         print(json.dumps(list(jobs)))
         return 0
-    if options.record_costs:
-        jobs |= {job: [*jobs[job], "--record-costs"] for job in JOBS["full"]}
-    else:
-        jobs |= {job: [*jobs[job], "--resume"] for tier in JOBS for job in JOBS[tier]}
-    return run({name: jobs[name] for name in options.names or jobs}, options.scale)
+    flags = ["--resume", "--record-costs"] if options.record_costs else ["--resume"]
+    jobs |= {job: [*jobs[job], *flags] for tier in JOBS for job in JOBS[tier] if job in jobs}
+    return run({name: jobs[name] for name in options.names or jobs if name in jobs}, options.scale)
 
 
 if __name__ == "__main__":

@@ -12,12 +12,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
 
+from tests.file_results import FileResults, is_skip
 from tests.scale import SCALE
 from tests.tiers import file_of
 
@@ -25,8 +25,8 @@ FOLDER = ".pytest_cache"  # below the root
 PASSED, FAILED = "passed", "failed"
 
 
-def source_id(root: Path) -> str:
-    """The hash of every file that Git does not ignore, committed or not. It is "" if `root` is not a Git checkout."""
+def source_id(root: Path, outputs: Collection[Path] = ()) -> str:
+    """The hash of every file that Git does not ignore, committed or not, but the `outputs`. It is "" outside a Git checkout."""
 
     def git(*words: str, **variables: str) -> str:
         environment = {**os.environ, **variables}
@@ -37,6 +37,8 @@ def source_id(root: Path) -> str:
             # A copy of the index leaves the real one alone, and saves reading the unchanged files.
             index = shutil.copy2(root / git("rev-parse", "--git-path", "index").strip(), folder)
             git("add", "--all", GIT_INDEX_FILE=index)
+            for output in outputs:
+                git("update-index", "--force-remove", str(output), GIT_INDEX_FILE=index)
             return git("write-tree", GIT_INDEX_FILE=index).strip()
     except (OSError, subprocess.CalledProcessError):
         return ""
@@ -44,7 +46,8 @@ def source_id(root: Path) -> str:
 
 def record_path(config: pytest.Config) -> Path:
     """The record of the runs that select the same tests of each file as this one, and run them alike."""
-    options = [config.getoption(name, "") for name in ("tiers", "keyword", "markexpr", "deselect", "hypothesis_profile")]
+    names = ("tiers", "keyword", "markexpr", "deselect", "hypothesis_profile", "setuponly", "record_costs")
+    options = [config.getoption(name, "") for name in names]
     selection = hashlib.sha256(repr([*options, SCALE, sys.version]).encode()).hexdigest()
     return config.rootpath / FOLDER / f"progress-{selection[:12]}.txt"
 
@@ -83,51 +86,37 @@ class LeaveOut:
         items[:] = [item for item in items if file_of(item.nodeid) not in self.files]
 
 
-class Progress:
+class Progress(FileResults):
     """Records each file once all its tests have ended, in the main process.
 
     A file with a skipped test is not recorded, since the missing program may be there next time. A file that fails and then
     passes on the same source is flaky, and fails the run: resuming is not a way to retry.
     """
 
-    def __init__(self, record: Record) -> None:
-        self.record = record
+    def __init__(self, record: Record, config: pytest.Config, outputs: Collection[Path]) -> None:
+        super().__init__()
+        self.record, self.outputs = record, outputs
         self.failed_before = record.earlier(FAILED)
-        self.passed_before = record.earlier(PASSED) - self.failed_before
-        self._left = Counter[str]()  # the tests of each file that have not ended
-        self._skipped: set[str] = set()
-        self._failed: set[str] = set()
+        passed = record.earlier(PASSED) - self.failed_before
+        named = tuple(f"{os.path.abspath(argument)}/" for argument in config.args)  # the jobs of one tier share a record
+        self.passed_before = {file for file in passed if f"{config.rootpath / file}/".startswith(named)}
         self._flaky: list[str] = []
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: pytest.Session) -> None:
         node.workerinput["passed"] = sorted(self.passed_before)
 
-    def pytest_collection_finish(self, session: pytest.Session) -> None:
-        self._expect(item.nodeid for item in session.items)
-
-    @pytest.hookimpl(optionalhook=True)
-    def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
-        self._expect(ids)
-
-    def _expect(self, node_ids: Iterable[str]) -> None:
-        self._left = self._left or Counter(map(file_of, node_ids))  # each worker reports all tests
-
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        file = file_of(report.nodeid)
-        if report.failed and file not in self._failed:
-            self._failed.add(file)
-            self.record.add(FAILED, file)
-        if report.skipped and not hasattr(report, "wasxfail"):
-            self._skipped.add(file)
-        if report.when != "teardown":
-            return
-        self._left[file] -= 1
-        if self._left[file] or file in self._failed:
+        if report.failed:  # at once, since the file may never end
+            self.record.add(FAILED, file_of(report.nodeid))
+        super().pytest_runtest_logreport(report)
+
+    def file_ended(self, file: str, reports: list[pytest.TestReport]) -> None:
+        if any(report.failed for report in reports):
             return
         if file in self.failed_before:
             self._flaky.append(file)
-        elif file not in self._skipped:
+        elif not any(map(is_skip, reports)):
             self.record.add(PASSED, file)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -135,7 +124,7 @@ class Progress:
             session.exitstatus = pytest.ExitCode.OK
         if session.exitstatus == pytest.ExitCode.OK and self._flaky:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
-        if source_id(session.config.rootpath) != self.record.source:  # nobody knows which version each test has seen
+        if source_id(session.config.rootpath, self.outputs) != self.record.source:  # each test has seen an unknown version
             self.record.path.unlink(missing_ok=True)
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
@@ -148,11 +137,11 @@ class Progress:
             write(f"To start over, delete {FOLDER}.")
 
 
-def resume(config: pytest.Config) -> None:
-    """Register the plugins of `--resume`. Outside a Git checkout, every run starts over."""
+def resume(config: pytest.Config, outputs: Collection[Path] = ()) -> None:
+    """Register the plugins of `--resume`, for a run that writes the files `outputs`. Outside Git, every run starts over."""
     if hasattr(config, "workerinput"):
         config.pluginmanager.register(LeaveOut(config.workerinput.get("passed", [])), "leave-out")
-    elif source := source_id(config.rootpath):
-        progress = Progress(Record(record_path(config), source))
+    elif source := source_id(config.rootpath, outputs):
+        progress = Progress(Record(record_path(config), source), config, outputs)
         config.pluginmanager.register(progress, "progress")
         config.pluginmanager.register(LeaveOut(progress.passed_before), "leave-out")

@@ -21,6 +21,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
 
+from tests.cpu_clock import CpuClock
 from tests.interop import maven
 
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")  # Debian's package
@@ -78,6 +79,14 @@ def may_make_networks() -> bool:
         return False
     command = ["unshare", "--net", "sh", "-c", "ip link add type bridge && ip link add type veth"]
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
+def may_count_cpu() -> bool:
+    try:
+        CpuClock().close()
+    except OSError:
+        return False
+    return True
 
 
 def has_few_descriptors() -> bool:
@@ -202,6 +211,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-write-sync": lambda: not hasattr(os, "RWF_DSYNC"),  # missing on macOS, and in Pythons built for an old C library
     "no-history": lambda: not has_released_commit(),
     "few-descriptors": has_few_descriptors,
+    "no-cpu-clock": lambda: not may_count_cpu(),
     "small-disk": has_small_disk,
     "no-openb": lambda: not Path(os.environ.get("LOGGOS_OPENB", OPENB)).is_dir(),
 }

@@ -212,7 +212,7 @@ def test_help_describes_a_command_and_does_not_run_it(command, capsys):
 
 
 @pytest.mark.parametrize(
-    ("given", "resumes"), [("", True), ("-v -x", True), ("tests/node", False), ("-k lease", False), ("--record-costs", False)]
+    ("given", "resumes"), [("", True), ("-v -x", True), ("tests/node", False), ("-k lease", False), ("--record-costs", True)]
 )
 def test_only_a_whole_run_of_test_all_is_resumed(given, resumes):
     assert ("--resume" in dev.resumed(given.split())) == resumes

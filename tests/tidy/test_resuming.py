@@ -85,6 +85,16 @@ def test_a_part_of_a_file_does_not_count_for_the_whole(suite):
     assert run(suite)[:2] == (0, "abc")
 
 
+def test_a_run_that_only_sets_tests_up_passes_no_file(suite):
+    assert run(suite, "", "--setup-only")[0] == 0
+    assert run(suite)[:2] == (0, "abc")
+
+
+def test_the_files_of_another_job_do_not_count_for_this_one(suite):
+    run(suite, "", "test_a.py")
+    assert "RESUMED" not in run(suite, "", "test_b.py")[2]
+
+
 def test_nothing_is_remembered_if_the_source_changes_during_a_run(suite):
     run(suite, "a:edits")
     (suite / "edited.txt").unlink()

@@ -85,8 +85,7 @@ from pathlib import Path
 from tests import costs, tiers
 def pytest_configure(config):
     config.pluginmanager.register(tiers.Tiers({{}}, {gates}, {wanted}, {changed}))
-    config.pluginmanager.register(costs.FileOrder({{}}))
-    config.pluginmanager.register(costs.Recorder({wanted}, Path("costs.txt")))
+    costs.record(config, {wanted}, Path("costs.txt"))
 """
 
 
