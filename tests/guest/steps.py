@@ -2,11 +2,15 @@
 
 import json
 import re
+import shlex
 import shutil
+import tomllib
 
 from tests.chaos.releases import require_history
+from tests.docs import installation
 from tests.guest.image import ROOT, build_wheel
 
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 AS_ADMIN = "export LOGGOS_PROFILE=/etc/loggos/admin.profile;"
 AS_ALICE = "export LOGGOS_PROFILE=alice.profile;"
 ROOT_RELEASE = "0ca8ef90"  # 0.7.0, whose installed node runs as root
@@ -45,6 +49,24 @@ def install_wheel(guest, commit=None):
     copy_wheel(guest, commit)
     for command in printed("docs/operations.md", "Installation"):
         guest.run(command)
+
+
+def _link_packages(guest, requirements):
+    shutil.copy(installation.__file__, guest.shared)
+    guest.run(f"/opt/packages/bin/python /srv/shared/installation.py /opt/loggos {shlex.join(requirements)}")
+
+
+def remove_extras(guest):
+    """Leave only the base's dependencies in /opt/loggos, where the disk has those of all extras. Call it before installing."""
+    guest.run("mv /opt/loggos /opt/packages")
+    _link_packages(guest, ["pip", *PROJECT["dependencies"]])
+
+
+def add_extras(guest, *names):
+    """Run the manual's command for these extras. It finds their packages in place, because pip takes minutes in a guest."""
+    _link_packages(guest, [each for name in names for each in PROJECT["optional-dependencies"][name]])
+    (command,) = printed("docs/operations.md", "Extras")
+    guest.run(command.replace("[backup]", f"[{','.join(names)}]"))
 
 
 def set_up_cluster(guest):

@@ -48,6 +48,7 @@ def deploy_saver(guest):
 @pytest.mark.parametrize("suite", [DEBIAN_13, pytest.param(DEBIAN_12, marks=pytest.mark.full)])
 def test_the_shop_is_installed_by_the_manual_and_survives_a_reboot(boot, suite):
     guest = boot(suite)
+    steps.remove_extras(guest)
     steps.install_wheel(guest)
     installed = steps.set_up_cluster(guest)
     assert "A trial task has run" in installed
@@ -56,6 +57,8 @@ def test_the_shop_is_installed_by_the_manual_and_survives_a_reboot(boot, suite):
     assert "in a root shell" in installed
     assert f"sudo loggos join {guest.host}:8080" in installed
     guest.until("systemctl status loggos | grep 'Status: .Serving'")
+    assert "sudo /opt/loggos/bin/python" in guest.run("runuser -u nobody -- loggos plan make --sample 2>&1", code=2)
+    steps.add_extras(guest, "balance", "sql")
     steps.deploy_shop(guest)
     first = steps.order(guest, "tea")
     deploy_saver(guest)
