@@ -140,6 +140,9 @@ class Group:
     def connect(self, replica, *login):
         return Connection(HOST, self.members[replica].port, self._tls, *(login or ("app-0", "first")), timeout_s=120)
 
+    def sentinel(self, replica):
+        return Connection(HOST, self.members[replica].sentinel_port, self._tls, "root", timeout_s=120)
+
     def call(self, replica, *words, login=()):
         return exchange(self.connect(replica, *login), lambda redis: redis.call(*words))
 

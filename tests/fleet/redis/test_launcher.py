@@ -14,7 +14,7 @@ import msgspec
 import psutil
 import pytest
 
-from loggos.fleet.redis.connection import Connection, RedisError
+from loggos.fleet.redis.connection import RedisError
 from loggos.fleet.redis.election import DOWN_AFTER_S, STARVED_DOWN_AFTER_S, Report
 from loggos.fleet.redis.instance import Member
 from loggos.fleet.redis.names import SNAPSHOT
@@ -206,15 +206,23 @@ def test_planned_changes_lose_no_write(tmp_path, program):
                 group.settled()
 
 
+def _sentinel_run(group, replica):
+    with suppress(OSError):
+        return exchange(group.sentinel(replica), lambda each: each.fields("INFO"))["run_id"]
+    return None
+
+
 def test_a_failed_primary_is_replaced_and_an_empty_one_wipes_nothing(tmp_path, program):
     with running_group(tmp_path, program, is_secured=True) as group:
         group.start(0, 1, 2)
         group.put("a")
         frozen = group.primary()
+        stalled_sentinel = wait_for(lambda: _sentinel_run(group, frozen))
         group.signal(frozen, signal.SIGSTOP)
         group.primary(*({0, 1, 2} - {frozen}))
         group.signal(frozen, signal.SIGCONT)
         wait_for(lambda: group.report(frozen).is_standby)
+        wait_for(lambda: _sentinel_run(group, frozen) not in (None, stalled_sentinel), "a Sentinel that is not in TILT mode")
         group.put("b")
 
         group.kill(emptied := group.primary())
@@ -249,12 +257,8 @@ def _starved(pid):
         yield
 
 
-def _sentinel(group, replica):
-    return Connection(HOST, group.members[replica].sentinel_port, None, "root", timeout_s=120)
-
-
 def _down_after_s(group, replica):
-    master = exchange(_sentinel(group, replica), lambda each: each.fields("SENTINEL", "MASTER", "main"))
+    master = exchange(group.sentinel(replica), lambda each: each.fields("SENTINEL", "MASTER", "main"))
     return int(master["down-after-milliseconds"]) // 1_000
 
 
@@ -266,10 +270,10 @@ def test_idle_launchers_settle_and_still_notice_what_only_a_sentinel_knows(tmp_p
         wait_for(lambda: all(group.report(each).is_settled for each in group.processes), "settled launchers")
         term = group.report(primary).term
         sender = (primary + 1) % 3
-        sender_id = exchange(_sentinel(group, sender), lambda each: each.call("SENTINEL", "MYID"))
+        sender_id = exchange(group.sentinel(sender), lambda each: each.call("SENTINEL", "MYID"))
         epoch = term.epoch + 1  # with the same primary, so that no Redis shows a change
         hello = f"{HOST},{group.members[sender].sentinel_port},{sender_id},{epoch},main,{term.host},{term.port},{epoch}"
-        exchange(_sentinel(group, primary), lambda each: each.call("PUBLISH", "__sentinel__:hello", hello))
+        exchange(group.sentinel(primary), lambda each: each.call("PUBLISH", "__sentinel__:hello", hello))
         wait_for(lambda: all(group.report(each).term.epoch >= epoch for each in group.processes), "the higher epoch")
 
 

@@ -185,6 +185,7 @@ class Replica:
         self.pace.disturb()
         if self.report.leads and term.address != self.instance.own.address:
             self._is_deposed = True
+            self._watched = None  # a Sentinel that has stalled with its primary would take no part in a fail-over for 30 s (TILT)
             self._may_lead_until_s = -inf
         self.report.leads = self.report.is_linked = False
         self._serves_until_s = self._confirmed_s = -inf
