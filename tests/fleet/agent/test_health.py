@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.fleet.agent.health import FAILURES_MAX, HealthCheck
+from loggos.fleet.agent.health import CALM_PAUSE_S, FAILURES_MAX, HealthCheck
 from loggos.fleet.agent.patience import LATE_CHECKS_MAX, PATIENCE_S_MAX, PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Checks
 from loggos.fleet.agent.tally import load_of
@@ -176,3 +176,55 @@ def test_a_replica_that_hangs_with_requests_fails_both_checks_after_its_patience
 def test_a_replica_that_hangs_during_an_overload_fails_both_checks():
     for verdict_s in Replica(steady(1, 3, 100), hangs_s=90).verdicts(200):
         assert 80 + PATIENCE_S_MIN <= verdict_s <= 90 + PATIENCE_S_MIN + CHECK_S
+
+
+class Standby:
+    """A database's instance that records when each of its checks runs."""
+
+    CHECKS = Checks(ready=Check("/ready"), live=Check("/live"), primary=Check("/primary"))
+
+    def __init__(self):
+        self.times_s = {"/ready": [], "/live": [], "/primary": []}
+        self.failing = {"/primary"}
+
+    async def problem(self, port, check):
+        self.times_s[check.target].append(now_s())
+        return f"GET {check.target} returned 503" if check.target in self.failing else ""
+
+    def after(self, change):
+        """Return the checks of a calm minute, and the delays of those in the ten seconds after a change."""
+
+        async def follow():
+            health = HealthCheck(self, {"": 80}, lambda: None, True, "")
+            health.set_may_be_promoted(False)
+            loops = asyncio.gather(
+                health.follow_readiness(self.CHECKS, load_with(Outcomes)),
+                health.follow_liveness(self.CHECKS.live, 60, load_with(Outcomes), rests_as_standby=True),
+                health.follow_primary(self.CHECKS.primary),
+            )
+            await asyncio.sleep(CALM_PAUSE_S - now_s() % CALM_PAUSE_S + 60.5)
+            changed_s = now_s()
+            calm = {target: sum(each > changed_s - 60 for each in times_s) for target, times_s in self.times_s.items()}
+            change(health)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(loops, 10)
+            later = {
+                target: [round(at - changed_s, 1) for at in each if at >= changed_s] for target, each in self.times_s.items()
+            }
+            return calm, later
+
+        with SimEnvironment(1) as env:
+            return env.run(follow())
+
+
+def test_a_standby_rests_until_its_primary_is_missing():
+    calm, later = Standby().after(lambda health: health.set_may_be_promoted(True))
+    assert calm == {"/ready": 30, "/live": 10, "/primary": 10}
+    assert later["/primary"][:3] == [0, 0.5, 1.5]
+
+
+def test_a_failed_readiness_check_ends_the_rest_of_the_others():
+    standby = Standby()
+    _, later = standby.after(lambda health: standby.failing.add("/ready"))
+    assert later["/ready"][0] == later["/live"][0] == later["/primary"][0] == 1.5
+    assert later["/live"][1] == 3.5

@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.disk_ladder import DiskLadder
+from loggos.base.polling import seconds_until_tick
 from loggos.fleet.managed.registry import is_database
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 FILE: Final = "ballast"  # in the agent's own directory
-CHECK_S: Final = 2.0
+CHECK_MS: Final = 2_000
 STEADY_DIVISOR: Final = 64  # of the margin. A writer that takes less between two checks needs minutes for the ballast
 
 logger = logging.getLogger(__name__)
@@ -91,4 +92,4 @@ async def keep_ballast(agent: Agent, directory: Path) -> None:
             if str(error) != failure:
                 logger.warning("the ballast file cannot be kept", {"why": str(error)})
             failure = str(error)
-        await (asyncio.sleep(CHECK_S) if is_needed else has_changed.wait())
+        await (asyncio.sleep(seconds_until_tick(agent.env.clock, CHECK_MS)) if is_needed else has_changed.wait())

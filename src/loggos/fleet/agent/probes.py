@@ -6,12 +6,14 @@ import asyncio
 import os
 import re
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, Protocol
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from loggos.base.addresses import join_address
+from loggos.fleet.agent.check_connections import CheckConnections, Exchange
 from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.specs.uses import split_check
 from loggos.fleet.specs.workloads import READY_TCP
 from loggos.lib.task_clock import TaskClock, task_timeout
@@ -19,8 +21,6 @@ from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.routes import ANY_HOST, Route, split_route
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
-
     from loggos.fleet.state.table_rows import Task
     from loggos.fleet.state.tables import FleetTables
 
@@ -29,7 +29,6 @@ PATIENT_TIMEOUT_S: Final = 5.0  # for ordinary pages, and for checks whose failu
 REDIRECTS_MAX: Final = 3
 WILDCARD_LABEL: Final = "www"
 UNSTEADY: Final = "it passes, but may not accept connections for long"
-_RESPONSE_BYTES_MAX: Final = 64 << 10  # read before closing, so that the task does not log a reset for each probe
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
 _MISUNDERSTOOD: Final = re.compile(r"^cannot reach | did not answer |no HTTP response$|returned 400$")
 _LOCATION: Final = re.compile(rb"(?im)^location: *([!-~]+)")
@@ -53,6 +52,7 @@ class Check:
     is_tls: bool = False
     text: str = ""  # that the response's body must contain
     steady_pattern: str = ""  # the problem is UNSTEADY if the body passes, but does not match this
+    keeps_connection: bool = False  # if the server does
     clock: TaskClock | None = field(default=None, compare=False)  # on which `timeout_s` runs, instead of real time
 
 
@@ -67,12 +67,14 @@ class Checks:
     primary: Check | None = None
 
 
-def parse_check(text: str, host: str = "", scheme: str = "", timeout_s: float = PROBE_TIMEOUT_S) -> Check | None:
+def parse_check(
+    text: str, host: str = "", scheme: str = "", timeout_s: float = PROBE_TIMEOUT_S, *, keeps_connection: bool = False
+) -> Check | None:
     """Return the check that a specification describes, if any. The route's host and scheme apply only to $PORT."""
     port, target = split_check(text)
     if port:
         target, _, fragment = target.partition("#")
-        return Check(target, timeout_s=timeout_s, port=port, text=unquote(fragment))
+        return Check(target, timeout_s=timeout_s, port=port, text=unquote(fragment), keeps_connection=keeps_connection)
     return Check(target, host, scheme, timeout_s=timeout_s) if target else None
 
 
@@ -83,13 +85,14 @@ def checks_of(tables: FleetTables, task: Task) -> Checks:
     route = min(routes, key=lambda each: (each.is_wildcard, each.host == ANY_HOST), default=Route())
     host = "" if route.host == ANY_HOST else route.host.replace(ANY_HOST, WILDCARD_LABEL)
     scheme = _proxy_scheme(tables) if route.host else ""
-    ready = parse_check(spec.ready, host, scheme)
-    live = parse_check(spec.live, host, scheme, PATIENT_TIMEOUT_S)
+    parse = partial(parse_check, host=host, scheme=scheme, keeps_connection=is_database(spec))
+    ready = parse(spec.ready)
+    live = parse(spec.live, timeout_s=PATIENT_TIMEOUT_S)
     page = Check(f"{route.path}/", host, scheme, "page", PATIENT_TIMEOUT_S) if route.host else None
     # A server such as gunicorn accepts connections before it has loaded the application, and also if that fails.
     needs_response = spec.ready == READY_TCP and bool(spec.application or task.is_on_trial)
     startup = replace(page, expects="response") if page and needs_response else None
-    return Checks(startup, ready, live, page, parse_check(spec.primary, host, scheme))
+    return Checks(startup, ready, live, page, parse(spec.primary))
 
 
 def _proxy_scheme(tables: FleetTables) -> str:
@@ -113,6 +116,7 @@ class NetworkProbe:
     def __init__(self, host: str) -> None:
         self._host = host
         self._tls_ports: set[int] = set()
+        self._connections = CheckConnections(host)
 
     async def problem(self, port: int, check: Check) -> str:
         if check.port and check.target != READY_TCP:
@@ -175,18 +179,13 @@ class NetworkProbe:
 
     async def _fetch(self, port: int, check: Check, method: str) -> bytes:
         target = quote(check.target, safe="/?&=%:+,;@")
-        fields = f"Host: {check.host}\r\nUser-Agent: loggos-health\r\nConnection: close\r\n"
+        fields = f"Host: {check.host}\r\nUser-Agent: loggos-health\r\n"
+        if not check.keeps_connection:
+            fields += "Connection: close\r\n"
         if check.scheme:
             fields += f"X-Forwarded-Host: {check.host}\r\nX-Forwarded-Proto: {check.scheme}\r\n"
-        reader, writer = await asyncio.open_connection(self._host, port, ssl=_tls_context() if check.is_tls else None)
-        try:
-            writer.write(f"{method} {target} HTTP/1.1\r\n{fields}\r\n".encode())
-            response = b""
-            while not _is_complete(response, check.text) and (piece := await reader.read(_RESPONSE_BYTES_MAX)):
-                response += piece
-        finally:
-            writer.transport.abort()
-        return response
+        request = f"{method} {target} HTTP/1.1\r\n{fields}\r\n".encode()
+        return await self._connections.fetch(port, Exchange(request, check.text.encode(), check.is_tls, check.keeps_connection))
 
 
 def is_timeout(problem: str) -> bool:
@@ -197,17 +196,6 @@ def is_timeout(problem: str) -> bool:
 def is_refusal(problem: str) -> bool:
     """Return whether a check has failed because of the task's answer, and not for lack of one."""
     return re.search(r"^the response to | returned \d{3}$", problem) is not None
-
-
-@cache
-def _tls_context() -> SSLContext:
-    """Return a context that accepts any certificate, as Kubernetes's probes do. A check sends no secret."""
-    import ssl  # imported late: most nodes never need it
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
 
 
 def _redirected(check: Check, head: bytes, prefix: str) -> Check | None:
@@ -224,11 +212,3 @@ def _redirected(check: Check, head: bytes, prefix: str) -> Check | None:
         return replace(check, scheme="https")
     target = f"{url.path}?{url.query}" if url.query else url.path
     return replace(check, target=target) if check.expects == "page" and target.startswith(prefix) else None
-
-
-def _is_complete(response: bytes, text: str) -> bool:
-    """Return whether enough of a response has arrived: its head, and its body up to its length, or else up to `text`."""
-    head, end_of_head, body = response.partition(b"\r\n\r\n")
-    length = re.search(rb"(?im)^content-length: *(\d{1,18})", head)
-    has_body = len(body) >= int(length[1]) if length else text.encode() in body
-    return len(response) >= _RESPONSE_BYTES_MAX or (bool(end_of_head) and has_body)

@@ -30,6 +30,7 @@ from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, reco
 from loggos.fleet.agent.starvation import ReadTaskStarvation, StarvationWatch
 from loggos.fleet.agent.tally import load_of
 from loggos.fleet.agent.trial import FRONT_PAGE, front_page_problem, keep_trying
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.rules.dependencies import is_coming_up, why_unavailable
 from loggos.fleet.rules.releases import commit_of_task
 from loggos.fleet.rules.start_failures import PREPARE_MS_MAX, is_node_failure
@@ -216,6 +217,7 @@ class Reconciler:
             self._measure_starvation(own.get(task_id), statuses.get(task_id), tracked)
             self._check_health(own.get(task_id), statuses.get(task_id), tracked)
             self._follow_start(own.get(task_id), statuses.get(task_id), tracked)
+            self._follow_primary(own.get(task_id), tracked)
             if task_id in acting:
                 self._cancel_needless_launch(own.get(task_id), tracked)
             elif task_id not in own and task_id not in statuses:
@@ -252,6 +254,12 @@ class Reconciler:
         else:
             tracked.starvation.set_deadline(self.agent.machine.spec_of(task).timing.start_ms)
 
+    def _follow_primary(self, task: Task | None, tracked: _Tracked) -> None:
+        machine = self.agent.machine
+        if task is not None and tracked.health is not None and machine.spec_of(task).primary:
+            primaries = (each for each in machine.open_tasks_of(task.workload) if each.is_primary and each.id != task.id)
+            tracked.health.set_may_be_promoted(not any(each.is_published and machine.is_visible(each) for each in primaries))
+
     def _check_health(self, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> None:
         """Keep the checks running for the present start of a task's command, if it is a service or has a port."""
         is_running = status is not None and status.phase == "running" and not self.is_stray(task)
@@ -273,9 +281,9 @@ class Reconciler:
             checks = checks_of(self.agent.machine, task)
             loops = [health.follow_readiness(checks, load_of(self.agent, task, status.port))]
             if checks.live is not None and not task.run:
-                loops.append(
-                    health.follow_liveness(checks.live, spec.timing.start_ms / 1000, load_of(self.agent, task, status.port))
-                )
+                load = load_of(self.agent, task, status.port)
+                start_s = spec.timing.start_ms / 1000
+                loops.append(health.follow_liveness(checks.live, start_s, load, rests_as_standby=is_database(spec)))
             if checks.primary is not None:
                 health.is_primary = is_known and task.is_primary
                 loops.append(health.follow_primary(checks.primary))

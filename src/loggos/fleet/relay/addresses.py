@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-REPEAT_S: Final = 2.0  # for a call that failed, and for a runner that has restarted
+RETRY_S: Final = 2.0  # after a call has failed
+REPEAT_S: Final = 60.0  # for a runner that has restarted; it has no task until a launch sends the services anyway
 _ENCRYPTING_NAMES: Final = frozenset(encrypting_port(each.table) for each in DATABASES)
 
 Ports = dict[str, dict[str, int]]  # by service and the port's name
@@ -44,8 +45,9 @@ def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterat
             check = checks_of(tables, task).primary
             primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
             steady = managed_of(tables.spec_of(task)).steady_pattern
+            keeps_connection = check is not None and check.keeps_connection
             ports = {"": task.port, **dict(task.ports)}
-            yield Target(task.id, node.offer.host, ports, _rank(tables, task), *primary, steady, authority)
+            yield Target(task.id, node.offer.host, ports, _rank(tables, task), *primary, steady, authority, keeps_connection)
 
 
 def relayed_services(
@@ -153,17 +155,22 @@ class Addresses:
         while True:
             changed.clear()
             if self._services() != self._sent or (self._sent and repeat_at_s <= agent.env.loop.time()):
-                repeat_at_s = agent.env.loop.time() + REPEAT_S
-                with suppress(RunnerUnavailableError):  # which the monitor and the launches report
+                try:
                     await self._send()
+                    repeat_at_s = agent.env.loop.time() + REPEAT_S
+                except RunnerUnavailableError:  # which the monitor and the launches report
+                    repeat_at_s = 0.0
+                    await asyncio.sleep(RETRY_S)
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(repeat_at_s if self._sent else None):
+                async with asyncio.timeout_at(None if self._sent == {} else repeat_at_s):
                     await changed.wait()
 
     async def _send(self) -> None:
         async with self._in_order:
-            self._sent = self._services()
-            self._ports = await self._runner.relay(self._sent)
+            services = self._services()
+            self._sent = None  # if the call fails, the runner may have either state
+            self._ports = await self._runner.relay(services)
+            self._sent = services
 
     def _services(self) -> dict[str, Message]:
         machine = self._agent.machine

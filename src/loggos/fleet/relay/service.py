@@ -28,7 +28,7 @@ HOLD_S: Final = 30.0  # for which a connection waits for a replica; it covers mo
 CONNECT_S: Final = 2.0
 AVOID_S: Final = 5.0  # for which the others are preferred to a replica that could not be reached
 CHECK_S: Final = 1.0
-CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved; each check may cost a TLS handshake
+CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
 TIMEOUTS_MAX: Final = 12  # in a row, about a minute, for which a primary without a successor keeps the connections that it has
@@ -60,8 +60,13 @@ class _Replica:
     asked_s: float = -inf
     leased_until_s: float = -inf
     tls_failure: str = ""  # of the last handshake, so that it is logged once
-    wants_check: asyncio.Event = field(default_factory=asyncio.Event)
+    wants_check: bool = False
+    wakes: asyncio.Event = field(default_factory=asyncio.Event)  # when its next check may be due earlier
     has_verdict: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def ask_for_check(self) -> None:
+        self.wants_check = True
+        _pulse(self.wakes)
 
     def disconnect(self) -> None:
         for connection in self.connections:
@@ -94,7 +99,7 @@ class Service:
             replica.target = target
             check = parse_check(target.primary, target.check_host, target.check_scheme, PATIENT_TIMEOUT_S)
             if replica.checking is None and check is not None:
-                check = replace(check, steady_pattern=target.steady_pattern)
+                check = replace(check, steady_pattern=target.steady_pattern, keeps_connection=target.keeps_connection)
                 replica.checking = self._tasks.create_task(self._keep_checking(replica, check))
         for replica in former.values():
             replica.disconnect()
@@ -102,6 +107,7 @@ class Service:
                 replica.checking.cancel()
         self._choose_primary()
         self._renew_lease()
+        self._review_intervals()
         _pulse(self._changed)
 
     async def serve(self, client: socket.socket, port: str) -> None:
@@ -146,6 +152,8 @@ class Service:
                 return False
             connection = Connection(client.end, upstream, client.greeting, tls)
             replica.connections.add(connection)
+            if len(replica.connections) == 1:
+                self._review_intervals()
             try:
                 await connection.closed.wait()
             finally:
@@ -185,14 +193,14 @@ class Service:
 
     def _check_all(self) -> None:
         for replica in self._replicas.values():
-            replica.wants_check.set()
+            replica.ask_for_check()
 
     async def _confirm_primary(self) -> None:
         """Check the primary again. A client often reconnects because of a switchover, and the old primary would reject it."""
         if (primary := self._primary) is not None and monotonic() - primary.checked_s > URGENT_CHECK_S:
             if primary.asked_s <= primary.checked_s:  # so that one slow check does not delay every connection
                 primary.asked_s = monotonic()
-            primary.wants_check.set()
+            primary.ask_for_check()
             await _wait(primary.has_verdict, primary.asked_s + URGENT_CHECK_S - monotonic())
 
     async def _keep_checking(self, replica: _Replica, check: Check) -> None:
@@ -214,10 +222,20 @@ class Service:
             self._choose_primary()
             self._renew_lease()
             _pulse(replica.has_verdict)
-            replica.wants_check.clear()
-            await asyncio.sleep(URGENT_CHECK_S)
-            while not replica.wants_check.is_set() and (left_s := self._due_s(replica) - monotonic()) > 0:
-                await _wait(replica.wants_check, min(left_s, CHECK_S))
+            replica.wants_check = False
+            await self._until_due(replica)
+
+    async def _until_due(self, replica: _Replica) -> None:
+        """Wait for a replica's next check, for at least URGENT_CHECK_S."""
+        while not replica.wants_check and (left_s := self._due_s(replica) - monotonic()) > 0:
+            await _wait(replica.wakes, left_s)
+        if (left_s := replica.checked_s + URGENT_CHECK_S - monotonic()) > 0:
+            await asyncio.sleep(left_s)
+
+    def _review_intervals(self) -> None:
+        """Have each replica's next check planned again, because what its interval depends on has changed."""
+        for replica in self._replicas.values():
+            _pulse(replica.wakes)
 
     def _due_s(self, replica: _Replica) -> float:
         return replica.checked_s + (self.primary_interval_s if replica is self._primary else self.standby_interval_s)
@@ -244,6 +262,7 @@ class Service:
             return
         logger.info("the primary of %s is %s", self.name, f"task {primary.target.task}" if primary else "unknown")
         self._primary = primary
+        self._review_intervals()
         _pulse(self._changed)
 
 
