@@ -1,14 +1,13 @@
 """The launcher's uploader, called through the real `archive_command`."""
 
 import gzip
-import io
 import subprocess
 from contextlib import chdir
-from types import SimpleNamespace
 
 import pytest
 
 from loggos.fleet.postgres.archive import Archive
+from loggos.fleet.postgres.archive_client import S3Error
 from loggos.fleet.postgres.uploader import Uploader
 
 SEGMENT = "000000010000000000000003"
@@ -17,8 +16,6 @@ KEY = f"2/wals/0000000100000000/{SEGMENT}.gz"
 
 class Memory(Archive):
     """An archive that is its own S3 client."""
-
-    exceptions = SimpleNamespace(ClientError=KeyError)
 
     def __init__(self):
         super().__init__("bucket", {})
@@ -29,14 +26,16 @@ class Memory(Archive):
     def connect(self, attempts=1):
         return self
 
-    def get_object(self, **request):
-        return {"Body": io.BytesIO(self.objects[request["Key"]][-8:])}
+    def read(self, key, start):
+        if key not in self.objects:
+            raise S3Error("no such key", 404)
+        return self.objects[key][start:]
 
-    def put_object(self, **request):
+    def write(self, key, content):
         if self.is_full:
             raise OSError("no space")
         self.puts += 1
-        self.objects[request["Key"]] = request["Body"]
+        self.objects[key] = content
 
 
 @pytest.mark.slow

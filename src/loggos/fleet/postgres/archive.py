@@ -19,17 +19,16 @@ import tempfile
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
-from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
+from loggos.fleet.postgres.archive_client import ATTEMPTS, READ_TIMEOUT_S, ArchiveClient, S3Error
 from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.rules import ARCHIVE_TIMEOUT_S
 from loggos.fleet.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
 
-READ_TIMEOUT_S: Final = 30
 FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
 FETCH_AHEAD: Final = 16
 SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
@@ -206,8 +205,8 @@ class Archive:
         """Store the present sizes of a base backup's tars, and the result of its check."""
         folder = f"{backup.generation}/base/{backup.id}/"
         with self._client() as s3:
-            sizes = {key.removeprefix(folder): size for key, size in self._keys(s3, folder).items() if ".tar" in key}
-            s3.put_object(Bucket=self.bucket, Key=folder + _MANIFEST, Body=msgspec.json.encode(_Manifest(sizes, damage)))
+            sizes = {key.removeprefix(folder): size for key, size in s3.sizes(folder).items() if ".tar" in key}
+            s3.write(folder + _MANIFEST, msgspec.json.encode(_Manifest(sizes, damage)))
 
     def abandon(self, generations: Container[int]) -> None:
         """Delete the base backups of generations that were never founded, so that no restore to their time chooses them."""
@@ -262,58 +261,37 @@ class Archive:
     def wal_files(self, generation: int) -> list[str]:
         """Return the names of a generation's complete WAL segments and timeline histories."""
         with self._client() as s3:
-            return list(wal_keys(self._keys(s3, f"{generation}/wals/")))
+            return list(wal_keys(s3.sizes(f"{generation}/wals/")))
 
     def is_recoverable(self, generation: int, lsn: int = 0) -> bool:
         """Return whether a generation has a whole base backup, and all WAL from there to at least `lsn`."""
         with self._client() as s3:
             return self._contents(s3, f"{generation}/").is_recoverable(lsn)
 
-    def _contents(self, s3: Any, prefix: str) -> Contents:
-        return Contents(self._keys(s3, prefix), partial(self._read, s3), self._verified)
-
-    def _read(self, s3: Any, key: str, start: int) -> bytes:
-        return bytes(s3.get_object(Bucket=self.bucket, Key=key, Range=f"bytes={start}-")["Body"].read())
+    def _contents(self, s3: ArchiveClient, prefix: str) -> Contents:
+        return Contents(s3.sizes(prefix), s3.read, self._verified)
 
     def _catalog(self) -> list[BaseBackup]:
         with self._client() as s3:
             return [backup for each in sorted(self._generations(s3)) for backup in self._contents(s3, f"{each}/base/").backups()]
 
-    def _generations(self, s3: Any) -> list[int]:
-        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Delimiter="/")
-        names = [each["Prefix"][:-1] for page in pages for each in page.get("CommonPrefixes", ())]
-        return [int(name) for name in names if name.isdecimal()]
+    def _generations(self, s3: ArchiveClient) -> list[int]:
+        return [int(name) for name in s3.folders() if name.isdecimal()]
 
-    def _keys(self, s3: Any, prefix: str) -> dict[str, int]:
-        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Prefix=prefix)
-        return {each["Key"]: each["Size"] for page in pages for each in page.get("Contents", ())}
+    def _delete(self, s3: ArchiveClient, prefix: str) -> None:
+        for key in s3.sizes(prefix):  # backup.info sorts before the data that it promises
+            s3.delete(key)
 
-    def _delete(self, s3: Any, prefix: str) -> None:
-        for key in self._keys(s3, prefix):  # backup.info sorts before the data that it promises
-            s3.delete_object(Bucket=self.bucket, Key=key)
-
-    def connect(self, attempts: int = 5) -> Any:
-        """Return an S3 client, which raises botocore's errors."""
-        from botocore.config import Config
-        from botocore.session import Session
-
-        return Session().create_client(
-            "s3",
-            endpoint_url=self._variables["AWS_ENDPOINT_URL"],
-            aws_access_key_id=self._variables["AWS_ACCESS_KEY_ID"],
-            aws_secret_access_key=self._variables["AWS_SECRET_ACCESS_KEY"],
-            verify=self._variables.get("AWS_CA_BUNDLE"),
-            config=Config(read_timeout=READ_TIMEOUT_S, retries={"total_max_attempts": attempts}),
-        )
+    def connect(self, attempts: int = ATTEMPTS) -> ArchiveClient:
+        """Return a client of the bucket, which raises S3Error."""
+        return ArchiveClient(self.bucket, self._variables, attempts)
 
     @contextmanager
-    def _client(self) -> Iterator[Any]:
-        from botocore.exceptions import BotoCoreError, ClientError
-
+    def _client(self) -> Iterator[ArchiveClient]:
         try:
             with closing(self.connect()) as client:
                 yield client
-        except (BotoCoreError, ClientError) as error:
+        except S3Error as error:
             raise DatabaseError(f"the archive /{self.bucket} is not available: {error}") from None
 
     def _barman(self, verb: str, generation: int, *arguments: str) -> list[str]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Authorities:
-    """Each certificate is derived once. Another derivation has another signature, which would count as a change."""
+    """Each seed is unsealed once."""
 
     def __init__(self, agent: Agent, keys: Callable[[], Sequence[bytes]]) -> None:
         self._agent = agent

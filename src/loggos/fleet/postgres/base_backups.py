@@ -13,11 +13,13 @@ from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
 from loggos.fleet.managed.archive_status import ArchiveStatus, utc_text
+from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.postgres.archive import Archive, BaseBackup
 from loggos.fleet.postgres.damage import NAMED_MAX, damaged_files
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.rules import RETENTION_DAYS
+from loggos.fleet.postgres.signs import modified_ns
 from loggos.fleet.postgres.wal import SEGMENT_BYTES
 
 DAY_MS: Final = 86_400_000  # between base backups
@@ -64,6 +66,8 @@ class BaseBackups:
         self._publish = publish
         self._catalog = ArchiveStatus()
         self._due_s = 0.0
+        self._archiver = ["0", "0", "f"]
+        self._repeats = Repeats()
 
     def start(self) -> None:
         """Work in the background until the process ends."""
@@ -115,8 +119,17 @@ class BaseBackups:
         lsn = int(self._instance.server.sql(_ARCHIVED, database="postgres") or 0)
         return not self._archive.is_recoverable(newest.generation, lsn)
 
+    def _read_archiver(self) -> list[str]:
+        """Return the row of _ARCHIVER. It stays the same while no segment waits, and none has been added."""
+        is_waiting = self._archiver[1] != "0"
+        state = None if is_waiting else modified_ns(self._instance.data / "pg_wal/archive_status")
+        if self._repeats.is_needed(state, time.monotonic()):
+            self._archiver = self._instance.server.sql(_ARCHIVER, database="postgres").split("|")
+            self._repeats.passed(time.monotonic())
+        return self._archiver
+
     def _status(self, now_ms: int) -> ArchiveStatus:
-        archived_ms, waiting, is_failing = self._instance.server.sql(_ARCHIVER, database="postgres").split("|")
+        archived_ms, waiting, is_failing = self._read_archiver()
         status = replace(self._catalog, latest_ms=max(self._catalog.latest_ms, int(archived_ms)), waiting_segments=int(waiting))
         if is_failing == "t":
             return replace(status, failure=f"WAL is not being archived: see `loggos fleet logs {self._instance.name}`")

@@ -8,16 +8,26 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.postgres.logins import Login, Logins, Role, user_of
 from loggos.fleet.postgres.names import API_USER, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.specs.bounds import WORKLOADS_MAX
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import Pairs
     from loggos.fleet.state.table_rows import Rotation
 
 SEED_BYTES: Final = 32
+
+
+@lru_cache(WORKLOADS_MAX)
+def _authority_of(secret: bytes) -> str:
+    """Derive a CA once. Another derivation has another signature, which would count as a change."""
+    from loggos.security.certificates import derived_authority
+
+    return derived_authority(secret)
 
 
 class Credentials:
@@ -44,9 +54,7 @@ class Credentials:
 
     def authority(self) -> str:
         """Return the CA's certificate as PEM."""
-        from loggos.security.certificates import derived_authority
-
-        return derived_authority(self._derive("authority"))
+        return _authority_of(self._derive("authority"))
 
     def certificate(self, hosts: Iterable[str]) -> str:
         """Return a fresh key and its certificate as PEM."""

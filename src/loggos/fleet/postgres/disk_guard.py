@@ -27,7 +27,7 @@ from threading import Event, Thread
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import msgspec
-from kazoo.exceptions import KazooException
+from kazoo.exceptions import KazooException, NoNodeError
 
 from loggos.base.disk_ladder import DiskLadder
 from loggos.base.sizes import format_size
@@ -221,7 +221,10 @@ class DiskGuard:
         zookeeper = self._zookeeper
         replica = self._instance.replica
         parent = f"{self._instance.namespace}/{SPACE_ZNODE}"
-        names = zookeeper.get_children(parent) if zookeeper.exists(parent) else []
+        try:
+            names = zookeeper.get_children(parent)
+        except NoNodeError:
+            names = []
         self._others = {other: stage for other, stage in stages_of(names).items() if other != replica}
         is_running = (self._instance.data / "postmaster.pid").exists()
         self._is_counted = is_counted(self._own, is_running=is_running, was_counted=self._is_counted)

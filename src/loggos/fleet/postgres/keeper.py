@@ -19,6 +19,7 @@ from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.postgres.names import KEEPER, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.roles import reconcile_internal
+from loggos.fleet.postgres.signs import wal_written_ns
 
 if TYPE_CHECKING:
     from loggos.fleet.postgres.instance import Instance
@@ -50,14 +51,15 @@ class Keeper:
         self._repeats = Repeats()
         self._failure = ""
 
-    def check(self, written: int | None, *, is_last: bool = False) -> None:
-        """Do what is due, given the position in the WAL if it is known. A failure is logged, and a later call tries again."""
+    def check(self, *, is_last: bool = False) -> None:
+        """Do what is due. A failure is logged, and a later call tries again."""
         passwords = self._instance.logins.internal
         is_due = is_last or passwords != self._checked or time.monotonic() >= self._due_s
         if not is_due:
             return
         self._checked = passwords
         self._due_s = time.monotonic() + CHECK_S
+        written = None if is_last else wal_written_ns(self._instance.data)
         if not self._repeats.is_needed(written and (written, passwords), time.monotonic()):
             return
         try:

@@ -75,7 +75,7 @@ def main() -> int:
         upgrader.start(instance)
         patroni = _start_patroni(instance, profile)
         with _copying_log(patroni, probe.refusals):
-            return _supervise(instance, upkeep, upgrader, patroni)
+            return _supervise(instance, upkeep, upgrader, patroni, probe.refusals)
 
 
 @contextmanager
@@ -152,18 +152,18 @@ def _copying_log(patroni: subprocess.Popen[bytes], refusals: Refusals) -> Iterat
         copier.join(LOG_END_S)
 
 
-def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: subprocess.Popen[bytes]) -> int:
+def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: subprocess.Popen[bytes], log: Refusals) -> int:
     keeper = Keeper(instance, patroni.pid)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while patroni.poll() is None and not upgrader.wants_stop:
             time.sleep(CHECK_S)
-            keeper.check(upkeep.written)
-            upkeep.check()
+            keeper.check()
+            upkeep.check(log.lines)
             if upkeep.cannot_start:
                 raise DatabaseError("PostgreSQL does not start: its reason is in the lines above")
     except KeyboardInterrupt:
-        keeper.check(None, is_last=True)
+        keeper.check(is_last=True)
         upkeep.hand_over()
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)

@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 from collections.abc import Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -57,10 +58,17 @@ def installed_versions(root: Path = Path("/")) -> dict[int, Path]:
 
 def _version_text(server: Path) -> str:
     try:
-        return run([server, "--version"], timeout_s=_VERSION_S)
-    except DatabaseError as error:
+        status = server.stat()
+        return _ask_version(server, status.st_ino, status.st_ctime_ns)
+    except (DatabaseError, OSError) as error:
         logger.warning("ignoring %s: %s", server, error)
         return ""
+
+
+@cache
+def _ask_version(server: Path, inode: int, changed_ns: int) -> str:
+    """Start the program only once for each file, which an update replaces."""
+    return run([server, "--version"], timeout_s=_VERSION_S)
 
 
 def find_programs(version: int = 0, root: Path = Path("/")) -> Path:

@@ -16,12 +16,14 @@ class Refusals:
     """One thread runs `copy_log`, and another calls `rate`."""
 
     def __init__(self) -> None:
+        self.lines = 0  # of any kind
         self._count = 0
         self._readings: deque[tuple[float, int]] = deque()  # the first is the latest one that is at least WINDOW_S old
 
     def copy_log(self, source: IO[bytes], sink: IO[bytes]) -> None:
         """Pass PostgreSQL's log on until it ends, and count the refusals in it."""
         while line := source.readline(LINE_BYTES_MAX):
+            self.lines += 1
             if _REFUSAL.search(line):
                 self._count += 1
             with suppress(OSError):  # PostgreSQL would block if nothing read its log

@@ -54,7 +54,9 @@ async def enforce(host: Host, task: Task) -> None:
 
 
 async def written(host: Host, task: Task) -> int | None:
-    """Return an instance's position in the WAL, or None if it does not tell."""
+    """Return an instance's position in the WAL, or None if it does not tell. No role is repaired on a standby, so that has 0."""
+    if not task.is_primary:
+        return 0
     try:
         server = await DatabaseStep(host).server(task)
         return wal_position(await asyncio.to_thread(server.api, "/patroni"))

@@ -8,10 +8,15 @@ import json
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, cast
 
 from loggos.fleet.postgres.names import API_USER, DATABASE, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, find_programs, installed_versions, run
+from loggos.lib.tls_sessions import ResumingContext, resuming_context
+
+CONTEXTS_MAX: Final = 64  # one for each instance that a process calls often
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +55,13 @@ class Server:
 
     def api(self, path: str, body: object = None, timeout_s: float = 5, method: str = "") -> Any:
         """Call Patroni, with POST if there is a body, and return its JSON or text. Raises DatabaseError."""
-        context = ssl.create_default_context(cafile=self.authority)
-        context.check_hostname = False  # the CA signs only for this database
+        context = _context_of(self.host, self.api_port, Path(self.authority).read_text())
         login = base64.b64encode(f"{API_USER}:{self.passwords[API_USER]}".encode()).decode()
         connection = http.client.HTTPSConnection(self.host, self.api_port, timeout=timeout_s, context=context)
         try:
             content = None if body is None else json.dumps(body)
             connection.request(method or ("POST" if content else "GET"), path, content, {"Authorization": f"Basic {login}"})
+            context.remember(cast(ssl.SSLSocket, connection.sock))
             response = connection.getresponse()
             text = response.read().decode(errors="replace")
             if response.status >= http.client.BAD_REQUEST:
@@ -73,6 +78,14 @@ class Server:
             return bool(self.api("/primary")["role"] == "primary")
         except DatabaseError:
             return False
+
+
+@lru_cache(CONTEXTS_MAX)
+def _context_of(host: str, port: int, authority: str) -> ResumingContext:
+    """Return the TLS context of one Patroni. Its name is not verified, because the CA signs only for this database."""
+    context = resuming_context()
+    context.load_verify_locations(cadata=authority)
+    return context
 
 
 def wal_position(status: Mapping[str, Any]) -> int | None:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
 POLL_S: Final = 1.0
+CALM_S: Final = 30.0  # between two readings of a record that needs nothing and has not changed; its way back can expire
 ABSENT_S: Final = 45  # after the end of the worker's session, until the others give it up
 CHECKPOINT_S: Final = 600
 _SIZE: Final = "SELECT sum(pg_database_size(oid)) FROM pg_database"
@@ -116,10 +117,21 @@ class Upgrader:
         self._change(lambda now: replace(now, phase=STOPPED) if (now.phase, now.worker) == (STOPPING, self._own) else now)
 
     def _watch(self) -> None:
+        has_changed = threading.Event()
+
+        def on_change(_: object) -> None:  # kazoo also calls it when the connection is lost
+            has_changed.set()
+
         while not self.wants_stop:
             time.sleep(POLL_S)
             with suppress(KazooException, DatabaseError, OSError):  # the next round tries again
-                self._follow(self._load())
+                has_changed.clear()
+                self._zookeeper.exists(self._path, watch=on_change)
+                record = self._load()
+                self._follow(record)
+                awaits_resumption = record.paused_ms and not record.resumed_ms
+                if not record.is_active and not awaits_resumption:
+                    has_changed.wait(CALM_S)
 
     def _follow(self, record: Upgrade) -> None:
         if not record.is_active:

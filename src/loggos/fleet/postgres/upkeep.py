@@ -17,11 +17,13 @@ from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.postmaster import awaited_position, hasten_shutdown, kill_orphans, position_of
 from loggos.fleet.postgres.programs import DatabaseError
-from loggos.fleet.postgres.server import Server, wal_position
+from loggos.fleet.postgres.server import Server
+from loggos.fleet.postgres.signs import state_signs
 
 logger = logging.getLogger("loggos.postgres")
 
 FAILED_STARTS_MAX: Final = 5
+CALM_S: Final = 15.0  # for which the status of an instance that gives no sign of a change is reused
 STALLED_CHECKS: Final = 10  # in a row, after which a standby that neither streams nor replays looks for the cause
 HANDOVER_S: Final = 10  # for which a stopping primary waits until a standby is synchronous
 _OLDEST_SEGMENT: Final = "SELECT min(right(name, 16)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
@@ -31,7 +33,6 @@ class Upkeep:
     """The launcher calls `check` periodically, and `hand_over` once."""
 
     def __init__(self, instance: Instance, extensions: Extensions) -> None:
-        self.written: int | None = None  # the position in the WAL at the last check
         self._instance = instance
         self._has_run = False
         self._failed_starts = 0
@@ -42,6 +43,9 @@ class Upkeep:
         self._limits_position = 0
         self._stalled_checks = 0
         self._failure = ""
+        self._status: dict[str, Any] = {}
+        self._signs: object = None  # from before that status
+        self._calm_until_s = 0.0
 
     @property
     def _server(self) -> Server:
@@ -52,12 +56,10 @@ class Upkeep:
         """Whether PostgreSQL keeps failing to start. Patroni would retry for ever, and so hide a bad revision."""
         return not self._has_run and self._failed_starts >= FAILED_STARTS_MAX
 
-    def check(self) -> None:
-        """Do what is due. A failure is logged, and the next call tries again."""
-        self.written = None
+    def check(self, log_lines: int) -> None:
+        """Do what is due, given how many lines the instance has logged. A failure is logged, and the next call tries again."""
         try:
-            status = self._server.api("/patroni")
-            self.written = wal_position(status)
+            status = self._present_status(log_lines)
             self._failed_starts += status["state"] == "start failed"
             if status["state"] == "running":
                 self._has_run = True
@@ -72,6 +74,21 @@ class Upkeep:
             if self._has_run and str(error) != self._failure:
                 logger.warning("the instance's upkeep failed: %s", error)
             self._failure = str(error)
+
+    def _present_status(self, log_lines: int) -> dict[str, Any]:
+        """Ask Patroni, unless the instance was calm and has given no sign since. Patroni logs each change that it notices."""
+        signs = log_lines, state_signs(self._instance.data)
+        if signs == self._signs and time.monotonic() < self._calm_until_s:
+            return self._status
+        self._calm_until_s = 0.0
+        self._status = self._server.api("/patroni")
+        status = self._status
+        has_role = status.get("role") == "primary" or status.get("replication_state") == "streaming"
+        is_calm = status["state"] == "running" and has_role and not status.get("pending_restart")
+        if is_calm and signs == self._signs:  # the status may lag behind a sign, so it is read twice
+            self._calm_until_s = time.monotonic() + CALM_S
+        self._signs = signs
+        return status
 
     def _check_running(self, status: dict[str, Any]) -> None:
         is_primary = status["role"] == "primary"

@@ -16,13 +16,15 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from loggos.fleet.postgres.archive import UPLOAD_SOCKET, Archive
+from loggos.fleet.postgres.archive_client import ArchiveClient, S3Error
 
 UPLOADS: Final = 3  # at once. With one, a bulk load that waits for nothing outruns the archive
 STANDBY_WAIT_S: Final = 3.0  # for the primary's upload of the same segment
 POLL_S: Final = 0.3
+TRAILER_BYTES: Final = 8
 CHUNK_BYTES: Final = 256 << 10  # whole segments would stay in the process's heap, which counts against the database's memory
 
 
@@ -33,7 +35,7 @@ class Uploader:
         self._archive = archive
         self._pool = ThreadPoolExecutor(UPLOADS)
         self._uploads: dict[tuple[str, Path], Future[None]] = {}
-        self._s3: Any = None
+        self._s3: ArchiveClient | None = None
 
     def start(self) -> None:
         """Listen in the working directory until the process ends."""
@@ -63,21 +65,25 @@ class Uploader:
         self._uploads = {each: self._uploads.get(each) or self._pool.submit(self._upload, self._s3, *each) for each in wanted}
         self._uploads.pop(wanted[0]).result()
 
-    def _upload(self, s3: Any, generation: str, path: Path) -> None:
+    def _upload(self, s3: ArchiveClient, generation: str, path: Path) -> None:
         folder = "" if path.suffix else f"{path.name[:16]}/"
         key = f"{generation}/wals/{folder}{path.name}.gz"
         trailer = _gzip_trailer(path)
         is_standby = (path.parent.parent / "standby.signal").exists()
         deadline_s = time.monotonic() + STANDBY_WAIT_S * is_standby
-        while self._trailer(s3, key) != trailer:
+        while _stored_trailer(s3, key) != trailer:
             if time.monotonic() >= deadline_s:
-                s3.put_object(Bucket=self._archive.bucket, Key=key, Body=_compressed(path, trailer))
+                s3.write(key, _compressed(path, trailer))
                 return
             time.sleep(POLL_S)
 
-    def _trailer(self, s3: Any, key: str) -> bytes:
-        with suppress(s3.exceptions.ClientError):
-            return bytes(s3.get_object(Bucket=self._archive.bucket, Key=key, Range="bytes=-8")["Body"].read())
+
+def _stored_trailer(s3: ArchiveClient, key: str) -> bytes:
+    try:
+        return s3.read(key, -TRAILER_BYTES)
+    except S3Error as error:
+        if not error.status:
+            raise
         return b""
 
 
