@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.errors import LoggosError, NotReadyError
+from loggos.base.polling import seconds_until_tick
 from loggos.fleet.agent.calls import FleetRight, Routes, commit
 from loggos.fleet.agent.managed_parts import rotation_part
 from loggos.fleet.api.workload_rows import find_rows
@@ -30,8 +31,9 @@ if TYPE_CHECKING:
 
 ENFORCE: Final = "credentials.enforce"  # the request to an agent, with the id of one of its tasks
 ENFORCE_S: Final = 20.0
-RECONCILE_S: Final = 5.0
+RECONCILE_MS: Final = 5_000
 STEP_S: Final = 0.5
+IDLE_S: Final = 60.0
 _STEPS: Final = ("done", "adding", "restarting", "retiring")  # by stage
 
 logger = logging.getLogger("loggos.fleet")
@@ -106,7 +108,6 @@ class Rotations:
         agent = self._agent
         machine = agent.machine
         while True:
-            await asyncio.sleep(STEP_S)
             for task in machine.tasks_on(agent.config.id):
                 if task.state is TaskState.RUNNING and task.id not in self._kept and managed_of(machine.spec_of(task)).rotates:
                     self._kept.add(task.id)
@@ -115,6 +116,7 @@ class Rotations:
                 if self._is_due(rotation) and rotation.name not in self._advanced:
                     self._advanced[rotation.name] = ""
                     agent.env.spawner.spawn(self._advance(rotation.name), "advance rotation")
+            await agent.changed(IDLE_S)
 
     # --- on an instance's node --------------------------------------------------------------------------------------------------
 
@@ -128,7 +130,9 @@ class Rotations:
         repeats = Repeats()
         while (task := machine.tasks.get(number)) and task.holds_room:
             inputs = task.is_primary, task.is_ready, machine.workloads[task.workload].revision, machine.rotation_of(task.workload)
-            if inputs != seen or loop.time() >= due_s:
+            if inputs == seen and loop.time() < due_s:
+                await self._agent.changed(due_s - loop.time())
+            else:
                 part = rotation_part(managed_of(machine.spec_of(task)))
                 written = await part.written(self._host, task) if inputs == seen else None
                 seen = inputs
@@ -141,8 +145,8 @@ class Rotations:
                     if not failure:
                         logger.warning("credentials cannot be reconciled yet", {"database": task.workload, "why": str(error)})
                     failure = str(error)
-                due_s = loop.time() + RECONCILE_S
-            await asyncio.sleep(STEP_S)
+                due_s = loop.time() + seconds_until_tick(self._agent.env.clock, RECONCILE_MS)
+                await asyncio.sleep(STEP_S)
         self._kept.discard(number)
 
     async def _enforce(self, number: int) -> None:

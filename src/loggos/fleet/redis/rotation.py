@@ -22,8 +22,9 @@ async def enforce(host: Host, task: Task) -> None:
             raise RedisError(f"replica {task.number} has not changed its users yet")
 
 
-async def written(host: Host, task: Task) -> None:
-    """Return None, because asking would cost as much as `enforce`."""
+async def written(host: Host, task: Task) -> int:
+    """Return a constant. `enforce` repairs nothing, so no write is a reason to repeat it."""
+    return 0
 
 
 async def why_internal_stays(host: Host, name: str) -> str:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.status import CANNOT_SCALE, NOT_SCALING
 from loggos.fleet.api.views import Listing
 from loggos.operations.checks.target import Target
@@ -17,8 +16,7 @@ from loggos.operations.problems.wording import named_link
 
 def check_autoscaling(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return the problems that the scheduling agent's autoscaler reports."""
-    with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-        return autoscaling_problems(msgspec.convert(fleet.call("fleet.list"), Listing), former)
+    return autoscaling_problems(msgspec.convert(target.fleet.call("fleet.list"), Listing), former)
 
 
 def autoscaling_problems(listing: Listing, former: Sequence[Problem]) -> list[Problem]:

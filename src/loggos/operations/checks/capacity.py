@@ -9,7 +9,6 @@ from typing import Final
 
 import msgspec
 
-from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.operations.capacity.filling import FULL, REMEDIES, Filling, node_fillings, span
 from loggos.operations.capacity.filling_reader import TrendHistory, explained
@@ -32,8 +31,7 @@ class CapacityCheck:
 
     def __call__(self, target: Target, former: Sequence[Problem]) -> list[Problem]:
         """Return the present problems."""
-        with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-            return capacity_problems(self._history.of_nodes(fleet), former, partial(explained, fleet))
+        return capacity_problems(self._history.of_nodes(target.fleet), former, partial(explained, target.fleet))
 
 
 def capacity_problems(

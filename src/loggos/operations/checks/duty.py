@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 import msgspec
@@ -20,11 +20,9 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.operations.checks.autoscaling import check_autoscaling
 from loggos.operations.checks.capacity import CapacityCheck
-from loggos.operations.checks.groups import WINDOW_S, GroupLagCheck
 from loggos.operations.checks.limits import check_leaks, check_limits
 from loggos.operations.checks.objectives import check_objectives
 from loggos.operations.checks.resources import check_resources
-from loggos.operations.checks.tables import STALLED_MS, check_tables
 from loggos.operations.checks.target import CALL_TIMEOUT_S, Target
 from loggos.operations.checks.volumes import VolumeCheck
 from loggos.operations.monitor.context import DutyContext
@@ -45,13 +43,15 @@ FINDINGS_MAX: Final = 25  # of one check, so that they fit into a setting
 TEXT_CHARS_MAX: Final = 500
 FAILED: Final = "slow_check_failed"
 
+Find = Callable[[Target, Sequence[Problem]], list[Problem]]
+
 
 @dataclass(slots=True)
 class SlowCheck:
     """A check with its schedule and its last findings."""
 
     name: str
-    find: Callable[[Target, Sequence[Problem]], list[Problem]]
+    find: Find
     interval_s: float
     findings: list[Problem] = field(default_factory=list)
     due_s: float = float("-inf")
@@ -86,6 +86,28 @@ def _bounded(found: list[Problem], former: Sequence[Problem]) -> list[Problem]:
     return kept
 
 
+class _Later:
+    """A check that is created when it first runs, so that a cluster without tables or topics never imports their clients."""
+
+    def __init__(self, create: Callable[[], Find]) -> None:
+        self._create = cache(create)
+
+    def __call__(self, target: Target, former: Sequence[Problem]) -> list[Problem]:
+        return self._create()(target, former)
+
+
+def _table_check(context: DutyContext) -> Find:
+    from loggos.operations.checks.tables import STALLED_MS, check_tables
+
+    return partial(check_tables, stalled_ms=context.scaled(STALLED_MS))
+
+
+def _group_check(context: DutyContext) -> Find:
+    from loggos.operations.checks.groups import WINDOW_S, GroupLagCheck
+
+    return GroupLagCheck(context.scaled(WINDOW_S))
+
+
 def run(context: DutyContext) -> None:
     """Run each check at its interval, for as long as this node leads. No other check can delay the urgent ones."""
     failures_max = round(FAILURES_TOLERATED * ROUND_S / OBJECTIVES_S)
@@ -94,8 +116,8 @@ def run(context: DutyContext) -> None:
         SlowCheck("resources", check_resources, OBJECTIVES_S, failures_max=failures_max),
     ]
     others = [
-        SlowCheck("tables", partial(check_tables, stalled_ms=context.scaled(STALLED_MS)), ROUND_S),
-        SlowCheck("groups", GroupLagCheck(context.scaled(WINDOW_S)), ROUND_S),
+        SlowCheck("tables", _Later(partial(_table_check, context)), ROUND_S),
+        SlowCheck("groups", _Later(partial(_group_check, context)), ROUND_S),
         SlowCheck("limits", check_limits, ROUND_S),
         SlowCheck("autoscaling", check_autoscaling, ROUND_S),
         SlowCheck("leaks", check_leaks, LEAKS_S),
@@ -135,13 +157,15 @@ def run(context: DutyContext) -> None:
 def _run_round(
     context: DutyContext, checks: Sequence[SlowCheck], report: Callable[[], None], progressed: Callable[[], None] = lambda: None
 ) -> None:
+    target: Target | None = None
     try:
         report()
         for check in checks:
             is_wanted = check.findings or check.name in context.view.assignment.checks
             if is_wanted and time.monotonic() >= check.due_s and not context.stop.is_set():
                 before = check.findings
-                check.run(_target(context))
+                target = target or _target(context)
+                check.run(target)
                 is_retried = 0 < check.failures <= check.failures_max
                 check.due_s = time.monotonic() + context.scaled(
                     min(ROUND_S, check.interval_s) if is_retried else check.interval_s
@@ -154,6 +178,9 @@ def _run_round(
                 _store_findings(context, check)
     except LoggosError as error:
         logger.warning("cannot report the slow checks", {"why": str(error)})
+    finally:
+        if target is not None:
+            target.close()
 
 
 def _keys(findings: Sequence[Problem]) -> set[tuple[str, bool]]:

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.history.series import NearLimit
@@ -31,8 +30,7 @@ _EFFECTS: Final = {
 
 def check_limits(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return the problems in the nodes' latest samples."""
-    with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-        use = msgspec.convert(fleet.call("history.current"), CurrentUse, str_keys=True)
+    use = msgspec.convert(target.fleet.call("history.current"), CurrentUse, str_keys=True)
     return limit_problems(use, former)
 
 
@@ -50,17 +48,16 @@ def check_leaks(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each service whose leak will soon kill a replica. None ends while a node's history is missing."""
     known = {each.subject: each for each in former}
     found = []
-    with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-        use = msgspec.convert(fleet.call("history.current"), CurrentUse, str_keys=True)
-        for spec in msgspec.convert(fleet.call("plan.inputs"), PlanInputs).specs:
-            used = use.values["service"].get(spec.name, {}).get("replica_memory", 0)
-            if spec.kind is Kind.SERVICE and (spec.name in known or used >= LEAK_SHARE * (spec.resources.memory_mib << 20)):
-                history = read_history(fleet, spec)
-                leak = leak_of(spec, history.series, history.setting, is_known=spec.name in known)
-                if leak is not None and (leak.is_near or spec.name in known):
-                    found.append(leak_problem(spec.name, leak))
-                elif history.missing and spec.name in known:
-                    found.append(known[spec.name])
+    use = msgspec.convert(target.fleet.call("history.current"), CurrentUse, str_keys=True)
+    for spec in msgspec.convert(target.fleet.call("plan.inputs"), PlanInputs).specs:
+        used = use.values["service"].get(spec.name, {}).get("replica_memory", 0)
+        if spec.kind is Kind.SERVICE and (spec.name in known or used >= LEAK_SHARE * (spec.resources.memory_mib << 20)):
+            history = read_history(target.fleet, spec)
+            leak = leak_of(spec, history.series, history.setting, is_known=spec.name in known)
+            if leak is not None and (leak.is_near or spec.name in known):
+                found.append(leak_problem(spec.name, leak))
+            elif history.missing and spec.name in known:
+                found.append(known[spec.name])
     return found
 
 

@@ -11,7 +11,6 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
-from loggos.client.fleet.api import FleetClient
 from loggos.fleet.objectives.burn import HOUR_S
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.resources.kinds import KINDS
@@ -32,8 +31,7 @@ _MORE_REPLICAS: Final = (
 
 def fetch_standings(target: Target) -> Standings:
     """Return the standing of every routed service."""
-    with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-        return msgspec.convert(fleet.call("objectives.standing"), Standings, str_keys=True)
+    return msgspec.convert(target.fleet.call("objectives.standing"), Standings, str_keys=True)
 
 
 def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]:
@@ -41,8 +39,8 @@ def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]
     standings = fetch_standings(target)
     resources = None
     if any(each.burn or each.state == "missed" for each in standings.services):
-        with suppress(LoggosError, OSError), FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-            resources = ask_resources(fleet)  # without them, only the remedy is less exact
+        with suppress(LoggosError, OSError):
+            resources = ask_resources(target.fleet)  # without them, only the remedy is less exact
     return objective_problems(standings, former, resources)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from loggos.client.fleet.api import FleetClient
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Needs, Resource, Resources
 from loggos.fleet.resources.wording import evidence, headline, remedy
@@ -17,8 +16,7 @@ from loggos.operations.problems.wording import named_link, node_link
 
 def check_resources(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each resource whose scarcity lasts."""
-    with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-        found = ask_resources(fleet)
+    found = ask_resources(target.fleet)
     return list(former) if found is None else resource_problems(found, former)
 
 

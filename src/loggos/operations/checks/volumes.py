@@ -31,8 +31,7 @@ class VolumeCheck:
 
     def __call__(self, target: Target, former: Sequence[Problem]) -> list[Problem]:
         """Return the problems in the runners' latest measurements, and in the trends."""
-        with FleetClient(target.servers("zookeeper"), target.profile) as fleet:
-            return confirmed_problems(partial(self._find, fleet, former))
+        return confirmed_problems(partial(self._find, target.fleet, former))
 
     def _find(self, fleet: FleetClient, former: Sequence[Problem]) -> list[Problem]:
         volumes = read_volumes(fleet)

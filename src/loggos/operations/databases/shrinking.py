@@ -36,8 +36,8 @@ async def release_sole_primaries(agent: Agent, databases: DatabaseStep) -> None:
     """Let each of this node's sole primaries commit without a standby. This checks them periodically until it is cancelled."""
     due_s: dict[tuple[int, int], float] = {}  # by the task's id and its workload's term
     while True:
-        await asyncio.sleep(CHECK_S)
         fleet = agent.machine
+        await (asyncio.sleep(CHECK_S) if sole_primaries(fleet, agent.config.id) else agent.changed(SETTLED_S))
         tasks = {(task.id, fleet.workloads[task.workload].term): task for task in sole_primaries(fleet, agent.config.id)}
         due_s = {key: due_s.get(key, 0.0) for key in tasks}
         for key, task in tasks.items():

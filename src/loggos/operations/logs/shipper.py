@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -43,7 +44,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ROUND_S: Final = 1.0  # between two batches of an application, so that a steady trickle costs one disk sync a second
+ROUND_S: Final = 1.0  # between two batches of an application, each of which costs a process and a disk sync
+TRICKLE_S: Final = 5.0  # the same while it keeps writing very little, as a server does that logs its health checks
+TRICKLE_BYTES: Final = 1 << 10  # of a compressed page
 CATCH_UP_S: Final = 0.1  # the same while it has a backlog, which bounds a flood's load on the agent and the brokers
 RETRY_MAX_S: Final = 5.0
 LASTING_S: Final = 20.0  # after which a failure is a problem; longer than a partition needs for another leader
@@ -100,7 +103,7 @@ class LogShipper:
         self._kafka: Kafka | None = None
         self._writers: dict[str, PartitionWriter] = {}
         self._due_s: dict[str, float] = {}  # the applications that may have entries to ship, and when to look
-        self._shipped_s: dict[str, float] = {}
+        self._rests_until_s: dict[str, float] = {}  # when each application's next batch is due at the earliest
         self._failures: dict[str, tuple[float, str]] = {}  # since when, and the last reason
         self._reported: set[str] = set()
         self._wake = asyncio.Event()
@@ -123,7 +126,7 @@ class LogShipper:
                 await asyncio.sleep(UNAVAILABLE_S)
                 continue
             for application in applications:
-                self._due_s.setdefault(application, self._shipped_s.get(application, 0.0) + ROUND_S)
+                self._due_s.setdefault(application, self._rests_until_s.get(application, 0.0))
             self._wake.set()
 
     async def _keep_shipping(self) -> None:
@@ -137,9 +140,10 @@ class LogShipper:
                         await self._wake.wait()
                 continue
             del self._due_s[application]
-            self._shipped_s[application] = loop.time()
+            was_writing = loop.time() < self._rests_until_s.get(application, -inf) + TRICKLE_S
+            self._rests_until_s[application] = loop.time() + ROUND_S
             try:
-                pause_s = await self._ship(application)
+                pause_s = await self._ship(application, was_writing)
                 self._failures.pop(application, None)
             except _FAILURES as error:
                 pause_s = self._on_failure(application, error)
@@ -147,12 +151,12 @@ class LogShipper:
                 self._due_s[application] = loop.time() + pause_s
             self._report()
 
-    async def _ship(self, application: str) -> float | None:
+    async def _ship(self, application: str, was_writing: bool) -> float | None:
         """Ship one page, and return after how long to look for the next even if nothing more is written."""
         agent = self._agent
         if application not in agent.machine.applications:
             self._writers.pop(application, None)
-            del self._shipped_s[application]
+            del self._rests_until_s[application]
             return None
         retention = retention_of(agent.machine, application)
         if application not in self._writers:
@@ -167,7 +171,12 @@ class LogShipper:
         await self._in_thread(lambda: writer.append(page, expired_us))
         if page.has_more or writer.tail.checkpoint.position != page.position:
             return CATCH_UP_S
-        return ROUND_S if page.is_settling else None
+        if not was_writing or len(page.data) >= TRICKLE_BYTES:
+            return ROUND_S if page.is_settling else None
+        self._rests_until_s[application] = agent.env.loop.time() + TRICKLE_S
+        if application in self._due_s:
+            self._due_s[application] = self._rests_until_s[application]
+        return TRICKLE_S if page.is_settling else None
 
     def _in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         return self._agent.env.loop.run_in_executor(self._thread, work)
