@@ -213,7 +213,9 @@ def test_everyday_commands_start_without_the_slow_imports(module: str) -> None:
     assert {"asyncio", "rich", "numpy", "cryptography", "loggos.app"}.isdisjoint(imported)
 
 
-@pytest.mark.parametrize("words", ["--version", "status --cluster host:port", "znode ls / --cluster host:port", "up --nodes 8"])
+@pytest.mark.parametrize(
+    "words", ["--version", "status --cluster host:port", "znode ls / --profile absent", "up --nodes 8", "proxy --policy absent"]
+)
 def test_simple_arguments_are_parsed_without_pydantic(words: str) -> None:
     command = [sys.executable, "-X", "importtime", "-m", "loggos", *words.split()]
     imports = subprocess.run(command, capture_output=True, text=True, env=child_environment(), timeout=DEADLINE_S).stderr

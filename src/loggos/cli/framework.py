@@ -75,7 +75,7 @@ ProfileOption = Annotated[
         metavar="FILE",
         help=PROFILE_HELP,
         is_eager=True,
-        readable=False,
+        parser=Path,  # without checks, for which Typer would import pydantic
         callback=_note_profile,
     ),
 ]

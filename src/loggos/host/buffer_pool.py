@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import re
 import weakref
 from contextlib import suppress
 from functools import cache
@@ -27,6 +28,8 @@ class BufferPool:
     def __init__(self, size_bytes: int) -> None:
         self._memory = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE)
         self._units = bytearray(size_bytes // _UNIT_BYTES)
+        self._was_used = False  # since the last call of `release_if_idle`
+        self._is_resident = False
         with suppress(AttributeError, OSError):  # it is only advice, and specific to Linux
             self._memory.madvise(mmap.MADV_HUGEPAGE)
 
@@ -38,10 +41,20 @@ class BufferPool:
         count = -(-size_bytes // _UNIT_BYTES)
         if count < 2 or (first := self._units.find(_FREE * count)) < 0:
             return memoryview(bytearray(size_bytes))
+        self._was_used = self._is_resident = True
         self._mark(first, count, _TAKEN)
         owner = _array_type(count).from_buffer(self._memory, first * _UNIT_BYTES)
         weakref.finalize(owner, self._mark, first, count, _FREE).atexit = False
         return memoryview(owner).cast("B")[-size_bytes:]
+
+    def release_if_idle(self) -> None:
+        """Return the free buffers to the system, unless one was allocated since the last call. Call it on their thread."""
+        if self._is_resident and not self._was_used:
+            units = bytes(self._units)  # other threads may free more meanwhile
+            for free in re.finditer(re.escape(_FREE) + b"+", units):
+                self._memory.madvise(mmap.MADV_DONTNEED, free.start() * _UNIT_BYTES, len(free[0]) * _UNIT_BYTES)
+            self._is_resident = _TAKEN in units
+        self._was_used = False
 
     def _mark(self, first: int, count: int, mark: bytes) -> None:
         self._units[first : first + count] = mark * count

@@ -31,7 +31,7 @@ from loggos.base.interfaces import Program
 from loggos.host.children import RELEASE
 from loggos.host.environment import HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
-from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
+from loggos.host.loop import run, shorten_gc_pauses, trim_heap, tune_malloc
 from loggos.host.process_role import show_role
 from loggos.lib.hangs import send_heartbeats
 
@@ -39,6 +39,7 @@ CHILD_LOCK_WAIT_MS: Final = 10_000  # wait for a killed predecessor to release t
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
 EXIT_ORPHANED: Final = 3
+RELEASE_MEMORY_S: Final = 15.0  # under load, the pages that it returns cost a few milliseconds to get again
 _LIFELINE: Final = 0  # standard input, which closes when the parent exits
 _OUTPUT: Final = 1  # standard output, which the parent reads
 _LOCK_POLL_S: Final = 0.01
@@ -106,11 +107,19 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
     """
     env = open_environment(directory)
     send_heartbeats(env.loop, _OUTPUT)
+    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env)
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
     await asyncio.wait([task])
     await env.close()
     return 0
+
+
+def _release_memory(env: HostEnvironment) -> None:
+    """Periodically return the memory that a burst of bulk data has left unused."""
+    env.release_idle_buffers()
+    trim_heap()
+    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env)
 
 
 def open_environment(directory: str) -> HostEnvironment:

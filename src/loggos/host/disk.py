@@ -303,7 +303,7 @@ class HostDisk:
         self.failed: dict[str, None] = {}
         self.files: dict[HostFile, None] = {}  # the open files
         self.direct_buffer = direct_io.DirectBuffer()
-        self._buffer_pool = BufferPool(BULK_PAGES_BYTES)
+        self.buffer_pool = BufferPool(BULK_PAGES_BYTES)
         self._loop = loop
         self._lock = _lock_directory(root)
         self.journal_thread = JournalThread(loop)
@@ -411,7 +411,7 @@ class HostDisk:
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:
         """Return an uninitialised buffer for bulk I/O. A large one ends on a page boundary if it comes from the pool."""
-        return self._buffer_pool.allocate(size_bytes)
+        return self.buffer_pool.allocate(size_bytes)
 
     def _volume(self) -> os.statvfs_result:
         try:

@@ -120,6 +120,10 @@ class HostEnvironment:
     def _stop_loop(self, task: str, error: BaseException) -> None:
         self.loop.stop()
 
+    def release_idle_buffers(self) -> None:
+        """Return the buffers for bulk data to the system, unless one was needed since the last call."""
+        self._disk.buffer_pool.release_if_idle()
+
     async def close(self) -> None:
         """Kill the children, cancel the tasks, and close the disk after its pending writes, unless they hang."""
         await self.host_children.kill_all()
