@@ -26,6 +26,7 @@ import psutil
 
 from loggos.bench import report, workspace
 from loggos.bench.against_releases import LAST_RELEASE, ROOT, unpack
+from loggos.bench.installation import install
 
 HOLDER: Final = """
 import json, sys
@@ -107,9 +108,10 @@ def running_site(source: Path, directory: Path) -> Iterator[Site]:
     archive = subprocess.check_output(["git", "archive", f"{LAST_RELEASE}:examples/notes"], cwd=ROOT)
     subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("LOGGOS_")}
-    environment["PYTHONPATH"] = str(source)
+    environment["PYTHONPATH"] = str(source)  # for the commands
+    python = install(source, directory.with_name(f"{directory.name}-venv"))
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen([sys.executable, "-c", HOLDER], env=environment, **pipes) as holder:
+    with subprocess.Popen([python, "-c", HOLDER], env=environment, **pipes) as holder:
         yield Site(directory, environment, holder)
 
 

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import io
-import shlex
 import shutil
-import site
 import subprocess
-import venv
 import zipfile
 from importlib.util import cache_from_source
 from pathlib import Path
@@ -42,24 +39,6 @@ def released(folder: Path, commit: str) -> Path:
         archive.extractall(folder)
     _extracted[commit] = folder / "src"
     return folder / "src"
-
-
-def install(source: Path, folder: Path) -> Path:
-    """Create or upgrade an environment that has the Loggos in `source` and the tests' other packages. Return its interpreter.
-
-    PYTHONPATH selects the code of a node, but not that of its tasks, such as a database's launcher. They import the Loggos
-    that is installed for the node's interpreter.
-    """
-    if not folder.exists():
-        venv.create(folder, symlinks=True)
-    (packages,) = folder.glob("lib/*/site-packages")
-    others = [f"import site; site.addsitedir({path!a})" for path in site.getsitepackages()]
-    (packages / "loggos.pth").write_text("\n".join([str(source), *others]) + "\n")
-    python = folder / "bin/python"
-    command = folder / "bin/loggos"  # the proxy's task runs it
-    command.write_text(f'#!/bin/sh\nexec {shlex.quote(str(python))} -P -m loggos "$@"\n')
-    command.chmod(0o755)
-    return python
 
 
 def following(folder: Path, oldest: int) -> Path:

@@ -5,11 +5,12 @@ import subprocess
 
 import pytest
 
+from loggos.bench.installation import install
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.host.processes import child_environment
 from loggos.node import ports
 from loggos.node.feature_levels import NEWEST_LEVEL
-from tests.chaos.releases import ROOT, install, levels, released
+from tests.chaos.releases import ROOT, levels, released
 from tests.chaos.services import add_data_services
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, url_of
 from tests.fleet.postgres.test_rotation import psql, works

@@ -6,12 +6,13 @@ import subprocess
 
 import pytest
 
+from loggos.bench.installation import install
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.resources.records import ROUTE
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.host.processes import child_environment
 from loggos.node import ports
-from tests.chaos.releases import ROOT, install, released
+from tests.chaos.releases import ROOT, released
 from tests.chaos.services import add_data_services
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
 from tests.fleet.redis.group import needs_redis

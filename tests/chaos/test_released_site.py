@@ -12,7 +12,8 @@ import boto3
 import psutil
 import pytest
 
-from tests.chaos.releases import ROOT, install, released
+from loggos.bench.installation import install
+from tests.chaos.releases import ROOT, released
 from tests.cli.kit import DEADLINE_S, environment, loggos
 from tests.fleet.code.projects import write_files
 from tests.fleet.pebble import HAS_PEBBLE, HOST, running_pebble

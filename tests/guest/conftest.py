@@ -4,7 +4,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from tests.guest import image, kernel
-from tests.guest.machine import Guest
+from tests.guest.machine import MEMORY_MB, Guest
 from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 
@@ -35,8 +35,8 @@ def boot(stack, network, tmp_path, request):
     if is_full and not all(map(shutil.which, kernel.TOOLS)):
         pytest.skip(f"a kernel module for the guest needs {', '.join(kernel.TOOLS)}")
 
-    def boot(suite=image.DEBIAN_13, number=1):
-        guest = Guest(tmp_path / f"guest{number}", suite, network, number)
+    def boot(suite=image.DEBIAN_13, number=1, memory_mb=MEMORY_MB):
+        guest = Guest(tmp_path / f"guest{number}", suite, network, number, memory_mb)
         stack.callback(guest.close)
         stack.callback(print_journal, guest)
         guest.boot()

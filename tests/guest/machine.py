@@ -37,13 +37,14 @@ class Guest:
     `shared` is a folder that the guest sees as /srv/shared. Everything that the guest runs is printed, for a failing test.
     """
 
-    def __init__(self, folder, suite, network, number):
+    def __init__(self, folder, suite, network, number, memory_mb=MEMORY_MB):
         self.host = f"{SUBNET}.{number}"
         self.shared = folder / "shared"
         self.shared.mkdir(parents=True)
         self._folder = folder
         self._network = network
         self._number = number
+        self._memory_mb = memory_mb
         self._process = None
         image.call("cp", "--sparse=always", "--reflink=auto", image.disk(suite), folder / "disk")
         network.ip(network.switch, f"tuntap add port{number} mode tap", f"link set port{number} master br0 up")
@@ -83,7 +84,8 @@ class Guest:
         command = [
             *(*self._network.switch, "setpriv", "--pdeathsig=KILL"),
             *("taskset", "-c", str(core)),  # each system call switches between two host processes
-            *("linux.uml", f"mem={MEMORY_MB}M", "ubd0=disk", "root=/dev/ubda", "rw", "uml_dir=.", f"hostfs={self.shared}"),
+            *("linux.uml", f"mem={self._memory_mb}M", "ubd0=disk", "root=/dev/ubda", "rw", "uml_dir=."),
+            f"hostfs={self.shared}",
             *("con=null", "ssl=null", "con0=null,fd:1", f"ssl1=fd:{theirs.fileno()}", f"ADDRESS={self.host}"),
             f"vec0:transport=tap,ifname=port{self._number},mac=02:00:00:00:00:{self._number:02x}",
         ]

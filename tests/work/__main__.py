@@ -6,22 +6,22 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.work import record
-from tests.work.workloads import WORKLOADS, measure
+from tests.work.workloads import NAMES, measure_named
 
 
 def main(arguments: Sequence[str], file: Path = record.FILE) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.work", description=__doc__)
-    parser.add_argument("workloads", nargs="*", help=f"any of {', '.join(WORKLOADS)} [default: all]")
+    parser.add_argument("workloads", nargs="*", help=f"any of {', '.join(NAMES)} [default: all]")
     parser.add_argument("--functions", action="store_true", help="list the calls by function")
     parser.add_argument("--record", action="store_true", help="write the counts to counts.txt")
     parser.add_argument("--reason", default="", help="why the additional work is needed; required to record a rise")
     options = parser.parse_args(arguments)
-    if unknown := [name for name in options.workloads if name not in WORKLOADS]:
-        parser.error(f"there is no workload {unknown[0]}: choose from {', '.join(WORKLOADS)}")
-    rows = {name: row for name, row in record.read(file).items() if name in WORKLOADS}
+    if unknown := [name for name in options.workloads if name not in NAMES]:
+        parser.error(f"there is no workload {unknown[0]}: choose from {', '.join(NAMES)}")
+    rows = {name: row for name, row in record.read(file).items() if name in NAMES}
     measured = {}
-    for name in options.workloads or WORKLOADS:
-        work = measure(WORKLOADS[name])
+    for name in options.workloads or NAMES:
+        work = measure_named(name)
         measured[name] = record.Row(work.counts)
         rows.setdefault(name, measured[name])
         if options.functions:

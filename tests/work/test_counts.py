@@ -9,16 +9,16 @@ from loggos.node.wire import FrameType, frame
 from tests.work import record
 from tests.work.__main__ import main
 from tests.work.meter import COLUMNS
-from tests.work.workloads import WORKLOADS, measure
+from tests.work.workloads import NAMES, WORKLOADS, measure, measure_named
 
 NAME = "set/paxos"
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("name", NAMES)
 def test_no_count_has_risen(name):
     rows = record.read()
     assert name in rows, f"{name} has no counts: run `python -m tests.work {name} --record`"
-    if rise := record.describe_rise(name, rows[name].counts, measure(WORKLOADS[name]).counts):
+    if rise := record.describe_rise(name, rows[name].counts, measure_named(name).counts):
         pytest.fail(rise, pytrace=False)
 
 

@@ -17,6 +17,7 @@ from loggos.sim.scenarios.cluster import ZOOKEEPER_PORT
 from tests.files.simulation import kit as webhdfs
 from tests.streams.simulation import client as kafka
 from tests.work.cluster import SECTIONS, MeteredCluster, SteadyEnvironment
+from tests.work.idle_fleet import count_idle_fleet
 from tests.work.meter import COLUMNS, Meter
 
 START_S: Final = 5.0  # for the election and the data processes
@@ -131,11 +132,20 @@ WORKLOADS: Final = {
 }
 
 
+IDLE_FLEET: Final = "idle-fleet"  # its cluster is that of the fleet's simulation
+NAMES: Final = (*WORKLOADS, IDLE_FLEET)
+
+
 class Work(NamedTuple):
     """The mean work of one operation on all nodes together: by column, and the calls by function."""
 
     counts: dict[str, float]
     functions: dict[str, float]
+
+
+def measure_named(name: str) -> Work:
+    """Run the workload of this name."""
+    return _work_of(*count_idle_fleet()) if name == IDLE_FLEET else measure(WORKLOADS[name])
 
 
 def measure(workload: Workload, components: Components | None = None) -> Work:
@@ -158,7 +168,10 @@ def measure(workload: Workload, components: Components | None = None) -> Work:
         meter = Meter({host.name for host in cluster.hosts}, simulation.loop.time)
         simulation.run(scenario(), limit_s=120)
     assert not simulation.failures, simulation.failures
-    operations = workload.rounds * workload.operations
+    return _work_of(meter, workload.rounds * workload.operations)
+
+
+def _work_of(meter: Meter, operations: int) -> Work:
     return Work(
         {column: round(meter.totals[column] / operations, 2) for column in COLUMNS},
         {name: calls / operations for name, calls in meter.functions.most_common()},

@@ -32,14 +32,14 @@ HOST: Final = "127.0.0.1"
 PORT_RANGE: Final = range(10_000, 19_900, PORTS_PER_NODE * NODES)  # below the ports that loggos.testing reserves
 
 
-def free_base_port(taken: Sequence[int] = ()) -> int:
-    """Return a port P that is not in `taken`, such that P to P+29 are free on loopback. Raises ConfigError if there is none."""
+def free_base_port(taken: Sequence[int] = (), nodes: int = NODES) -> int:
+    """Return a port that is not in `taken`, from which ten for each node are free on loopback. Raises ConfigError."""
     start = os.getpid() % len(PORT_RANGE)
     for offset in range(len(PORT_RANGE)):
         base = PORT_RANGE[(start + offset) % len(PORT_RANGE)]
-        if base not in taken and all(is_free(HOST, base + port) for port in range(PORTS_PER_NODE * NODES)):
+        if base not in taken and all(is_free(HOST, base + port) for port in range(PORTS_PER_NODE * nodes)):
             return base
-    wanted = PORTS_PER_NODE * NODES
+    wanted = PORTS_PER_NODE * nodes
     raise ConfigError(f"no {wanted} free ports in a row between {PORT_RANGE.start} and {PORT_RANGE.stop} on {HOST}")
 
 

@@ -56,6 +56,10 @@ SECURED: Final = (
     Contender("Loggos", "releases", partial(start_loggos, secure=True)),
     Contender(RELEASED, "releases", partial(start_loggos, commit=RELEASED, secure=True)),
 )
+SITES: Final = (
+    Contender("Loggos", "releases", systems.start_site),
+    Contender(RELEASED, "releases", partial(systems.start_site, commit=RELEASED)),
+)
 FIRST_RELEASE: Final = Contender("a63df9d", "releases", partial(start_loggos, commit="a63df9d"))
 ETCD: Final = Contender("etcd", "etcd", systems.start_etcd)
 ZOOKEEPER: Final = Contender("ZooKeeper", "zookeeper", systems.start_zookeeper, 110)
@@ -121,6 +125,9 @@ ROWS: Final = (
     Row("process", "commands", ("`loggos --version`, ms", "`loggos status`, ms"), workloads.commands, LOGGOS),
     Row("process", "up", ("`loggos up` until ready, ms",), workloads.cold_start, LOGGOS),
     Row("process", "idle", ("idle CPU of three nodes, % of a core",), workloads.idle, LOGGOS),
+
+    Row("site", "idle-site", ("idle site: CPU of Loggos, % of a core", "idle site: memory of Loggos, MiB"),
+        workloads.idle_site, SITES),
 )
 # fmt: on
 

@@ -24,6 +24,7 @@ from loggos.bench import host_probe, wire
 from loggos.bench.clusters import HOST, Cluster, ClusterError, free_base_port
 from loggos.bench.etcd import EtcdCluster
 from loggos.bench.hadoop import Hadoop, Hdfs
+from loggos.bench.local_site import SHOP, LocalSite, local_site
 from loggos.bench.peers import LoggosCluster, ProcessPerNode, ZooKeeperCluster
 from loggos.bench.streams.peers import ApacheKafka
 from loggos.host.processes import process_tree, signal_tree
@@ -51,6 +52,7 @@ class System:
     webhdfs_port: int = 0
     profile: Profile | None = None
     topic_settings: dict[str, str] = field(default_factory=dict)
+    site: LocalSite | None = None
 
     def processes(self) -> list[psutil.Process]:
         """Return all of the system's processes."""
@@ -143,6 +145,13 @@ def start_loggos(directory: Path, stack: ExitStack, commit: str | None = None, *
         cluster.base_port + WEBHDFS,
         load_profile(cluster.launcher.describe()["profile"]) if secure else None,
     )
+
+
+def start_site(directory: Path, stack: ExitStack, commit: str | None = None) -> System:
+    """Start a secured cluster that runs PostgreSQL, Redis and a web service, which needs their programs and a package index."""
+    site = stack.enter_context(local_site(directory, source=_compiled_source(commit, directory.parent)))
+    site.apply("shop", SHOP)
+    return System("", lambda: [process.pid for process, role in site.roles().items() if role in ("control", "runner")], site=site)
 
 
 def _kill(pids: Callable[[], list[int]]) -> None:

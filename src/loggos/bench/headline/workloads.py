@@ -18,7 +18,7 @@ import uvloop
 
 from loggos.base.limits import BENCH_POLL_S, BENCH_START_DEADLINE_S
 from loggos.base.retrying import poll
-from loggos.bench import etcd_load, failover, loadgen, workspace
+from loggos.bench import etcd_load, failover, loadgen, local_site, workspace
 from loggos.bench.etcd import EtcdCluster
 from loggos.bench.failover_writers import WritersSpec
 from loggos.bench.files import load as webhdfs
@@ -36,6 +36,7 @@ RAMP_S: Final = 0.1  # discarded while the clients, which start together, spread
 BEFORE_FAULT_S: Final = 0.5
 IN_FLIGHT_S: Final = 0.2  # an acknowledgement this soon after a fault may have been sent before it
 ETCD_SILENCE_S: Final = 0.1  # etcd holds a put that went to a dead leader for seconds, so a patient writer would add to the gap
+SITE_ROUNDS: Final = 20  # in the time of which an idle site is watched once, because most of its checks run every 10 to 30 s
 LARGE_FILE_MB_PER_S: Final = 200  # the size of the large file, per second of a round
 FILES_DEADLINE_S: Final = 120.0
 
@@ -268,6 +269,13 @@ def idle(system: System, seconds: float) -> list[Sample]:
     before_s = cpu_s()
     time.sleep(2 * seconds)
     return [Sample(100 * (cpu_s() - before_s) / (2 * seconds))]
+
+
+def idle_site(system: System, seconds: float) -> list[Sample]:
+    """Return the CPU usage in per cent of a core and the MiB of Loggos itself, without the databases and the application."""
+    assert system.site is not None
+    use = system.site.watch(SITE_ROUNDS * seconds)
+    return [Sample(use[local_site.CPU, local_site.ALL]), Sample(use[local_site.MEMORY, local_site.ALL])]
 
 
 def cold_start(system: System, seconds: float) -> list[Sample]:

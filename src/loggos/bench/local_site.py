@@ -1,0 +1,166 @@
+"""A secured cluster of `loggos up` for benchmarks, and what its processes use. It has the product's default settings."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from loggos.bench.clusters import free_base_port
+from loggos.bench.installation import install
+
+DATABASES: Final = """
+[postgres.db]
+replicas = 3
+cpu = 0.1
+
+[redis.queue]
+replicas = 3
+cpu = 0.1
+"""
+# It logs no request, like gunicorn by default.
+SERVICE: Final = """
+[service.web]
+command = "exec python -m http.server --bind $LOGGOS_HOST $PORT 2>/dev/null"
+code = false
+route = "{name}.example.org"
+ready = "/"
+cpu = 0.01
+memory = "64MiB"
+"""
+SHOP: Final = DATABASES + SERVICE.format(name="shop") + 'replicas = 2\nuses = ["db", "queue"]\n'
+ROLES: Final = {  # by a part of the command line; the other processes of Loggos have their role in their name
+    "-m patroni": "Patroni",
+    "fleet.redis.launcher": "Redis launcher",
+    "fleet.postgres.launcher": "PostgreSQL launcher",
+}
+CPU: Final = "CPU, % of a core"
+MEMORY: Final = "memory, MiB"
+WAKE_UPS: Final = "wake-ups per second"
+STARTS: Final = "processes started per minute"
+ALL: Final = "all"
+SCAN_S: Final = 0.01  # between two searches for started processes; a shorter one may be missed
+
+Use = dict[tuple[str, str], float]  # by figure and role
+
+
+def role_of(process: psutil.Process) -> str:
+    """Return what a process does for Loggos, or "" for the databases' own programs and the applications."""
+    if process.name().startswith("loggos-") and process.name() != "loggos-database":
+        return process.name().removeprefix("loggos-")
+    line = " ".join(process.cmdline())
+    return next((role for part, role in ROLES.items() if part in line), "")
+
+
+class LocalSite:
+    """A running cluster whose data is below `directory`. `nodes` are as `loggos up --json` prints them."""
+
+    def __init__(self, directory: Path, python: str, environment: dict[str, str], up: subprocess.Popen[str]) -> None:
+        started = json.loads(up.stdout.readline() if up.stdout else "")
+        self.nodes: list[dict[str, Any]] = started["nodes"]
+        self._directory = directory
+        self._python = python
+        self._up = psutil.Process(up.pid)
+        hosts = ",".join(node["zookeeper"] for node in self.nodes)
+        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": started["profile"]}
+
+    def loggos(self, *words: str, check: bool = True) -> Any:
+        """Run a command, and return its JSON."""
+        command = [self._python, "-m", "loggos", *words, "--json"]
+        done = subprocess.run(command, cwd=self._directory, env=self._environment, capture_output=True, check=False)
+        if check and done.returncode:
+            raise RuntimeError(f"`loggos {' '.join(words)}` has failed: {done.stdout.decode()}{done.stderr.decode()}")
+        return json.loads(done.stdout)
+
+    def apply(self, application: str, tables: str) -> None:
+        """Release an application, and wait until it is ready."""
+        (self._directory / application).mkdir(exist_ok=True)
+        (self._directory / application / "fleet.toml").write_text(f'[application]\nname = "{application}"\n{tables}')
+        self.loggos("fleet", "apply", application)
+
+    def roles(self) -> dict[psutil.Process, str]:
+        """Return the processes of Loggos itself."""
+        home = str(self._directory)  # A runner leaves its parent, and names its directory.
+        roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
+        roles = {}
+        for process in {each for root in (self._up, *roots) for each in _with_descendants(root)}:
+            with suppress(psutil.Error):
+                if role := role_of(process):
+                    roles[process] = role
+        return roles
+
+    def watch(self, seconds: float) -> Use:
+        """Return each figure of each role, and of all together, for the next seconds."""
+        roles = self.roles()
+        before = {process: _totals(process) for process in roles}
+        starts = _count_starts({process.pid: role for process, role in roles.items()}, seconds)
+        use: Use = defaultdict(float)
+        for process, role in roles.items():
+            (cpu_s, wake_ups, memory_bytes), earlier = _totals(process), before[process]
+            for row in (role, ALL) if memory_bytes else ():
+                use[CPU, row] += 100 * (cpu_s - earlier[0]) / seconds
+                use[WAKE_UPS, row] += (wake_ups - earlier[1]) / seconds
+                use[MEMORY, row] += memory_bytes / 2**20
+        for role, count in starts.items():
+            for row in role, ALL:
+                use[STARTS, row] += 60 * count / seconds
+        return use
+
+
+def _with_descendants(root: psutil.Process) -> list[psutil.Process]:
+    try:
+        return [root, *root.children(recursive=True)]
+    except psutil.Error:
+        return []
+
+
+def _totals(process: psutil.Process) -> tuple[float, int, int]:
+    """Return the CPU seconds with those of ended children, the wake-ups and the proportional memory, or 0s if it has ended."""
+    wake_ups = 0
+    try:
+        for thread in process.threads():
+            with suppress(psutil.NoSuchProcess):
+                wake_ups += psutil.Process(thread.id).num_ctx_switches().voluntary
+        return sum(process.cpu_times()[:4]), wake_ups, process.memory_full_info().pss
+    except psutil.Error:
+        return 0.0, 0, 0
+
+
+def _count_starts(roles: dict[int, str], seconds: float) -> Counter[str]:
+    starts = Counter[str]()
+    known = set(psutil.pids())
+    end_s = time.monotonic() + seconds
+    while time.monotonic() < end_s:
+        time.sleep(SCAN_S)
+        present = set(psutil.pids())
+        for pid in present - known:
+            with suppress(psutil.Error):
+                if role := roles.get(psutil.Process(pid).ppid()):
+                    starts[role] += 1
+        known = present
+    return starts
+
+
+@contextmanager
+def local_site(directory: Path, nodes: int = 3, source: Path | None = None, base: int = 0) -> Iterator[LocalSite]:
+    """Start a cluster with the code in `source`, or else the installed one. `base` is its first port."""
+    directory.mkdir(exist_ok=True)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("LOGGOS_")}
+    python = sys.executable if source is None else str(install(source, directory / "venv"))
+    base = base or free_base_port(nodes=nodes)
+    flags = ["--secure", "--json", f"--nodes={nodes}", f"--data={directory / 'data'}", f"--base-port={base}"]
+    command = [python, "-m", "loggos", "up", *flags]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as up:
+        try:
+            yield LocalSite(directory, python, environment, up)
+        finally:
+            up.terminate()
