@@ -80,7 +80,7 @@ class Newcomer:
         if done.returncode:
             output = done.stdout[-ERROR_CHARACTERS:] + done.stderr[-ERROR_CHARACTERS:]
             raise StepFailedError(f"`{command}` exited with {done.returncode}:\n{output}")
-        return done.stdout
+        return str(done.stdout)
 
     @contextmanager
     def cluster(self, command: str) -> Iterator[None]:
