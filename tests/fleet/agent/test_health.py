@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.fleet.agent.health import CALM_PAUSE_S, FAILURES_MAX, HealthCheck
+from loggos.fleet.agent.health import CALM_PAUSE_S, FAILURES_MAX, READY_PAUSE_S, HealthCheck
 from loggos.fleet.agent.patience import LATE_CHECKS_MAX, PATIENCE_S_MAX, PATIENCE_S_MIN
 from loggos.fleet.agent.probes import Check, Checks
 from loggos.fleet.agent.tally import load_of
@@ -178,28 +178,32 @@ def test_a_replica_that_hangs_during_an_overload_fails_both_checks():
         assert 80 + PATIENCE_S_MIN <= verdict_s <= 90 + PATIENCE_S_MIN + CHECK_S
 
 
-class Standby:
-    """A database's instance that records when each of its checks runs."""
+class Database:
+    """An instance that records when each of its checks runs."""
 
     CHECKS = Checks(ready=Check("/ready"), live=Check("/live"), primary=Check("/primary"))
 
-    def __init__(self):
+    def __init__(self, is_primary):
         self.times_s = {"/ready": [], "/live": [], "/primary": []}
-        self.failing = {"/primary"}
+        self.failing = set() if is_primary else {"/primary"}
+        self.is_hung = False
 
     async def problem(self, port, check):
         self.times_s[check.target].append(now_s())
+        if self.is_hung:
+            await asyncio.sleep(check.timeout_s)
+            return TIMEOUT
         return f"GET {check.target} returned 503" if check.target in self.failing else ""
 
     def after(self, change):
         """Return the checks of a calm minute, and the delays of those in the ten seconds after a change."""
 
         async def follow():
-            health = HealthCheck(self, {"": 80}, lambda: None, True, "")
-            health.set_may_be_promoted(False)
+            health = HealthCheck(self, {"": 80}, lambda: None, True, "", is_database=True)
+            health.set_may_be_promoted(not self.failing)
             loops = asyncio.gather(
                 health.follow_readiness(self.CHECKS, load_with(Outcomes)),
-                health.follow_liveness(self.CHECKS.live, 60, load_with(Outcomes), rests_as_standby=True),
+                health.follow_liveness(self.CHECKS.live, 60, load_with(Outcomes)),
                 health.follow_primary(self.CHECKS.primary),
             )
             await asyncio.sleep(CALM_PAUSE_S - now_s() % CALM_PAUSE_S + 60.5)
@@ -218,13 +222,26 @@ class Standby:
 
 
 def test_a_standby_rests_until_its_primary_is_missing():
-    calm, later = Standby().after(lambda health: health.set_may_be_promoted(True))
+    calm, later = Database(is_primary=False).after(lambda health: health.set_may_be_promoted(True))
     assert calm == {"/ready": 30, "/live": 10, "/primary": 10}
     assert later["/primary"][:3] == [0, 0.5, 1.5]
 
 
-def test_a_failed_readiness_check_ends_the_rest_of_the_others():
-    standby = Standby()
+def test_a_primary_is_watched_by_one_check_whose_failure_starts_the_others():
+    primary = Database(is_primary=True)
+    calm, later = primary.after(lambda health: primary.failing.update(primary.times_s))
+    assert calm == {"/ready": 10, "/live": 10, "/primary": 60}
+    assert later["/primary"][0] == later["/ready"][0] == later["/live"][0] == 0.5
+
+
+def test_a_failed_readiness_check_ends_the_rest_of_a_standby():
+    standby = Database(is_primary=False)
     _, later = standby.after(lambda health: standby.failing.add("/ready"))
     assert later["/ready"][0] == later["/live"][0] == later["/primary"][0] == 1.5
     assert later["/live"][1] == 3.5
+
+
+def test_the_liveness_check_of_a_hung_primary_begins_as_soon_as_without_a_rest():
+    primary = Database(is_primary=True)
+    _, later = primary.after(lambda health: setattr(primary, "is_hung", True))
+    assert later["/live"][0] <= READY_PAUSE_S

@@ -26,7 +26,7 @@ class Watched:
 
 def test_an_idle_task_is_measured_seldom_but_not_never(tmp_path):
     task = Watched(tmp_path, MIB)
-    (tmp_path / "file").write_bytes(b"x" * 2 * MIB)  # while somebody else frees as much
+    (tmp_path / "file").write_bytes(b"x" * 2 * MIB)  # while another program else frees as much
     assert task.wait(STILL_ROUNDS_MAX - 1)
     assert len(task.totals) == 1
     assert not task.wait(1)

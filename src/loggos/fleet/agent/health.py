@@ -1,6 +1,9 @@
 """Decides whether a running task is ready, and whether it hangs. probes.py sends the requests; patience.py allows for load.
 
 All timeouts here run on the task's clock, which leaves out the time for which the task is starved of CPU.
+
+A ready database is *watched* by one check: `primary` on its primary, and `ready` on a standby. The others rest while that passes,
+because a crash or a hang would fail it too. They run at once when it fails or is late.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ PAUSE_GROWTH: Final = 1.25
 UNREADY_PAUSE_S: Final = 1.0
 READY_PAUSE_S: Final = 2.0
 PRIMARY_PAUSE_S: Final = 1.0
-CALM_PAUSE_S: Final = 6.0  # between the checks of a settled standby, other than `ready`
+CALM_PAUSE_S: Final = 6.0  # between the checks that rest
+LATE_S: Final = 0.5  # after which a check that has no answer yet ends the rest of the others
 FAILURES_MAX: Final = 3  # probes in a row that a task must fail to be unpublished, or to count as hung
 FAILING_S_MIN: Final = 3.0  # that the failures of `live` must span; their pauses are longer, unless the task is starved
 
@@ -31,10 +35,6 @@ _TIMER_ERROR_S: Final = 0.01  # a timer can seem to fire this early
 def _until_tick_s(period_s: float) -> float:
     """Return the time until the next multiple of a period, at which the checks of all tasks share a wake-up."""
     return period_s - (asyncio.get_running_loop().time() + _TIMER_ERROR_S) % period_s + _TIMER_ERROR_S
-
-
-async def _next_tick(period_s: float) -> None:
-    await asyncio.sleep(_until_tick_s(period_s))
 
 
 class HealthCheck:
@@ -51,6 +51,8 @@ class HealthCheck:
         is_ready: bool,
         problem: str,
         clock: TaskClock | None = None,
+        *,
+        is_database: bool = False,
     ) -> None:
         self._probe = probe
         self._ports = ports
@@ -64,21 +66,20 @@ class HealthCheck:
         self.lapses = 0  # how often it has stopped being ready
         self.hang = ""  # how it has failed its liveness check
         self._patient_checks: list[PatientCheck] = []
-        self._is_calm = False  # it is ready, and has passed its last readiness check
+        self._is_database = is_database
         self._may_be_promoted = True
-        self._stirred = asyncio.Event()  # pulses when a standby stops being settled
+        self._stirred = asyncio.Event()  # pulses to end the rests
 
     def is_silent_since(self, time_s: float) -> bool:
         """Return whether the task is excused as busy, but has given no sign of life since this time on its clock."""
         return any(each.silent_since_s is not None and each.silent_since_s < time_s for each in self._patient_checks)
 
     @property
-    def _is_settled(self) -> bool:
-        """Whether it is a ready standby of a primary that responds."""
-        return self._is_calm and not self.is_primary and not self._may_be_promoted
+    def _is_calm(self) -> bool:
+        return self._is_database and self.is_ready and not self.is_failing
 
     def set_may_be_promoted(self, may_be_promoted: bool) -> None:
-        """Record whether the service lacks a primary that responds. Only then is a standby's role checked often."""
+        """Record whether the service lacks a primary that responds. A standby's checks do not rest then."""
         if may_be_promoted and not self._may_be_promoted:
             self._stir()
         self._may_be_promoted = may_be_promoted
@@ -98,10 +99,9 @@ class HealthCheck:
         with self._patiently(checks.ready, load) as patient:
             while True:
                 problem = await (patient.problem() if self.is_ready else self._run(checks.startup or checks.ready))
-                self.is_failing = bool(problem)
                 if problem and self._is_calm:
                     self._stir()
-                self._is_calm = not problem
+                self.is_failing = bool(problem)
                 failures = failures + 1 if problem else 0
                 # Refused connections at the start are not worth an entry on the log. Timeouts are, and take long to add up.
                 is_silent = patient.has_run_out or (not self.is_ready and is_timeout(problem))
@@ -111,13 +111,10 @@ class HealthCheck:
                 if not self.is_ready:
                     patient.stop()
                 pause_s = UNREADY_PAUSE_S if self.is_ready else min(pause_s * PAUSE_GROWTH, UNREADY_PAUSE_S)
-                await (asyncio.sleep(pause_s) if problem else _next_tick(READY_PAUSE_S))
+                await (asyncio.sleep(pause_s) if problem else self._pause(READY_PAUSE_S, rests=self.is_primary))
 
-    async def follow_liveness(self, check: Check, start_s: float, load: Load, *, rests_as_standby: bool = False) -> None:
-        """Check the task until cancelled. Failures count once it has been both ready and live, or after `start_s`.
-
-        A database `rests_as_standby`: a hang fails its readiness check too, which then starts this one at once.
-        """
+    async def follow_liveness(self, check: Check, start_s: float, load: Load) -> None:
+        """Check the task until cancelled. Failures count once it has been both ready and live, or after `start_s`."""
         with suppress(TimeoutError):
             async with task_timeout(start_s, self.clock):
                 while not self.is_ready or await self._run(check):  # noqa: ASYNC110 (it polls)
@@ -126,12 +123,8 @@ class HealthCheck:
         failing_since_s = 0.0
         with self._patiently(check, load) as patient:
             while True:
-                if failures:
-                    await asyncio.sleep(READY_PAUSE_S)
-                elif rests_as_standby and self._is_settled:
-                    await self._rest()
-                else:
-                    await _next_tick(READY_PAUSE_S)
+                is_watched = self.is_primary or not self._may_be_promoted
+                await (asyncio.sleep(READY_PAUSE_S) if failures else self._pause(READY_PAUSE_S, rests=is_watched))
                 problem = await patient.problem()
                 failures = failures + 1 if problem else 0
                 if failures == 1:
@@ -150,10 +143,15 @@ class HealthCheck:
             is_primary = not await self._run(check)
             if is_primary != self.is_primary:
                 self.is_primary = is_primary
+                self._stir()
                 self._on_change()
-            await (self._rest() if self._is_settled else _next_tick(PRIMARY_PAUSE_S))
+            await self._pause(PRIMARY_PAUSE_S, rests=not is_primary and not self._may_be_promoted)
 
-    async def _rest(self) -> None:
+    async def _pause(self, period_s: float, *, rests: bool) -> None:
+        """Wait for a check's next turn. It rests only if the task is a calm database."""
+        if not (rests and self._is_calm):
+            await asyncio.sleep(_until_tick_s(period_s))
+            return
         with suppress(TimeoutError):
             async with asyncio.timeout(_until_tick_s(CALM_PAUSE_S)):
                 await self._stirred.wait()
@@ -172,7 +170,12 @@ class HealthCheck:
             patient.stop()
 
     async def _run(self, check: Check) -> str:
-        return await self._probe.problem(self._ports[check.port], replace(check, clock=self.clock))
+        late = asyncio.get_running_loop().call_later(LATE_S, self._stir) if self._is_calm else None
+        try:
+            return await self._probe.problem(self._ports[check.port], replace(check, clock=self.clock))
+        finally:
+            if late is not None:
+                late.cancel()
 
     def _set(self, problem: str) -> None:
         if (self.is_ready, self.problem) != (not problem, problem):

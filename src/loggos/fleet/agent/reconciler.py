@@ -277,13 +277,14 @@ class Reconciler:
             is_known = start == (task.pid, task.restarts)
             known = (task.is_ready, recorded_problem(task)) if is_known else (False, "")
             ports = {"": status.port, **dict(status.ports)}
-            health = tracked.health = HealthCheck(self._probe, ports, self._wake.set, *known, tracked.starvation.clock)
+            clock = tracked.starvation.clock
+            health = HealthCheck(self._probe, ports, self._wake.set, *known, clock, is_database=is_database(spec))
+            tracked.health = health
             checks = checks_of(self.agent.machine, task)
             loops = [health.follow_readiness(checks, load_of(self.agent, task, status.port))]
             if checks.live is not None and not task.run:
                 load = load_of(self.agent, task, status.port)
-                start_s = spec.timing.start_ms / 1000
-                loops.append(health.follow_liveness(checks.live, start_s, load, rests_as_standby=is_database(spec)))
+                loops.append(health.follow_liveness(checks.live, spec.timing.start_ms / 1000, load))
             if checks.primary is not None:
                 health.is_primary = is_known and task.is_primary
                 loops.append(health.follow_primary(checks.primary))

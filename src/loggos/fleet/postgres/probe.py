@@ -40,7 +40,6 @@ ROUND_S: Final = 10
 RETRY_S: Final = 1
 SCARCE_ROUND_S: Final = 2  # while queries are blocked or connections refused, so that the problem ends soon after its cause
 TICK_S: Final = 0.25  # after which a promotion is noticed
-PRIMARY_TICK_S: Final = 1.0  # after which a demotion is noticed; a standby's start takes longer
 WRITE_S: Final = 3_600
 WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
 FAILURES_MIN: Final = 3  # in a row, because a restart or a rotation can fail one
@@ -219,9 +218,10 @@ class Probe:
                     logger.warning("the health check has no result: %s", error)
                 failure = str(error)
                 pause_s = RETRY_S
-            tick_s = TICK_S if was_standby else PRIMARY_TICK_S
             while (left_s := now_s + pause_s - time.monotonic()) > 0 and self._is_standby() == was_standby:
-                time.sleep(min(left_s, tick_s))
+                if self.refusals.has_logged.wait(left_s):  # Patroni and PostgreSQL both log a change of the role
+                    self.refusals.has_logged.clear()
+                    time.sleep(min(left_s, TICK_S))
 
     def _is_standby(self) -> bool:
         return (self._instance.data / "standby.signal").exists()

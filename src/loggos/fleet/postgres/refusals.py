@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from contextlib import suppress
+from threading import Event
 from typing import IO, Final
 
 WINDOW_S: Final = 10  # over which the rate is taken
@@ -17,6 +18,7 @@ class Refusals:
 
     def __init__(self) -> None:
         self.lines = 0  # of any kind
+        self.has_logged = Event()
         self._count = 0
         self._readings: deque[tuple[float, int]] = deque()  # the first is the latest one that is at least WINDOW_S old
 
@@ -24,6 +26,7 @@ class Refusals:
         """Pass PostgreSQL's log on until it ends, and count the refusals in it."""
         while line := source.readline(LINE_BYTES_MAX):
             self.lines += 1
+            self.has_logged.set()
             if _REFUSAL.search(line):
                 self._count += 1
             with suppress(OSError):  # PostgreSQL would block if nothing read its log

@@ -23,10 +23,15 @@ from loggos.fleet.postgres.signs import state_signs
 logger = logging.getLogger("loggos.postgres")
 
 FAILED_STARTS_MAX: Final = 5
-CALM_S: Final = 15.0  # for which the status of an instance that gives no sign of a change is reused
+CALM_S: Final = 15.0  # between the checks of an instance that gives no sign of a change; Patroni logs each that it notices
 STALLED_CHECKS: Final = 10  # in a row, after which a standby that neither streams nor replays looks for the cause
 HANDOVER_S: Final = 10  # for which a stopping primary waits until a standby is synchronous
 _OLDEST_SEGMENT: Final = "SELECT min(right(name, 16)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
+
+
+def _is_calm(status: dict[str, Any]) -> bool:
+    has_role = status["role"] == "primary" or status.get("replication_state") == "streaming"
+    return has_role and not status.get("pending_restart")
 
 
 class Upkeep:
@@ -43,8 +48,7 @@ class Upkeep:
         self._limits_position = 0
         self._stalled_checks = 0
         self._failure = ""
-        self._status: dict[str, Any] = {}
-        self._signs: object = None  # from before that status
+        self._signs: object = None  # from before the last status
         self._calm_until_s = 0.0
 
     @property
@@ -58,13 +62,20 @@ class Upkeep:
 
     def check(self, log_lines: int) -> None:
         """Do what is due, given how many lines the instance has logged. A failure is logged, and the next call tries again."""
+        signs = log_lines, state_signs(self._instance.data)
+        if signs == self._signs and time.monotonic() < self._calm_until_s:
+            return
+        self._calm_until_s = 0.0
         try:
-            status = self._present_status(log_lines)
+            status = self._server.api("/patroni")
             self._failed_starts += status["state"] == "start failed"
             if status["state"] == "running":
                 self._has_run = True
                 hasten_shutdown(self._instance.data)
                 self._check_running(status)
+                if _is_calm(status) and signs == self._signs:  # the status may lag behind a sign, so it is read twice
+                    self._calm_until_s = time.monotonic() + CALM_S
+                self._signs = signs
             else:
                 kill_orphans(self._instance.data, os.getppid())  # the task's shim adopts them
                 if status["state"] == "starting":  # After a rewind, it stays so until it has replayed the primary's WAL.
@@ -74,21 +85,6 @@ class Upkeep:
             if self._has_run and str(error) != self._failure:
                 logger.warning("the instance's upkeep failed: %s", error)
             self._failure = str(error)
-
-    def _present_status(self, log_lines: int) -> dict[str, Any]:
-        """Ask Patroni, unless the instance was calm and has given no sign since. Patroni logs each change that it notices."""
-        signs = log_lines, state_signs(self._instance.data)
-        if signs == self._signs and time.monotonic() < self._calm_until_s:
-            return self._status
-        self._calm_until_s = 0.0
-        self._status = self._server.api("/patroni")
-        status = self._status
-        has_role = status.get("role") == "primary" or status.get("replication_state") == "streaming"
-        is_calm = status["state"] == "running" and has_role and not status.get("pending_restart")
-        if is_calm and signs == self._signs:  # the status may lag behind a sign, so it is read twice
-            self._calm_until_s = time.monotonic() + CALM_S
-        self._signs = signs
-        return status
 
     def _check_running(self, status: dict[str, Any]) -> None:
         is_primary = status["role"] == "primary"

@@ -44,10 +44,10 @@ def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterat
         if task.port and not task.is_orphaned and (node := tables.nodes.get(task.node)):
             check = checks_of(tables, task).primary
             primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
-            steady = managed_of(tables.spec_of(task)).steady_pattern
-            keeps_connection = check is not None and check.keeps_connection
+            managed = managed_of(tables.spec_of(task))
             ports = {"": task.port, **dict(task.ports)}
-            yield Target(task.id, node.offer.host, ports, _rank(tables, task), *primary, steady, authority, keeps_connection)
+            rank = _rank(tables, task)
+            yield Target(task.id, node.offer.host, ports, rank, *primary, managed.steady_pattern, authority, managed.is_database)
 
 
 def relayed_services(

@@ -29,6 +29,7 @@ CONNECT_S: Final = 2.0
 AVOID_S: Final = 5.0  # for which the others are preferred to a replica that could not be reached
 CHECK_S: Final = 1.0
 CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved
+STANDBY_CHECK_S: Final = 30.0  # for a database's standby, which is promoted only after the primary has failed a check
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
 TIMEOUTS_MAX: Final = 12  # in a row, about a minute, for which a primary without a successor keeps the connections that it has
@@ -99,7 +100,7 @@ class Service:
             replica.target = target
             check = parse_check(target.primary, target.check_host, target.check_scheme, PATIENT_TIMEOUT_S)
             if replica.checking is None and check is not None:
-                check = replace(check, steady_pattern=target.steady_pattern, keeps_connection=target.keeps_connection)
+                check = replace(check, steady_pattern=target.steady_pattern, keeps_connection=target.is_database)
                 replica.checking = self._tasks.create_task(self._keep_checking(replica, check))
         for replica in former.values():
             replica.disconnect()
@@ -182,7 +183,9 @@ class Service:
         """The time between two checks of a replica that is not the primary."""
         if self._primary is None:
             return CHECK_S
-        return URGENT_CHECK_S if self._primary.failures else CALM_CHECK_S
+        if self._primary.failures:
+            return URGENT_CHECK_S
+        return STANDBY_CHECK_S if self._primary.target.is_database else CALM_CHECK_S
 
     @property
     def primary_interval_s(self) -> float:

@@ -31,7 +31,7 @@ class Target(msgspec.Struct, frozen=True):
     check_scheme: str = ""
     steady_pattern: str = ""  # that the answer to the check must match for a lease
     authority: str = ""  # the CA of a database on a secured cluster, as PEM
-    keeps_connection: bool = False  # of the check
+    is_database: bool = False
 
 
 def encrypting_port(table: str) -> str:
