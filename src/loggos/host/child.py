@@ -30,8 +30,9 @@ from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.interfaces import Program
 from loggos.host.children import RELEASE
 from loggos.host.environment import HostEnvironment
+from loggos.host.heap import trim_heap
 from loggos.host.logs import EventLog, capture_logging
-from loggos.host.loop import run, shorten_gc_pauses, trim_heap, tune_malloc
+from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
 from loggos.host.process_role import show_role
 from loggos.lib.hangs import send_heartbeats
 

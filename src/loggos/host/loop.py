@@ -73,12 +73,6 @@ def tune_malloc() -> None:
         mallopt(mmap_threshold, 8 << 20)
 
 
-def trim_heap() -> None:
-    """Return the free pages of glibc's heaps to the system, which `tune_malloc` keeps. Source: malloc_trim(3)."""
-    if (malloc_trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
-        malloc_trim(0)
-
-
 def freeze_gc() -> None:
     """Exclude all existing objects from future garbage collections. Call this before a fork, and after loading the state."""
     gc.freeze()

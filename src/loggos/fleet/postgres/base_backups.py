@@ -21,6 +21,7 @@ from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.rules import RETENTION_DAYS
 from loggos.fleet.postgres.signs import modified_ns
 from loggos.fleet.postgres.wal import SEGMENT_BYTES
+from loggos.host.heap import trim_heap
 
 DAY_MS: Final = 86_400_000  # between base backups
 STATUS_S: Final = 15
@@ -143,6 +144,7 @@ class BaseBackups:
         wanted_ms = 0
         while True:
             time.sleep(STATUS_S)
+            trim_heap()  # of what uploads and readings of the archive have left
             now_ms = time.time_ns() // 1_000_000
             if not self._instance.server.is_primary():
                 published = None

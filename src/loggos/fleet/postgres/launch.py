@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, quote, urlsplit
 
 import msgspec
@@ -36,6 +36,9 @@ if TYPE_CHECKING:
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.state.table_rows import Task
+
+# glibc would give each thread of the launcher and of Patroni a heap. Patroni passes the second value on to PostgreSQL.
+_ONE_HEAP: Final = {"MALLOC_ARENA_MAX": "1", "PG_MALLOC_ARENA_MAX": ""}
 
 
 async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
@@ -158,7 +161,8 @@ class DatabaseStep:
             names.CERTIFICATE_FILE: credentials.certificate([LOOPBACK, "localhost", self._agent.config.own_address[0]]).encode(),
             names.authority_file(spec.name): credentials.authority().encode(),
         }
-        return replace(launch, files={**launch.files, **files}, is_unprivileged=True)
+        environment = {**_ONE_HEAP, **launch.environment}
+        return replace(launch, environment=environment, files={**launch.files, **files}, is_unprivileged=True)
 
     async def _await_roles(self, name: str) -> None:
         """Let the primary's agent create a role that was declared a moment ago. If it cannot, the client has to retry."""
