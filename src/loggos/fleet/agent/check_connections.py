@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from loggos.lib.tls_sessions import ResumingContext, resuming_context
 
 RESPONSE_BYTES_MAX: Final = 64 << 10  # read before closing, so that the task does not log a reset for each check
-KEEP_S: Final = 15.0  # for which an unused connection stays open; longer than any pause between two checks
+KEEP_S: Final = 25.0  # for which an unused connection stays open; longer than any pause between two checks
 _LENGTH: Final = re.compile(rb"(?im)^content-length: *(\d{1,18})")
 _CLOSES: Final = re.compile(rb"(?im)^connection:.*\bclose\b")
 

@@ -6,7 +6,7 @@ import asyncio
 import re
 from typing import Final, Protocol, cast
 
-IDLE_S: Final = 30.0  # without a request, for at least which a connection stays open; six times the longest pause between checks
+IDLE_S: Final = 30.0  # without a request, for at least which a connection stays open; longer than any pause between checks
 REQUEST_BYTES_MAX: Final = 64 << 10
 _WANTS_CLOSE: Final = re.compile(rb"(?im)^connection:.*\bclose\b")
 _PASSED: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n"
