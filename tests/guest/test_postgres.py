@@ -32,10 +32,10 @@ def install(boot, stack, number):
     return guest
 
 
-def deploy(guest):
+def deploy(guest, file="examples/notes"):
     guest.run(printed("sudo loggos init --install"))
     guest.write("notes.env", f'SECRET_KEY=swordfish\nDJANGO_SUPERUSER_PASSWORD="{notes.PASSWORD}"')
-    guest.run(f"{AS_ADMIN} loggos secret import notes.env --app notes; loggos fleet apply examples/notes")
+    guest.run(f"{AS_ADMIN} loggos secret import notes.env --app notes; loggos fleet apply {file}")
     create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
     guest.run(f"{AS_ADMIN} loggos fleet exec notes -- {create_user}")
     assert guest.run("ps -o uid= -C postgres | sort -u") not in ("0", guest.run("ps -o uid= -C gunicorn | sort -u"))

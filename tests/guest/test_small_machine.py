@@ -9,16 +9,17 @@ from tests.guest.test_postgres import deploy, install, page, run, submit
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 
 MEMORY_MB = 1_536
+FILE = "examples/notes/small.toml"
 
 
 def test_the_example_is_released_and_drilled_without_running_out_of_memory(boot, stack):
     guest = install(lambda number: boot(number=number, memory_mb=MEMORY_MB), stack, 1)
     assert guest.run("nproc") == "1"
-    deploy(guest)
+    deploy(guest, FILE)
     submit(guest, "/", "text=three+short+words")
     page(guest, expected="words: 3")
     guest.run("sed -i 's/<h1>/<h1>Second release /' examples/notes/notes/templates/base.html")
-    guest.run(f"{AS_ADMIN} loggos fleet apply examples/notes")
+    guest.run(f"{AS_ADMIN} loggos fleet apply {FILE}")
     page(guest, expected="Second release")
     guest.run(printed("sudo loggos backup schedule /mnt/backups/notes --passphrase-file passphrase.txt"))
     assert "notes.db: passed" in run(guest, "loggos backup drill")

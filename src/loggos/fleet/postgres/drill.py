@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from loggos.base.sizes import format_size
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.bootstrap import set_passwords
-from loggos.fleet.postgres.drill_task import MEMORY_MIB, READY, Message, Report, Request
+from loggos.fleet.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, Message, Report, Request
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
@@ -48,8 +48,6 @@ _SETTINGS: Final = {
     "ignore_checksum_failure": "off",
     "ignore_invalid_pages": "off",
     "zero_damaged_pages": "off",
-    "shared_buffers": f"{MEMORY_MIB // 4}MB",
-    "maintenance_work_mem": f"{MEMORY_MIB // 8}MB",
     "work_mem": "4MB",
     "wal_buffers": "4MB",
     "huge_pages": "off",
@@ -140,11 +138,13 @@ def drill(request: Request, archive: Archive, send: Send) -> Report:
     began_s = time.monotonic()
     rules = Path("pg_hba.conf").absolute()
     rules.write_text("local all all trust\n")
-    settings = _SETTINGS | {"hba_file": str(rules)}
+    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # an agent of 0.23 sets none
+    buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
+    settings = _SETTINGS | buffers | {"hba_file": str(rules)}
     passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
     kept = tuple(pair for pair in request.postgres.settings if pair[0] not in _CONNECTIONS)
     postgres = replace(request.postgres, settings=kept)
-    instance = Instance(request.name, postgres, 0, 1, MEMORY_MIB, 2_048, passwords, is_secured=False)
+    instance = Instance(request.name, postgres, 0, 1, memory_mib, 2_048, passwords, is_secured=False)
     backups = archive.backups()
     if not backups:
         raise DatabaseError("its archive has no complete base backup")

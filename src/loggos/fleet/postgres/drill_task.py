@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 COMMAND: Final = ("python", "-m", "loggos.fleet.postgres.drill")
 MEMORY_MIB: Final = 512
+SMALL_MEMORY_MIB: Final = 256  # where no node has more to spare; the copy then has smaller buffers
+MEMORY_VARIABLE: Final = "LOGGOS_DRILL_MEMORY"
 READY: Final = "ready"
 
 
@@ -58,6 +60,7 @@ class _Drill(Managed):
     account_suffix = ".drill"
     has_environment = True
     is_unprivileged = True
+    memory_variable = MEMORY_VARIABLE
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.session is not None and spec.session.is_drill

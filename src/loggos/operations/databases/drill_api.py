@@ -17,7 +17,7 @@ from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.fleet_file.keys import PRIORITY_MAX
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.managed.archive_status import WANTED_ZNODE
-from loggos.fleet.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB
+from loggos.fleet.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB, SMALL_MEMORY_MIB
 from loggos.fleet.specs.workloads import Kind, LabelConstraint, Session, WorkloadSpec
 from loggos.fleet.state.applications import scope_of
 from loggos.fleet.state.commands import Apply
@@ -29,6 +29,7 @@ from loggos.operations.databases.znodes import publish
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.tables import FleetTables
 
 DRILL_LEVEL: Final = 7
 RUN_MS_MAX: Final = 12 * 3_600_000  # a database's default start_timeout, which a recovery has too
@@ -42,13 +43,24 @@ class OpenDrill(OfSession, frozen=True):
     tolerates: tuple[str, ...] = ()
 
 
-def drill_spec(asked: OpenDrill, application: str) -> WorkloadSpec:
+def drill_memory_mib(fleet: FleetTables) -> int:
+    """Return the memory that a drill reserves. It takes the small amount only if it could not start with the usual one."""
+
+    def spare_mib(node: int) -> int:
+        specs = map(fleet.spec_of, fleet.tasks_on(node))
+        return fleet.nodes[node].offer.memory_mib - sum(spec.resources.memory_mib for spec in specs if spec.kind is Kind.SERVICE)
+
+    has_room = any(spare_mib(each.node) >= MEMORY_MIB for each in fleet.nodes if each.is_open)
+    return MEMORY_MIB if has_room else SMALL_MEMORY_MIB
+
+
+def drill_spec(asked: OpenDrill, application: str, memory_mib: int) -> WorkloadSpec:
     """Return the task of a drill, which every other task may evict."""
     return WorkloadSpec(
         asked.task_name,
         Kind.TASK,
         COMMAND,
-        replace(default_resources(), cpu_milli=CPU_MILLI_MAX, memory_mib=MEMORY_MIB),
+        replace(default_resources(), cpu_milli=CPU_MILLI_MAX, memory_mib=memory_mib),
         replace(default_timing(), stop_ms=STOP_MS_MAX, drain_ms=0, run_ms=RUN_MS_MAX, start_ms=RUN_MS_MAX),
         count=1,
         application=application,
@@ -78,7 +90,7 @@ class DrillApi:
         if agent.log.level < DRILL_LEVEL:
             raise level_not_active_error("a restore drill", DRILL_LEVEL, agent.log.level)
         scope = scope_of(asked.name)
-        spec = drill_spec(asked, scope if scope in agent.machine.applications else "")
+        spec = drill_spec(asked, scope if scope in agent.machine.applications else "", drill_memory_mib(agent.machine))
         for refusal in impossible_resources([spec], list(agent.machine.nodes)):
             raise ApiError(f"there is no room for the copy: {refusal.reason.partition('. ')[0]}", 409)
         if spec.name not in agent.machine.workloads:
