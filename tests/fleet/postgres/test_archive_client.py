@@ -57,6 +57,14 @@ def test_it_writes_reads_and_deletes_what_boto3_sees(client, variables):
     assert failure.value.status == 404
 
 
+def test_it_deletes_a_folders_marker_which_other_clients_create(client, variables):
+    with s3_of(variables) as witness:
+        witness.put_object(Bucket=BUCKET, Key="4/base/")
+    assert client.sizes("4/") == {"4/base/": 0}
+    client.delete("4/base/")
+    assert "4" not in client.folders()
+
+
 def test_a_listing_has_all_its_pages(client):
     keys = [f"2/wals/{number:04}.gz" for number in range(PAGE_KEYS + 1)]
     with ThreadPoolExecutor(16) as pool:

@@ -90,7 +90,7 @@ class ArchiveClient:
     def _request(
         self, method: str, key: str, query: Mapping[str, str] = {}, headers: Mapping[str, str] = {}, body: bytes | None = None
     ) -> bytes:
-        path = quote(f"/{self._bucket}/{key}".removesuffix("/"))
+        path = quote(f"/{self._bucket}/{key}" if key else f"/{self._bucket}")
         parameters = "&".join(f"{name}={quote(value, safe='')}" for name, value in sorted(query.items()))
         target = f"{path}?{parameters}" if parameters else path
         for attempt in range(self._attempts):
