@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.fleet.postgres.signs import wal_written_ns
+from loggos.fleet.postgres.signs import wal_signs
 from loggos.fleet.postgres.upkeep import Upkeep
 
 PRIMARY = {"state": "running", "role": "primary"}
@@ -53,10 +53,13 @@ def test_an_instance_that_neither_leads_nor_streams_is_asked_each_time(tmp_path,
     assert Watched(tmp_path, status).requests_in_five_checks() == 5
 
 
-def test_a_write_to_any_segment_moves_the_time_of_the_wal(tmp_path):
-    assert wal_written_ns(tmp_path) is None
+def test_a_write_to_any_segment_is_a_sign_even_after_the_clock_was_set_back(tmp_path):
+    assert wal_signs(tmp_path) is None
     (tmp_path / "pg_wal").mkdir()
     for name, written_ns in ("1", 7), ("2", 5):
         (tmp_path / "pg_wal" / name).touch()
         os.utime(tmp_path / "pg_wal" / name, ns=(0, written_ns))
-    assert wal_written_ns(tmp_path) == 7
+    before = wal_signs(tmp_path)
+    assert wal_signs(tmp_path) == before
+    os.utime(tmp_path / "pg_wal/2", ns=(0, 6))
+    assert wal_signs(tmp_path) != before

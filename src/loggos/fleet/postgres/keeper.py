@@ -19,7 +19,7 @@ from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.postgres.names import KEEPER, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.roles import reconcile_internal
-from loggos.fleet.postgres.signs import wal_written_ns
+from loggos.fleet.postgres.signs import wal_signs
 
 if TYPE_CHECKING:
     from loggos.fleet.postgres.instance import Instance
@@ -59,7 +59,7 @@ class Keeper:
             return
         self._checked = passwords
         self._due_s = time.monotonic() + CHECK_S
-        written = None if is_last else wal_written_ns(self._instance.data)
+        written = None if is_last else wal_signs(self._instance.data)
         if not self._repeats.is_needed(written and (written, passwords), time.monotonic()):
             return
         try:

@@ -17,10 +17,10 @@ def modified_ns(path: Path) -> int:
         return 0
 
 
-def wal_written_ns(data: Path) -> int | None:
-    """Return when WAL was last written or received, or None if that is unknown. Every change of the data moves it."""
-    with suppress(OSError, ValueError), os.scandir(data / "pg_wal") as entries:
-        return max(entry.stat().st_mtime_ns for entry in entries)
+def wal_signs(data: Path) -> list[int] | None:
+    """Return when each WAL file was modified, or None if that is unknown. The latest alone would hide a clock set back."""
+    with suppress(OSError), os.scandir(data / "pg_wal") as entries:
+        return sorted(entry.stat().st_mtime_ns for entry in entries)
     return None
 
 
