@@ -2,6 +2,9 @@
 
 A handshake costs both sides several times the CPU of such a request. A resumed session of TLS 1.2 needs neither a key exchange
 nor a signature (RFC 5077). TLS 1.3 saves little by resuming, because OpenSSL still exchanges keys (`psk_dhe_ke` in RFC 8446).
+
+Use this only for a server that is known to resume sessions. Python 3.11 and early releases of 3.12 and 3.13 leak 6 KiB whenever a
+session is read (CPython's issue 116810), which happens after each full handshake.
 """
 
 from __future__ import annotations
@@ -21,9 +24,13 @@ class ResumingContext(ssl.SSLContext):
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         return super().wrap_bio(*arguments, **options | {"session": self.session})
 
+    def prefer_tls_12(self) -> None:
+        """Offer nothing above TLS 1.2, unless the minimum is higher, as the machine's configuration of OpenSSL can demand."""
+        self.maximum_version = max(self.minimum_version, ssl.TLSVersion.TLSv1_2)
+
     def remember(self, connection: ssl.SSLSocket | ssl.SSLObject) -> None:
-        """Keep the session of a connection whose handshake is complete."""
-        if not connection.session_reused:
+        """Keep the session of a connection whose handshake is complete, if it can be resumed."""
+        if not connection.session_reused and connection.version() == "TLSv1.2":
             self.session = connection.session
 
 
@@ -31,5 +38,5 @@ def resuming_context() -> ResumingContext:
     """Return a context that verifies the server's certificate, but not its name. It has no CA yet."""
     context = ResumingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    context.prefer_tls_12()
     return context

@@ -8,6 +8,7 @@ import pytest
 import uvloop
 
 from loggos.fleet.agent.probes import Check, NetworkProbe
+from loggos.lib.tls_sessions import resuming_context
 from loggos.security.certificates import issue_derived_certificate
 
 PERSISTENT = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -92,6 +93,29 @@ def test_a_kept_connection_hides_neither_a_restart_nor_an_end():
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
 @pytest.mark.parametrize(("version", "resumed"), [(ssl.TLSVersion.TLSv1_2, 2), (ssl.TLSVersion.TLSv1_3, 0)])
 def test_a_tls_session_is_resumed_and_a_server_without_tls_12_still_passes(tmp_path, version, resumed, run):
-    server = Server()
-    check_thrice(server, Check("/ready", port="api", timeout_s=60), server_context(tmp_path, version), run)
+    server = Server(PERSISTENT.replace(b"1.1", b"1.0"))
+    check_thrice(server, KEPT, server_context(tmp_path, version), run)
     assert (len(server.connections), server.resumed) == (3, resumed)
+
+
+def test_no_session_with_an_application_is_kept(tmp_path):
+    """Its server may never resume one, and older Pythons leak each session that is read."""
+    server = Server()
+    check_thrice(server, Check("/ready", port="api", timeout_s=60), server_context(tmp_path, ssl.TLSVersion.TLSv1_2))
+    assert (len(server.connections), server.resumed) == (3, 0)
+
+
+def test_a_machine_that_demands_tls_13_connects_and_keeps_no_session(tmp_path):
+    context = resuming_context()
+    context.verify_mode = ssl.CERT_NONE
+    context.minimum_version = ssl.TLSVersion.TLSv1_3  # as MinProtocol in openssl.cnf does to a distribution's Python
+    context.prefer_tls_12()
+
+    async def scenario():
+        async with Server().running(server_context(tmp_path, ssl.TLSVersion.TLSv1_3)) as port:
+            _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+            context.remember(writer.get_extra_info("ssl_object"))
+            writer.transport.abort()
+
+    asyncio.run(scenario())
+    assert context.session is None

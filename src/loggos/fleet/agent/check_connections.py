@@ -1,6 +1,7 @@
 """The connections of health checks. A check costs far less than a TLS handshake, so connections or their sessions are reused.
 
-Only a database's connection stays open. An application's server may have one worker, which an idle connection would occupy.
+That is done only for a database. An application's server may have one worker, which an idle connection would occupy, and it may
+never resume a session (see tls_sessions.py).
 No certificate is verified, as in Kubernetes's probes: a check sends no secret.
 """
 
@@ -50,10 +51,11 @@ class CheckConnections:
             with suppress(OSError):  # the server may have closed it, or have restarted
                 if response := await self._send(port, kept, exchange):
                     return response
-        if exchange.is_tls:
+        if exchange.is_tls and exchange.keeps_connection:
             connection = await self._connect_with_tls(port)
         else:
-            connection = _Connection(*await asyncio.open_connection(self._host, port))
+            tls = _any_version() if exchange.is_tls else None
+            connection = _Connection(*await asyncio.open_connection(self._host, port, ssl=tls))
         return await self._send(port, connection, exchange)
 
     async def _send(self, port: int, connection: _Connection, exchange: Exchange) -> bytes:
