@@ -40,7 +40,8 @@ CHILD_LOCK_WAIT_MS: Final = 10_000  # wait for a killed predecessor to release t
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
 EXIT_ORPHANED: Final = 3
-RELEASE_MEMORY_S: Final = 15.0  # under load, the pages that it returns cost a few milliseconds to get again
+RELEASE_MEMORY_S: Final = 15.0
+IDLE_SHARE: Final = 0.05  # of a core, below which a process returns its free memory
 _LIFELINE: Final = 0  # standard input, which closes when the parent exits
 _OUTPUT: Final = 1  # standard output, which the parent reads
 _LOCK_POLL_S: Final = 0.01
@@ -108,7 +109,7 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
     """
     env = open_environment(directory)
     send_heartbeats(env.loop, _OUTPUT)
-    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env)
+    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env, time.process_time())
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
     await asyncio.wait([task])
@@ -116,11 +117,13 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
     return 0
 
 
-def _release_memory(env: HostEnvironment) -> None:
-    """Periodically return the memory that a burst of bulk data has left unused."""
+def _release_memory(env: HostEnvironment, earlier_cpu_s: float) -> None:
+    """Periodically return the memory that a burst of bulk data has left unused. A busy process would stall, and need it again."""
+    cpu_s = time.process_time()
     env.release_idle_buffers()
-    trim_heap()
-    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env)
+    if cpu_s - earlier_cpu_s < IDLE_SHARE * RELEASE_MEMORY_S:
+        trim_heap()
+    env.loop.call_later(RELEASE_MEMORY_S, _release_memory, env, cpu_s)
 
 
 def open_environment(directory: str) -> HostEnvironment:

@@ -68,6 +68,7 @@ class HealthCheck:
         self._patient_checks: list[PatientCheck] = []
         self._is_database = is_database
         self._may_be_promoted = True
+        self._running = 0  # checks
         self._stirred = asyncio.Event()  # pulses to end the rests
 
     def is_silent_since(self, time_s: float) -> bool:
@@ -170,10 +171,13 @@ class HealthCheck:
             patient.stop()
 
     async def _run(self, check: Check) -> str:
-        late = asyncio.get_running_loop().call_later(LATE_S, self._stir) if self._is_calm else None
+        is_alone = not self._running  # otherwise slow checks would keep starting each other
+        late = asyncio.get_running_loop().call_later(LATE_S, self._stir) if self._is_calm and is_alone else None
+        self._running += 1
         try:
             return await self._probe.problem(self._ports[check.port], replace(check, clock=self.clock))
         finally:
+            self._running -= 1
             if late is not None:
                 late.cancel()
 
