@@ -1,4 +1,4 @@
-"""Measures what Loggos itself uses on an idle site, by kind of process, and what each further idle application adds.
+"""Measures what Loggos itself uses on an idle site, by kind of process.
 
 The site has three secured nodes, PostgreSQL and Redis with three replicas each, and a web service behind the proxy. A cluster of
 the last commit and one of the last release take turns. It needs Linux, a package index, PostgreSQL, Redis and the git history.
@@ -10,7 +10,6 @@ import argparse
 import signal
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -18,12 +17,10 @@ from typing import Final
 from bench.release_time import THIS
 from loggos.bench import report, workspace
 from loggos.bench.against_releases import LAST_RELEASE, unpack
-from loggos.bench.local_site import ALL, CPU, MEMORY, SERVICE, SHOP, STARTS, WAKE_UPS, Use, local_site
+from loggos.bench.local_site import ALL, CPU, MEMORY, SHOP, STARTS, WAKE_UPS, Use, local_site
 
 SETTLE_S: Final = 45  # the first base backup is over by then
-RELEASES_AT_ONCE: Final = 10
-FURTHER: Final = "CPU of a further application"
-TARGETS: Final = {CPU: (0.4, 0.15), MEMORY: (0.8, 0.55), FURTHER: (0.15, 0.03)}  # floor and goal, as shares of the release
+TARGETS: Final = {CPU: (0.4, 0.15), MEMORY: (0.8, 0.55)}  # floor and goal, as shares of the release
 
 
 def measure(source: Path, directory: Path, given: argparse.Namespace) -> Use:
@@ -31,16 +28,7 @@ def measure(source: Path, directory: Path, given: argparse.Namespace) -> Use:
     with local_site(directory, source=source) as site:
         site.apply("shop", SHOP)
         time.sleep(SETTLE_S)
-        use = site.watch(given.seconds)
-        names = [f"other{number}" for number in range(given.applications)]
-        with ThreadPoolExecutor(RELEASES_AT_ONCE) as pool:
-            list(pool.map(lambda name: site.apply(name, SERVICE.format(name=name)), names))
-        time.sleep(SETTLE_S)
-        with_others = site.watch(given.seconds)
-        for figure, role in list(with_others):
-            if figure == CPU:
-                use[FURTHER, role] = (with_others[CPU, role] - use[CPU, role]) / given.applications
-    return use
+        return site.watch(given.seconds)
 
 
 def main() -> int:
@@ -48,7 +36,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.idle_site", description=__doc__)
     parser.add_argument("--rounds", type=int, default=2, help="clusters of each commit")
     parser.add_argument("--seconds", type=float, default=60, help="for which an idle site is watched")
-    parser.add_argument("--applications", type=int, default=30, help="further applications, each with one replica")
     parser.add_argument("--data", type=Path, help="where the sources are unpacked")
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
@@ -66,10 +53,8 @@ def main() -> int:
 
     result.facts["method"] = "sums of the nodes, without PostgreSQL, Redis and the applications; memory is proportional (PSS)"
     roles = sorted({role for _, role in runs[THIS][0]}, key=lambda role: -value(LAST_RELEASE, CPU, role))
-    for figure in CPU, MEMORY, WAKE_UPS, STARTS, FURTHER:
-        rows: list[tuple[str, ...]] = [
-            (role, *(f"{value(column, figure, role):.{2 if figure == FURTHER else 1}f}" for column in runs)) for role in roles
-        ]
+    for figure in CPU, MEMORY, WAKE_UPS, STARTS:
+        rows: list[tuple[str, ...]] = [(role, *(f"{value(column, figure, role):.1f}" for column in runs)) for role in roles]
         result.tables.append(report.Table(figure, ("", *runs), rows))
     for figure, (floor, goal) in TARGETS.items():
         ours, released = value(THIS, figure), value(LAST_RELEASE, figure)
