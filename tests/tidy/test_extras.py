@@ -30,7 +30,6 @@ GUARDED_ELSEWHERE = {  # by module, or by module and function
     "loggos.analytics.sql.system": "only a query calls it",
     "loggos.analytics.sql.threads": "its caller has called `_sql_sources`",
     "loggos.client.cluster:Cluster.sql": "it calls `_sql_sources` first",
-    "loggos.fleet.postgres.archive": "it connects only in a database's own environment",
     "loggos.jobs.inputs.formats:_parquet": "it calls `arrow` first",
     "loggos.jobs.steps.arrow_combiner": "a job does without it",
     "loggos.jobs.steps.line_shuffle": "a job does without numpy",
