@@ -33,8 +33,9 @@ def command_of(page, server):
     return re.search(rf'command = "({server} .*)"', (DOCS / page).read_text("utf-8"))[1]
 
 
-def deploy(machine, proxy=""):
+def deploy(site, machine, proxy=""):
     """Deploy the fleet guide's service, and the guides' commands for gunicorn, as an array, and for uvicorn."""
+    site.add_packages("gunicorn", "uvicorn")
     fleet = f"""{block("guides/fleet.md", "# fleet.toml")}
         [service.wsgi]
         command = {json.dumps(command_of("guides/planning.md", "gunicorn").split())}
@@ -80,7 +81,7 @@ def test_replicas_trust_a_balancer_and_a_node_that_joins_later(site, prefix, bal
     output = first.start("loggos init", until=READY)
     assert f"private address {first.address} (eth0)" in output
     assert f"{SERVES}={bracketed(first.address)}:2181" in output
-    deploy(first, f'[proxy]\ntrusted_proxies = ["{balancers}"]')
+    deploy(site, first, f'[proxy]\ntrusted_proxies = ["{balancers}"]')
     second.start(join_commands(output)[0], until=SERVES)
     for node in (first, second):
         balancer.until(curl(node.address, "hello.localhost"), "Hello, world")
@@ -100,7 +101,9 @@ def test_visitors_and_the_ca_reach_only_the_proxy_at_the_public_address(site):
         visitor.path("root.pem").write_text(ca.root())
         first.path("ca.pem").write_text(ca.bundle.read_text())
         first.run("loggos secret set ca < ca.pem")
-        deploy(first, f'[proxy.acme]\nemail = "you@example.org"\ndirectory = "{ca.directory}"\naccept_terms = true\nca = "ca"')
+        deploy(
+            site, first, f'[proxy.acme]\nemail = "you@example.org"\ndirectory = "{ca.directory}"\naccept_terms = true\nca = "ca"'
+        )
         for node in (first, second):
             request = f"curl -sS -m 20 --cacert root.pem --connect-to ::{node.address}:"
             visitor.until(f"{request} https://asgi.example.org", f"<https {visitor.address}>")
@@ -108,7 +111,7 @@ def test_visitors_and_the_ca_reach_only_the_proxy_at_the_public_address(site):
             listeners = [line.split()[3] for line in node.run("ss -Hltn").splitlines()]
             outer = {each.rpartition(":")[2] for each in listeners if not each.startswith(("10.0.0.", "127."))}
             assert outer == {"80", "443", "8000"}
-    deploy(first, "[proxy]\nall_interfaces = false")
+    deploy(site, first, "[proxy]\nall_interfaces = false")
     visitor.until(curl(first.address, "hello.localhost"), code=7)
 
 
@@ -118,14 +121,14 @@ def test_a_public_network_is_reported_until_the_nodes_move_to_a_private_one(site
     assert "not encrypted" in output
     assert "not encrypted" in second.start(join_commands(output)[0], until=SERVES)
     first.until("loggos status", "network is public (203.0.113.1, 203.0.113.2)")
-    deploy(first)
+    deploy(site, first)
     for node, command in ((first, "init --advertise 10.0.0.1"), (second, "join 10.0.0.1 --advertise 10.0.0.2")):
         node.stop()
         assert "set `all_interfaces = true`" in node.start(f"loggos {command}", until=SERVES)
     first.until("loggos status --json", '"public_hosts": []')
     first.until(curl("10.0.0.2", "hello.localhost"), "Hello, world")
     visitor.until(curl(second.address, "hello.localhost"), code=7)  # only a first `init` opens the proxy by itself
-    deploy(first, "[proxy]\nall_interfaces = true")
+    deploy(site, first, "[proxy]\nall_interfaces = true")
     visitor.until(curl(second.address, "hello.localhost"), "Hello, world")
 
 

@@ -43,7 +43,11 @@ class Deployment:
 
     def add_extra(self, name):
         """Install an extra on all machines."""
-        installation.install(self._environment, f"loggos[{name}]")
+        self.add_packages(f"loggos[{name}]")
+
+    def add_packages(self, *requirements):
+        """Install packages beside Loggos on all machines."""
+        installation.install(self._environment, *requirements)
 
     def set_up(self):
         """Follow the beginning of docs/membership.md, and return the three machines."""
