@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 5.0
 STEP_PAUSE_S: Final = 0.02  # between two of the runner's steps
-MEASURE_S: Final = 300.0  # between two measurements of a disk whose use hardly changes; each reads all the fleet's directories
+# Between two measurements of a short disk whose use seems unchanged. It may have been emptied and refilled between two checks.
+MEASURE_S: Final = 60.0
 
 
 async def keep_reporting_disk(agent: Agent, runner: RunnerClient, directory: Path) -> None:
