@@ -7,6 +7,8 @@ import psycopg
 import pytest
 
 from loggos.fleet.postgres.programs import installed_versions
+from loggos.fleet.runner.layout import Layout
+from tests.fleet.postgres.programs import provide_environment
 from tests.waiting import wait_for
 
 needs_postgres = pytest.mark.skipif(not installed_versions(), reason="PostgreSQL is not installed")
@@ -32,6 +34,9 @@ healthy_after = "0s"
 def apply(fleet, folder: Path, text: str, check: bool = True):
     """Apply a fleet file and wait for it. A failure prints the databases' logs."""
     (folder / "fleet.toml").write_text(text)
+    if "[postgres." in text and hasattr(fleet, "cluster"):  # Other sites, such as the README's, install Patroni themselves.
+        for node in fleet.cluster.nodes:
+            provide_environment(Layout(Path(node["data"]).with_name(f"runner{node['id']}")))
     fleet.command_s = 300
     done = fleet.cli("fleet", "apply", "--timeout", "280", cwd=folder, check=False)
     if check and done.returncode:
