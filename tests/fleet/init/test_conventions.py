@@ -82,7 +82,7 @@ def test_uvicorn_runs_without_its_supervisor(tmp_path, command, count):
 def test_the_group_for_production_is_installed(tmp_path):
     project = "[dependency-groups]\nprod = ['gunicorn']\ndev = []\ngpu = []"
     file, draft = drafted(tmp_path, {**FLASK, "pyproject.toml": project, "uv.lock": ""})
-    assert file["defaults"]["requirements"] == "uv.lock[prod]" and "not needed: gpu." in str(draft.guesses)
+    assert file["defaults"]["requirements"] == "uv.lock[prod]" and "left out: gpu." in str(draft.guesses)
 
 
 def test_offline_compression_is_part_of_the_build(tmp_path):

@@ -176,11 +176,11 @@ def test_alembic_can_import_the_models(tmp_path, settings, start):
     assert file["application"]["release"] == f"{start}alembic upgrade head"
 
 
-@pytest.mark.parametrize(("host", "route", "is_named"), [("", "localhost", 0), ("a.org", "a.org", 1), ("b.a.org", "b.a.org", 0)])
-def test_a_host_that_starlette_rejects_is_avoided_or_named(tmp_path, host, route, is_named):
+@pytest.mark.parametrize(("host", "route"), [("", "localhost"), ("a.org", "a.org")])
+def test_the_default_host_is_one_that_starlette_accepts(tmp_path, host, route):
     code = "app.add_middleware(\n TrustedHostMiddleware,\n allowed_hosts=['localhost', '*.a.org'])"
-    file, draft = drafted(tmp_path, API | {"a.py": code}, host)
-    assert (file["service"]["web"]["route"], str(draft.warnings).count("gets 400")) == (route, is_named)
+    file, _ = drafted(tmp_path, API | {"a.py": code}, host)
+    assert file["service"]["web"]["route"] == route
 
 
 def test_settings_that_are_not_uploaded_are_not_used(tmp_path):

@@ -166,11 +166,10 @@ def test_variables_may_begin_with_the_name_of_the_project(tmp_path):
 
 
 @pytest.mark.parametrize(("choice", "driver"), [("env.DB_CLIENT", "pg"), ("settings.kind", None)])
-def test_a_project_that_also_has_sqlite_is_switched_to_postgres_or_init_says_so(tmp_path, choice, driver):
+def test_a_project_that_also_has_sqlite_is_switched_to_postgres_by_its_variable(tmp_path, choice, driver):
     code = f"app.listen(env.PORT); open({choice} || 'sqlite3', env.DB_HOST); link(env.SITE_DOMAIN || 'localhost:3000')"
-    file, draft = drafted(tmp_path, {"package.json": package("express", "pg", "knex", start="node a.js"), "a.js": code}, "a.org")
+    file, _ = drafted(tmp_path, {"package.json": package("express", "pg", "knex", start="node a.js"), "a.js": code}, "a.org")
     assert (file["defaults"]["env"].get("DB_CLIENT"), file["defaults"]["env"]["SITE_DOMAIN"]) == (driver, "a.org")
-    assert any("can also use SQLite" in each for each in draft.warnings) == (driver is None)
 
 
 @pytest.mark.parametrize(

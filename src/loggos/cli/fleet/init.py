@@ -21,9 +21,9 @@ def init(
     host: Annotated[str, Option("--host", metavar="HOST", help="The site's host name [default: NAME.localhost]")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Write a fleet.toml from a project's Procfile and app.json, or from its code.
+    """Write a fleet.toml from a project's Procfile, app.json, fly.toml, Compose file and Dockerfile, or from its code.
 
-    It lists what it guessed, and what to do next. It needs no cluster, and never replaces a file.
+    It lists what it read, left out and guessed, and what to do next. It needs no cluster, and never replaces a file.
 
     Example: loggos fleet init --host shop.example.org
     """
@@ -47,11 +47,13 @@ def init(
         raise InputError(f"cannot use {error.filename or path}: {error.strerror}; check its permissions") from None
     steps = [*draft.steps, f"loggos fleet apply {shlex.quote(str(folder))}".removesuffix(" .")]
     if as_json:
-        notes = {"guesses": draft.guesses, "warnings": draft.warnings, "commands": steps}
-        text.print_json({"file": str(path), "application": draft.name, **notes})
+        notes = {"read": draft.read, "left_out": draft.left_out, "guesses": draft.guesses, "warnings": draft.warnings}
+        text.print_json({"file": str(path), "application": draft.name, **notes, "commands": steps})
         return
     print(text.one_line(f"Wrote {' and '.join(map(str, files))} for the application {draft.name}."))
-    for heading, mark, lines in (("Guessed:", "  - ", draft.guesses), ("Check:", "  ! ", draft.warnings)):
+    sections = {"Read:": draft.read, "Left out:": draft.left_out, "Guessed:": draft.guesses, "Check:": draft.warnings}
+    for heading, lines in sections.items():
+        mark = "  ! " if heading == "Check:" else "  - "
         if lines:
             print("", heading, *[text.wrapped(line, mark) for line in lines], sep="\n")
     print("", "Next:", *[f"  {text.one_line(step)}" for step in steps], sep="\n")

@@ -3,8 +3,10 @@
 project.py        the files and requirements of one folder, in one language
 layout.py         which folder has the server, and which the frontend
 draft.py          the tables that are being put together, and their text
+declared.py       chooses among the processes that the project declares; processes.py takes one out of its image
 heroku.py         Procfile, app.json and the conventions of Heroku's Python buildpack
-frameworks.py     the commands of a Python project without a Procfile
+fly.py, docker_compose.py, dockerfile.py   read those files
+frameworks.py     guesses the commands that a Python project does not declare
 node.py, go.py    the build and the command of a package.json and a go.mod
 command_lines.py  makes a known server's command listen where the fleet expects it; ports.py does so for other programs
 variables.py      which environment variables the code reads

@@ -10,6 +10,8 @@ from loggos.fleet.code.requirements import toml_table
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.project import Project
 
+REMAP_SIGTERM: Final = "REMAP_SIGTERM"  # which Heroku advises for Celery, because it signals every process of a dyno
+REMAP_HARM: Final = "with it, Celery would kill its running jobs at each release"
 _STATEMENT: Final = r"((?:^|[;&] *)(?:\w+=\S* +)*)"  # its start, with any assignments
 _RUN: Final = re.compile(_STATEMENT + r"(exec +|)(poetry|pipenv|pdm|uv) run +(?!-)([^\s;&|]+)")
 _SCRIPT_TABLES: Final = {"pipenv": ("Pipfile", "scripts"), "pdm": ("pyproject.toml", "tool", "pdm", "scripts")}
@@ -35,6 +37,9 @@ _RUNSERVER_ADDRESS: Final = r"""["']?(?:\S*:)?(?:\d+|\$\{?PORT\S*)["']?"""
 def adapted(draft: Draft, project: Project, written: str) -> str:
     """Return the command as the fleet runs it."""
     command = _RUN.sub(lambda found: found[1] + found[2] + _without_tool(draft, project, found[3], found[4]), written)
+    command, count = re.subn(rf"(?<!\S)(export +{REMAP_SIGTERM}=\S+ *(&&|;)|{REMAP_SIGTERM}=\S+) *", "", command)
+    if count:
+        draft.left_out.append(f"{REMAP_SIGTERM} in `{written}`: {REMAP_HARM}.")
     command = re.sub(r"(?<![^\s=])/app/", "./", command)  # where Heroku and Dokku put the project
     if not any(project.search("(?i)worker_concurrency")):  # By default, Celery starts a process for each core of the node.
         command = _CELERY_WITHOUT_SIZE.sub(r"\1 --concurrency 2", command)

@@ -1,4 +1,4 @@
-"""Puts together the fleet file of a project, from its Procfile or else from its code."""
+"""Puts together the fleet file of a project, from what it declares or else from its code."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from loggos.fleet.code.requirements import Requirements, application_source, dec
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
-from loggos.fleet.init import frameworks, go, heroku, layout, node, packages, settings, storage, uploads
+from loggos.fleet.init import fly, frameworks, go, heroku, layout, node, packages, settings, storage, uploads
 from loggos.fleet.init.command_lines import adapted, bound_to_port
+from loggos.fleet.init.declared import Declared, warn_of_script
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, declared_variables, read_examples, read_variables
@@ -46,17 +47,22 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     draft.put("defaults", "memory", _memory(project), "what each replica reserves, and its limit")
     manifest = heroku.read_app_json(project)
     heroku.add_variables(draft, manifest)
+    declared = Declared(draft, root, project)
+    declared.add_variables()
     if frameworks.manage_command(project):
         settings.choose_django_settings(draft, project)
-    commands = _add_build(draft, root, project)
+    commands = _add_build(draft, root, project, declared)
     heroku.add_predeploy(draft, project, manifest)
     for process, command in commands.items():
-        _add_process(draft, project, process, command)
+        _add_process(draft, project, process, command, declared.file_of(process))
     heroku.add_operations(draft, project, manifest)
     _add_variables(draft, root, project)
     _add_dyno(draft, project)
     storage.limit_lock_waits(draft)
     heroku.warn_of_the_rest(draft, project, manifest)
+    fly.add_operations(draft, project)
+    declared.report()
+    draft.warnings = list(dict.fromkeys(draft.warnings))
     frontend = layout.find_frontend(draft, root, project) if commands else None
     is_alone = frontend is None and not (project.language == "node" and node.is_workspace(root))
     layout.relocate(draft, root, project, is_alone=is_alone)
@@ -120,7 +126,7 @@ def _add_extras(draft: Draft, project: Project) -> None:
         draft.put("defaults", "requirements", f"{file}[{chosen}]", "with these extras or dependency groups")
         draft.guesses.append(f"Production needs these optional requirements of pyproject.toml: {chosen}.")
     if others := ", ".join(name for name in names if name not in packages.PRODUCTION_EXTRAS):
-        draft.guesses.append(f'These extras or groups are not needed: {others}. Add one with `requirements = "{file}[NAME]"`.')
+        draft.guesses.append(f'These extras or groups are left out: {others}. Add one with `requirements = "{file}[NAME]"`.')
 
 
 def _warn_of_python(draft: Draft, project: Project) -> None:
@@ -145,11 +151,9 @@ def _last_wheels(lock: Path) -> tuple[int, str] | None:
     return min(((minor, name) for name, minor in last.items()), default=None)
 
 
-def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
+def _add_build(draft: Draft, root: Project, project: Project, declared: Declared) -> dict[str, str]:
     """Add the build, and return the commands by process type. There are none if the project runs as an image."""
-    commands = heroku.read_procfile(project)
-    if commands:
-        draft.guesses.append(f"The Procfile has the commands: {', '.join(commands)}.")
+    commands = declared.commands()
     for target, source in project.copies.items():
         draft.append_command("build", f"cp ./{source} {target}")
         draft.guesses.append(f"The build copies {source} to {target}, as the Dockerfile does.")
@@ -159,9 +163,7 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         commands = node.add_node(draft, project, root, commands)
     elif project.language == "go":
         commands = go.add_go(draft, project, commands)
-    elif commands := commands or frameworks.guess_processes(draft, project):
-        if project.has("Procfile"):
-            commands |= frameworks.missing_migrations(draft, project, commands)
+    elif commands := _python_commands(draft, project, commands):
         frameworks.warn_of_unwritten_migrations(draft, project, commands.get(RELEASE, ""))
         packages.require_declared(draft, project)
         _add_extras(draft, project)
@@ -171,15 +173,25 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         frameworks.add_static_files(draft, project)
         _add_hook(draft, project, "bin/post_compile")
     for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:
-        draft.warnings.append(f"{script} is not run. If it prepares files or data, add those steps to `build` or `release`.")
+        warn_of_script(draft, script)
     if commands:
         _warn_of_templates(draft, project)
     if not commands:
         draft.tables["application"].pop("build", None)
-        _add_image(draft, project)
+        _add_image(draft, project, declared)
     elif project.has("Dockerfile"):
-        draft.guesses.append("The project runs from its folder, without its Dockerfile. To run an image, set `image`.")
+        draft.guesses.append(
+            f"The project runs from its folder, without its Dockerfile. If it works only as an image, run "
+            f'`{"` and `".join(_image_steps(draft, project))}`, and put image = "{IMAGE_ARCHIVE}" in place of the commands.'
+        )
     return commands
+
+
+def _python_commands(draft: Draft, project: Project, declared: dict[str, str]) -> dict[str, str]:
+    """Return the declared commands with those that seem to be missing. A Procfile can lack only the migrations."""
+    if declared and project.has("Procfile"):
+        return declared | frameworks.missing_migrations(draft, project, declared)
+    return frameworks.guess_processes(draft, project, declared)
 
 
 def _warn_of_templates(draft: Draft, project: Project) -> None:
@@ -203,18 +215,34 @@ def _add_hook(draft: Draft, project: Project, hook: str) -> None:
             draft.warnings.append(f"{hook} runs migrations, but a build does not run for every release: move them to `release`.")
 
 
-def _add_image(draft: Draft, project: Project) -> None:
+def _add_image(draft: Draft, project: Project, declared: Declared) -> None:
     if not project.has("Dockerfile"):
         example = "web: python app.py"
-        raise InputError(f"found nothing to run in {project.folder.resolve()}: add a Procfile with a line such as `{example}`")
+        hint = f". {', '.join(unread)} may have the command and its variables" if (unread := declared.unread_files()) else ""
+        raise InputError(
+            f"found nothing to run in {project.folder.resolve()}: add a Procfile with a line such as `{example}`{hint}"
+        )
     draft.put("defaults", "image", IMAGE_ARCHIVE, "built from the Dockerfile")
     draft.put(f"service.{WEB}", "route", draft.host, "the host name that the proxy sends here")
-    draft.guesses.append("The image of the Dockerfile is a web server, on $PORT or on a port that it exposes.")
-    draft.steps.append(shlex.join(["docker", "build", "-t", draft.name, str(project.folder)]))
-    draft.steps.append(shlex.join(["docker", "save", "-o", str(project.folder / IMAGE_ARCHIVE), draft.name]))
+    for name, command in declared.use_image().items():
+        if name == RELEASE:
+            draft.append_command(RELEASE, command, file=declared.file_of(name))
+        elif command:
+            draft.put(f"service.{name}", "command", command, f"from {declared.file_of(name)}")
+        elif name != WEB:
+            draft.put(f"service.{name}", "replicas", 1, "it runs the image's own command")
+    draft.guesses.append("Nothing of the project can run from its folder, so it runs as the image of its Dockerfile.")
+    draft.guesses.append("That image is a web server, on $PORT or on a port that it exposes.")
+    draft.steps += _image_steps(draft, project)
 
 
-def _add_process(draft: Draft, project: Project, name: str, written: str) -> None:
+def _image_steps(draft: Draft, project: Project) -> list[str]:
+    build = ["docker", "build", "-t", draft.name, str(project.folder)]
+    return [shlex.join(build), shlex.join(["docker", "save", "-o", str(project.folder / IMAGE_ARCHIVE), draft.name])]
+
+
+def _add_process(draft: Draft, project: Project, name: str, written: str, file: str) -> None:
+    """Add a process that `file` declares, or that is guessed if that is ""."""
     command = adapted(draft, project, written)
     bound = bound_to_port(command) if name == WEB else None
     command = bound or command
@@ -226,10 +254,10 @@ def _add_process(draft: Draft, project: Project, name: str, written: str) -> Non
         purpose = "to listen on $LOGGOS_HOST and $PORT" if bound else "to the fleet: compare it with yours"
         draft.guesses.append(f"The command of {name} is adapted {purpose}.")
     if name == RELEASE:
-        draft.append_command(RELEASE, command)
+        draft.append_command(RELEASE, command, file=file)
         return
     table = f"service.{name}"
-    draft.put(table, "command", command)
+    draft.put(table, "command", command, f"from {file}" if file else "guessed")
     if name == WEB:
         _add_web(draft, project, command, is_bound=bound is not None)
         return

@@ -39,22 +39,20 @@ def add_volume(draft: Draft, purpose: str) -> None:
     draft.remark(f"service.{WEB}", "Keep one replica: each would have data of its own.")
 
 
-def keep(draft: Draft, project: Project, name: str, *, has_sqlite: bool) -> None:
+def keep(draft: Draft, project: Project, name: str) -> None:
     """Lead the variable `name` to a volume, if there is one, and warn of other local files."""
     uploads = project.mentions(_UPLOADS)
     if uploads and "UPLOAD" not in name and not draft.get("defaults", "bucket"):
         draft.warnings.append(
-            f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
+            f"{uploads} names a local folder for uploads, which each restart empties. If it is used, add `bucket` or `volumes`."
         )
     source, folder = _kept_folder(project)
-    if name and (command := draft.get(f"service.{WEB}", "command")):
+    if name and draft.get(f"service.{WEB}", "command"):
         add_volume(draft, f"has the files below ${name}")
-        draft.put(f"service.{WEB}", "command", f"export {name}={VOLUME} && {command}")
+        draft.prefix_command(f"service.{WEB}", f"export {name}={VOLUME}")
         draft.add_variable(name, ".", f"for the build; {WEB} has its own")
         draft.guesses.append(f"{source} keeps data in {folder}, so ${name} is a volume of {WEB}. Releases interrupt the site.")
         return
-    places = [f"{source} keeps data in {folder}"] if source else []
-    places += [f"{path} may keep data in ./data" for path, _ in project.search(r"""(\|\||=) *["']\./data/?["']""")]
-    if places and not uploads and not has_sqlite:
+    if source and folder not in str(draft.warnings):
         advice = f'Add volumes = ["data"], and keep those files in {VOLUME}'
-        draft.warnings.append(f"{places[0]}, and each restart LOSES local files. {advice}.")
+        draft.warnings.append(f"{source} keeps data in {folder}, and each restart LOSES local files. {advice}.")

@@ -12,7 +12,10 @@ Value = str | int | bool | list[str]
 WEB: Final = "web"  # the process type that gets requests
 PROXY_PORT: Final = 8000  # by default
 _NEEDS_SUBSHELL: Final = re.compile(r";|\|\||(?<!\()\bcd ")
-_HEAD: Final = "# Deploy this folder with `loggos fleet apply`. Loggos's docs/reference/fleet-file.md lists all keys.\n"
+_HEAD: Final = (
+    "# Deploy this folder with `loggos fleet apply`. Loggos's docs/reference/fleet-file.md lists all keys.\n"
+    '# A value whose comment says "from" a file was read there. Every other value is a guess.\n'
+)
 
 
 @dataclass(slots=True)
@@ -22,6 +25,8 @@ class Draft:
     name: str
     host: str
     tables: dict[str, dict[str, tuple[Value, str]]] = field(default_factory=dict)
+    read: list[str] = field(default_factory=list)  # what the project declares, and the file has
+    left_out: list[str] = field(default_factory=list)  # what it declares, and the file lacks, with the reason
     guesses: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)  # what the project has or needs, and the file does not cover
     steps: list[str] = field(default_factory=list)  # the commands to run before `apply`
@@ -95,15 +100,20 @@ class Draft:
         assert isinstance(used, list)
         self.put("defaults", "uses", [*used, name], f"{comment} and ${variable}" if used else f"sets ${variable}")
 
-    def append_command(self, key: str, command: str, *, is_first: bool = False) -> None:
-        """Add a step to the application's `build` or `release` command."""
+    def append_command(self, key: str, command: str, *, is_first: bool = False, file: str = "") -> None:
+        """Add a step to the application's `build` or `release` command. `file` is the one that declares the step."""
         steps = [str(step) for step in (self.get("application", key), command) if step]
         if is_first:
             steps.reverse()
         if len(steps) > 1:
             steps = [f"({step}\n)" if "#" in step else f"({step})" if _NEEDS_SUBSHELL.search(step) else step for step in steps]
         purpose = "prepares the files that replicas start from" if key == "build" else "runs once, before any replica changes"
-        self.put("application", key, " && ".join(steps), purpose)
+        self.put("application", key, " && ".join(steps), f"from {file}; {purpose}" if file and len(steps) == 1 else purpose)
+
+    def prefix_command(self, table: str, *steps: str) -> None:
+        """Let a service's command begin with further steps."""
+        command, comment = self.tables[table].get("command", ("", ""))
+        self.put(table, "command", " && ".join([*steps, str(command)]), comment)
 
     def prefix_commands(self, step: str, *keys: str) -> None:
         """Let the commands under these keys begin with a step, in all tables."""
@@ -113,7 +123,8 @@ class Draft:
 
     def render(self) -> str:
         """Return the file's text."""
-        notes = [line for warning in self.warnings for line in _comment(f"Check: {warning}")]
+        notes = [line for each in self.left_out for line in _comment(f"Left out: {each}")]
+        notes += [line for warning in self.warnings for line in _comment(f"Check: {warning}")]
         notes += [line for step in self.steps for line in _comment(f"First run: {step}")]
         lines = [_HEAD + "".join(f"{line}\n" for line in notes)]
         for header in sorted(self.tables, key=lambda each: each.partition(".")[0]):

@@ -1,4 +1,4 @@
-"""Guesses the commands of a Python project that has no Procfile, and builds Django's static files."""
+"""Guesses the commands that a Python project does not declare, and builds Django's static files."""
 
 from __future__ import annotations
 
@@ -78,13 +78,17 @@ def _source_root(project: Project) -> str:
     return "." if project.mentions(r"^(from|import) src\b") else "src"
 
 
-def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
-    """Return the commands that a Procfile would have."""
-    commands = _django(draft, project, django_root(project)) if manage_command(project) else _other_web(draft, project)
-    commands = commands or _data_application(draft, project)
+def guess_processes(draft: Draft, project: Project, declared: dict[str, str]) -> dict[str, str]:
+    """Return the commands that a Procfile would have, beginning with those that other files have `declared`."""
+    if WEB in declared:
+        commands = declared | missing_migrations(draft, project, declared)
+    else:
+        commands = _django(draft, project, django_root(project)) if manage_command(project) else _other_web(draft, project)
+        commands = (commands or _data_application(draft, project)) | declared
     root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
     enter = _enter_django(project)
-    for path, found in project.search(_INSTANCE.format("Celery")):
+    has_celery = any("celery" in command for command in declared.values())
+    for path, found in () if has_celery else project.search(_INSTANCE.format("Celery")):
         celery = f"{enter}celery --app {shlex.quote(module_name(path, root))}:{found[1]}"
         commands["worker"] = f"{celery} worker"
         if any(project.search("(?i)beat_schedule|add_periodic_task")):
@@ -211,15 +215,15 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
 
 
 def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
-    """Return a release command for a Procfile that leaves the migrations to the user, since the database starts empty."""
+    """Return a release command for a project that leaves the migrations to the user, since the database starts empty."""
     scripts = project.texts("bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
     scripts += heroku.read_app_json(project).scripts.dokku.get("predeploy", "")
     if RELEASE in commands or re.search(r"migrate|upgrade|flask deploy", " ".join([scripts, *commands.values()])):
         return {}
     if manage_command(project):
-        draft.guesses.append("The Procfile has no `release`, so one is added that runs Django's migrations.")
+        draft.guesses.append("The project declares no release command, so one is added that runs Django's migrations.")
         return {RELEASE: f"{manage_command(project)} migrate --noinput"}
-    target = re.search(r"""\b[a-z_][\w.]*:[a-z_]\w*""", commands.get(WEB, ""))
+    target = re.search(r"""(?<![\w:])(?!python:)[a-z_][\w.]*:[a-z_]\w*""", commands.get(WEB, ""))
     return _migrations(draft, project, target[0]) if target else {}
 
 

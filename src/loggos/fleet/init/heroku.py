@@ -9,7 +9,7 @@ import msgspec
 
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.init.command_lines import adapted
+from loggos.fleet.init.command_lines import REMAP_HARM, REMAP_SIGTERM, adapted
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.rules.secret_variables import variable_problem
@@ -24,7 +24,7 @@ _NOT_HANDLED: Final = {
     "DOKKU_SCALE": "set `replicas`",
     ".slugignore": "copy its lines to .loggosignore",
     "nltk.txt": "download its corpora in `build`",
-    **dict.fromkeys(("render.yaml", "fly.toml", "railway.json", "railway.toml"), "compare its commands and variables"),
+    **dict.fromkeys(("render.yaml", "railway.json", "railway.toml"), "compare its commands and variables"),
 }
 _ADDON_VARIABLES: Final = {"postgres": "DATABASE_URL", "heroku-redis": "REDIS_URL"}
 
@@ -103,11 +103,13 @@ def add_variables(draft: Draft, manifest: AppJson) -> None:
         variable = written if isinstance(written, _Variable) else _Variable(written)
         if problem := variable_problem(name):
             draft.warnings.append(f"The variable {shown(name)} of app.json is left out: {problem}.")
+        elif name == REMAP_SIGTERM:
+            draft.left_out.append(f"{REMAP_SIGTERM} in app.json: {REMAP_HARM}.")
         elif variable.generator:
             draft.add_secret(name, is_generated=True)
         elif variable.value not in (None, ""):
             value = variable.value if isinstance(variable.value, str) else str(variable.value).lower()
-            draft.add_variable(name, value, variable.description or "from app.json")
+            draft.add_variable(name, value, f"from app.json: {variable.description}".removesuffix(": "))
         elif variable.required:
             draft.add_secret(name)
     for addon in manifest.addons:

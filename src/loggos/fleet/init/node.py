@@ -90,16 +90,16 @@ def _head(project: Project, lock: str) -> str:
 
 
 def add_node(draft: Draft, project: Project, root: Project, commands: dict[str, str]) -> dict[str, str]:
-    """Add the build, and return the commands. `commands` are those of a Procfile."""
+    """Add the build, and return the commands. `commands` are those that the project declares."""
     steps = build_steps(draft, project, root)
     scripts = project.package_table("scripts")
     if any("--env-file" in script for script in scripts.values()):
         steps.append("touch .env")  # Node.js exits without that file, and it is not uploaded.
     draft.add_variable("NODE_ENV", "production")
     commands = {process: re.sub(r"^(yarn|pnpm)( run)? ", "npm run ", command) for process, command in commands.items()}
-    if not commands:
+    if not commands or (WEB not in commands and "main" not in commands and not project.has("Procfile")):
         command = site_command(draft, project, steps)
-        commands = {WEB: command} if command else _program(draft, project)
+        commands = ({WEB: command} if command else _program(draft, project)) | commands
     for step in steps:
         draft.append_command("build", step)
     migration = next((f"npm run {name}" for name in ("db:migrate", "migrate", "migration:run") if name in scripts), "")

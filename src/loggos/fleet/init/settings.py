@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from fnmatch import fnmatch
 from typing import Final
 
 from loggos.fleet.init import django_settings
@@ -65,9 +64,6 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         _check_django(draft, project, variables)
         django_settings.serve_static_files(draft, project)
         django_settings.write(draft, project)
-    for path, found in project.search(r"""TrustedHostMiddleware,\s*allowed_hosts *= *\[(\s*["'][\w\s"',.*-]*)\]"""):
-        if not any(fnmatch(draft.host, host) for host in re.findall(r"""["']([^"']*)["']""", found[1])):
-            draft.warnings.append(f"allowed_hosts in {path} lacks {draft.host}, so each request gets 400: add it.")
 
 
 def _is_users_own(name: str, example: str) -> bool:
@@ -110,7 +106,9 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
     missing = [module for module, _ in defaults if not any(each.endswith(f".{module}") for each in known)]
     if (missing or not project.mentions("DJANGO_SETTINGS_MODULE")) and (path := project.mentions(r"^INSTALLED_APPS\b")):
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "the settings that are uploaded")
-        draft.guesses += [f"Cannot find the settings {module}, so others are used." for module in missing[:1]]
+        draft.guesses += [
+            f"The settings {module} are missing, ignored or meant for tests, so others are used." for module in missing[:1]
+        ]
     if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
         draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
     _leave_out_unused(draft, project, [module for module, _ in defaults])

@@ -59,6 +59,9 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
     if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
         parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
+    others = _of_other_databases([*urls, *parts], parts)
+    urls = [name for name in urls if name not in others or _leads_to("postgres", variables[name], hints)]
+    parts = {name: part for name, part in parts.items() if name not in others}
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
     is_shown_with = any(_leads_to("postgres", each, hints) for each in variables.values())
     can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
@@ -76,8 +79,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         if project.language == "python" and not draft.get("defaults", "image"):
             schemes = _with_driver(draft, project, schemes)
         _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
-        if not _choose_engine(draft, project, variables) and sqlite and not urls:
-            draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
+        _choose_engine(draft, project, variables)
     elif sqlite:
         if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", each.purpose) for each in variables.values()):
             urls = [name for name in urls if name not in variables or variables[name].default]  # The others are for servers.
@@ -95,7 +97,14 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
     if not has_tables and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
-    data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
+    data_folders.keep(draft, project, folder_variable)
+
+
+def _of_other_databases(names: list[str], parts: dict[str, str]) -> set[str]:
+    """Return the names whose prefix differs from that of the host's variable, as EXTERNAL_DB_URL does beside SHOP_DB_HOST."""
+    prefixes = {name: re.split("DATABASE|DB|POSTGRES|PG|SQL", name)[0] for name in names}
+    of_hosts = {prefixes[name] for name, part in parts.items() if part == "HOST"} - {""}
+    return {name for name in names if of_hosts and prefixes[name] not in ("", *of_hosts)}
 
 
 def limit_lock_waits(draft: Draft) -> None:
@@ -181,24 +190,24 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
         if project.language != "node":  # which finds the CA in $NODE_EXTRA_CA_CERTS
             draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
     other = f"To keep another database, remove it, also from `uses`, delete the lines with ${{{prefix}_…}}, and set secrets"
-    draft.guesses.append(f"[postgres.{name}] provides {', '.join(values)}. It needs PostgreSQL on the nodes. {other}.")
+    draft.guesses.append(
+        f"[postgres.{name}] sets {', '.join(values)}, which the code seems to read. It needs PostgreSQL on the nodes. {other}."
+    )
     migrates = draft.get("application", "release") or project.mentions(r"(?i)migrat|create_all|create table|\.sync\(|synchronize")
     if not migrates and (any(project.folder.glob("**/*.sql")) or project.language == "python"):
         draft.warnings.append("Cannot tell what creates the database's tables. If a command does, make it the `release` command.")
 
 
-def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> bool:
-    """Set the variables that choose the kind of database and migrate it, and return whether one chooses."""
-    switches = [name for name in variables if _ENGINE.fullmatch(name)]
+def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    """Set the variables that choose the kind of database, and that migrate it."""
     for name, variable in variables.items():
-        if name in switches:
+        if _ENGINE.fullmatch(name):
             engine = "postgres" if project.mentions(r"""["']postgres["']""") else "postgresql"
             engine = "pg" if project.requires("knex") and name.endswith("CLIENT") else engine
             is_module = "backends" in (variable.default or "") or project.mentions(rf"""ENGINE["']: *[\w.]+\(["']{name}""")
             draft.add_variable(name, "django.db.backends.postgresql" if is_module else engine)
         elif re.fullmatch(r"(\w+_)?(RUN_MIGRATIONS|AUTO_?MIGRATE)", name):
             draft.add_variable(name, "true")
-    return bool(switches)
 
 
 def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], folder_variable: str) -> None:
@@ -232,7 +241,7 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
         if release := draft.tables["application"].pop("release", None):
             steps.append(f"({release[0]})" if "cd " in str(release[0]) else str(release[0]))
             draft.put(table, "start_timeout", "5m", "the migrations run first")
-        draft.put(table, "command", " && ".join([*steps, str(draft.get(table, "command"))]))
+        draft.prefix_command(table, *steps)
 
 
 def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
