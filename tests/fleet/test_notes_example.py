@@ -94,7 +94,7 @@ def running_site(scratch, nodes):
         variables = {"SECRET_KEY": "only-for-this-test", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
         site.append(".env", "\n".join(f'{name}="{value}"' for name, value in variables.items()))
         fleet.cli("secret", "import", ".env", "--app", "notes", cwd=folder)
-        site.apply()
+        assert "check this" not in site.apply()
         create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
         fleet.cli("fleet", "exec", "notes.web", "--", *create_user.split())
         assert "Sign out" in submit(http, "/login", username="ada", password=PASSWORD)
@@ -118,7 +118,7 @@ def release_a_good_change(site):
     link = html.unescape(re.search(r'<a href="(.*?)"', page)[1])
     site.append("notes/static/notes.css", "/* released */")
     with site.busy("good") as outcomes:
-        site.apply()
+        assert "check this" not in site.apply()
         assert site.fleet.ready("notes.worker")[0]["id"] != workers[0]["id"]
     assert set(outcomes) == {200}
     assert "released" in site.style_sheet()

@@ -39,7 +39,7 @@ def test_an_order_is_shipped_and_reported(secure: bool) -> None:
             for line in (SHOP / "README.md").read_text().splitlines():
                 if line.startswith("    loggos grant "):
                     fleet.cli(*line.split()[1:])
-        fleet.cli("fleet", "apply", str(SHOP))
+        assert "check this" not in fleet.cli("fleet", "apply", str(SHOP)).stdout
         fleet.ready("proxy")
         with httpx.Client(
             base_url=fleet.proxies[0], headers={"Host": "shop.localhost"}, trust_env=False, timeout=DEADLINE_S

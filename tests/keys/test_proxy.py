@@ -1,6 +1,7 @@
 """The keys of a fleet file that shape the proxy, with gunicorn's synchronous worker as the replica."""
 
 import socket
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -161,6 +162,49 @@ def test_every_proxy_follows_the_options_of_a_route(loggos, pair):
     assert 0 < int(get("/login")[1]["Retry-After"]) <= 3600
     status, headers, _ = get("/x?y=1", "www.a.test")
     assert (status, headers["Location"]) == (308, "http://a.test/x?y=1")
+
+
+def test_every_proxy_asks_for_a_password_and_keeps_staging_from_search_engines(loggos, pair):
+    def visit(host, password=""):
+        answers = set()
+        for proxy in pair.proxies:
+            with closing(HTTPConnection(proxy.removeprefix("http://"), timeout=PATIENCE_S)) as connection:
+                login = b64encode(f"ann:{password}".encode()).decode()
+                connection.request("GET", "/", headers={"Host": host, "Authorization": f"Basic {login}"})
+                response = connection.getresponse()
+                answers.add((response.status, response.headers["X-Robots-Tag"]))
+        return answers
+
+    text = f"""
+        [application]
+        name = "shop"
+        [service.web]
+        {SERVER}
+        route = "a.test"
+        healthy_after = 0
+        [env.staging]
+        host = "staging.test"
+        service.web.password = "SITE_PASSWORD"
+        [env.preview]
+        host = "preview.test"
+    """
+    loggos.apply(text)
+    assert "loggos secret set SITE_PASSWORD --app shop-staging" in loggos.apply(text, "--env", "staging", code=2).text
+    pair.cli("secret", "set", "SITE_PASSWORD", "--app", "shop-staging", input="sesame\n")
+    assert "check this" not in loggos.apply(text, "--env", "staging").text
+    loggos.apply(text, "--preview", "pr-1")
+    wait_for(lambda: visit("pr-1.preview.test") == {(200, "noindex")}, "the preview")
+    assert visit("a.test") == {(200, None)}
+    assert (visit("staging.test"), visit("staging.test", "sesame")) == ({(401, "noindex")}, {(200, "noindex")})
+
+    pair.cli("secret", "set", "SITE_PASSWORD", "--app", "shop-staging", input="another")
+    wait_for(lambda: visit("staging.test", "another") == {(200, "noindex")}, "the changed password")
+    assert visit("staging.test", "sesame") == {(401, "noindex")}
+
+    never_ready = text.replace('service.web.password = "SITE_PASSWORD"', 'service.web.command = "exec sleep 600"')
+    loggos.apply(never_ready, "--env", "staging", "--detach")
+    wait_for(lambda: pair.tasks("shop-staging.web", "starting"), "a replica of the release without a password")
+    assert visit("staging.test") == {(401, "noindex")}
 
 
 def test_the_proxy_follows_a_service_s_concurrency_and_buffer_responses(loggos, port, send, tmp_path):

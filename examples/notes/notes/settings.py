@@ -4,6 +4,7 @@ from pathlib import Path
 import dj_database_url
 
 SECRET_KEY = os.environ["SECRET_KEY"]
+DEBUG = os.environ.get("DEBUG") == "1"  # then static files are served without being collected
 ALLOWED_HOSTS = os.environ["ALLOWED_HOSTS"].split(",")
 DATABASES = {"default": dj_database_url.parse(os.environ["DATABASE_URL"], conn_max_age=600, conn_health_checks=True)}
 CELERY_BROKER_URL = os.environ["REDIS_URL"]

@@ -34,6 +34,7 @@ from loggos.fleet.agent.offer import Capacity, disk_shortage, disk_size_mib, mac
 from loggos.fleet.agent.placer import Placer
 from loggos.fleet.agent.probes import NetworkProbe, Probe
 from loggos.fleet.agent.reconciler import Reconciler
+from loggos.fleet.agent.references import expand_variables
 from loggos.fleet.agent.schedules import Schedules
 from loggos.fleet.api.log_search import LogSearchApi
 from loggos.fleet.api.logs import LogApi
@@ -46,10 +47,12 @@ from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.measure.api import MeasureApi
+from loggos.fleet.outcomes.api import OutcomeApi
+from loggos.fleet.outcomes.replicas import ReplicaInspector
 from loggos.fleet.postgres.authorities import Authorities
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.redis.delivery import keep_instances_informed
-from loggos.fleet.relay.addresses import Addresses, expand_variables
+from loggos.fleet.relay.addresses import Addresses
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
 from loggos.fleet.runner.layout import Layout
@@ -114,7 +117,8 @@ class AgentProcess(NodeChild):
         agent = Agent(config, section, self.env, log, machine, self.members, self.security.access, runner, registration)
         monitor = NodeMonitor(agent, self._offer, self.disk_shortage)
         starvation = runner.starved_s if isinstance(runner, RunnerClient) else None
-        self.RECONCILER(agent, monitor, self.create_probe(), self.task_environment(), self.launch_steps(agent), starvation)
+        steps = self.launch_steps(agent)
+        self._reconciler = self.RECONCILER(agent, monitor, self.create_probe(), self.task_environment(), steps, starvation)
         components = self.components(agent)
         components += self.host_components(agent, components)
         routes = {name: route for component in components for name, route in getattr(component, "routes", {}).items()}
@@ -176,6 +180,8 @@ class AgentProcess(NodeChild):
         volumes = next(component for component in components if isinstance(component, VolumeApi))
         destroyer = Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs, self.private_directory)
         removals = RemovalApi(agent, destroyer, volumes)
+        inspector = ReplicaInspector(agent, runner, self.create_probe(), self._reconciler.ready_for_s)
+        others += [inspector, OutcomeApi(self._host)]
         return [*history, *databases, upgrades, removals, LogShipper(agent, self.node_logs), *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
@@ -209,7 +215,8 @@ class AgentProcess(NodeChild):
         self.node_logs = NodeLogs(agent, runner)
         connections = (bucket, addresses.provide, partial(complete_launch, host), partial(name_node_ca, runner))
         first = (renewal.record, self.node_logs.label)
-        return [*first, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
+        expand = partial(expand_variables, Layout(Path(agent.section.directory).resolve()))
+        return [*first, code, images, *secrets, credentials.admit, *connections, *volumes, expand]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

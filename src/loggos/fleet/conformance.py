@@ -1,6 +1,6 @@
 """Lets mypy check each part of each managed service against its protocol. The parts are otherwise loaded by name."""
 
-from loggos.fleet.agent.managed_parts import EnvironmentPart, LaunchPart, RotationPart
+from loggos.fleet.agent.managed_parts import EnvironmentPart, LaunchPart, RotationPart, UsePart
 from loggos.fleet.export.managed_parts import DifferencesPart, ExportPart
 from loggos.fleet.fleet_file.managed_parts import TablePart
 from loggos.fleet.postgres import environment as postgres_environment
@@ -9,6 +9,7 @@ from loggos.fleet.postgres import launch as postgres_launch
 from loggos.fleet.postgres import rotation as postgres_rotation
 from loggos.fleet.postgres import status as postgres_status
 from loggos.fleet.postgres import table as postgres_table
+from loggos.fleet.postgres import use as postgres_use
 from loggos.fleet.proxy import export as proxy_export
 from loggos.fleet.proxy import table as proxy_table
 from loggos.fleet.redis import export as redis_export
@@ -16,12 +17,14 @@ from loggos.fleet.redis import launch as redis_launch
 from loggos.fleet.redis import rotation as redis_rotation
 from loggos.fleet.redis import status as redis_status
 from loggos.fleet.redis import table as redis_table
+from loggos.fleet.redis import use as redis_use
 from loggos.fleet.rules.managed_parts import StatusPart
 
 TABLE: list[TablePart] = [postgres_table, redis_table, proxy_table]
 LAUNCH: list[LaunchPart] = [postgres_launch, redis_launch]
 STATUS: list[StatusPart] = [postgres_status, redis_status]
 ROTATION: list[RotationPart] = [postgres_rotation, redis_rotation]
+USE: list[UsePart] = [postgres_use, redis_use]
 ENVIRONMENT: list[EnvironmentPart] = [postgres_environment]
 DIFFERENCES: list[DifferencesPart] = [postgres_export, redis_export, proxy_export]
 EXPORT: list[ExportPart] = [postgres_export, redis_export]

@@ -107,6 +107,9 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     redirects: tuple[tuple[str, str], ...] = ()  # host names, each with the one to which it leads
     concurrency: int = 0  # the requests that one proxy sends to a replica at once, or NO_CONCURRENCY_LIMIT
     streams_responses: bool = False
+    password: str = ""  # a digest from site_password.py
+    locked_routes: tuple[str, ...] = ()  # with a password, in place of `routes`, which an earlier proxy would serve to anyone
+    is_unindexed: bool = False  # its responses tell search engines not to index them
 
 
 class Listing(msgspec.Struct, frozen=True):

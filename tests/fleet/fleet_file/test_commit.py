@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from loggos.fleet.fleet_file.commit import commit_of
+from loggos.fleet.fleet_file.commit import commit_of, lacks_commit
 from loggos.fleet.fleet_file.reader import read_fleet_file
 
 FILE = '[application]\nname = "shop"\n[service.web]\ncommand = "serve"\n'
@@ -57,3 +57,20 @@ def test_a_folder_that_git_does_not_track_has_no_commit(project):
 def test_a_repository_that_cannot_be_read_is_named(project):
     commit, (warning,) = read(project)
     assert commit is None and "names no commit" in warning and "does not have any commits" in warning
+
+
+def test_a_checkout_lacks_the_commits_of_other_branches_and_clones(project, tmp_path_factory):
+    git(project, "commit", "-m", "First")
+    first = git(project, "rev-parse", "HEAD")
+    git(project, "commit", "--allow-empty", "-m", "A colleague's")
+    later = git(project, "rev-parse", "HEAD")
+    file = read_fleet_file(project)
+    assert not lacks_commit(file, first) and not lacks_commit(file, later)
+
+    shallow = tmp_path_factory.mktemp("shallow")
+    git(shallow, "clone", "--depth=1", project.parent.as_uri(), ".")
+    assert not lacks_commit(read_fleet_file(shallow / project.name), first)
+
+    git(project, "checkout", "-b", "behind", first)
+    assert lacks_commit(file, later) and lacks_commit(file, "1" * 40)
+    assert not lacks_commit(file, "--all")

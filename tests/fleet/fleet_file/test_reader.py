@@ -42,12 +42,13 @@ def test_every_key_reaches_the_specification() -> None:
         Source(),
     ]
     used_keys = {key for section in file.sections.values() for key in section.values}
-    of_applications = {"assets"}  # this file is none, so tests/fleet/code/test_assets.py reads it
+    of_applications = {"assets", "password"}  # this file is none, so test_assets.py and test_route_options.py read them
     assert used_keys | of_applications == {*SHARED_KEYS, *SERVICE_KEYS, *TASK_KEYS, *PROXY_KEYS}
     used_fields = {name for spec in file.specs for name, value in msgspec.structs.asdict(spec).items() if value}
     set_elsewhere = {"code", "image", "is_run_as_submitter", "session", "application", "build", "inherits_secrets", "postgres"}
     set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
     set_elsewhere |= {"build_variables"}  # in tests/fleet/code/test_artifact_files.py
+    set_elsewhere |= {"password"}  # in test_route_options.py
     set_elsewhere |= {"logs"}  # of applications, in tests/fleet/logs/test_retention.py
     set_elsewhere |= {"asset_folders", "drops_assets"}  # in tests/fleet/code/test_assets.py
     assert set(WorkloadSpec.__struct_fields__) - used_fields == set_elsewhere
@@ -56,6 +57,7 @@ def test_every_key_reaches_the_specification() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
+        (SERVICE + 'route = "a.org"\npassword = "SITE_PASSWORD"', "4: service.a.password: it names a secret of an application"),
         (SERVICE + "replcas = 2", "3: service.a.replcas: unknown key: did you mean replicas?"),
         (TASK + 'schedule = "* * * * *"', "3: task.a.schedule: unknown key: did you mean cron?"),
         ('[services.a]\ncommand = "x"', "1: services: unknown key: did you mean service?"),

@@ -1,4 +1,4 @@
-"""The keys compress, sticky, rate_limit, rate_burst, redirect_from, concurrency and buffer_responses."""
+"""The keys compress, sticky, password, rate_limit, rate_burst, redirect_from, concurrency and buffer_responses."""
 
 from pathlib import Path
 
@@ -37,6 +37,7 @@ def read(text, route="a.org", choice=None):
         ("concurrency = false", "no limit", 8),
         ('concurrency = "off"', "no limit", 8),
         ("buffer_responses = false", "not buffered", 8),
+        ('password = "SITE_PASSWORD"', "the secret SITE_PASSWORD", 8),
     ],
 )
 def test_an_option_is_in_the_plan_and_the_export_and_needs_its_level_and_an_http_route(text, words, level):

@@ -24,6 +24,7 @@ NEEDS = {
     "launch": lambda managed: managed.is_database,
     "status": lambda managed: managed.is_database,
     "export": lambda managed: managed.is_database,
+    "use": lambda managed: managed.is_database,
     "rotation": lambda managed: managed.rotates,
     "environment": lambda managed: managed.has_environment,
 }

@@ -22,6 +22,7 @@
     routing.py      which service gets a request, and each service's balancer
     sticky.py       keeps a visitor on one replica
     rate_limit.py   limits each client's requests to a service
+    password.py     admits only the visitors who know a service's password
     redirects.py    redirects other hosts to that of a route
     rollout.py      keeps visitors and assets with their revision while several serve
     asset_copies.py keeps the hashed assets of revisions whose replicas have gone

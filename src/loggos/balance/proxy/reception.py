@@ -14,6 +14,7 @@ from loggos.balance.proxy.exchange import Exchange
 from loggos.balance.proxy.forwarding import read_origin
 from loggos.balance.proxy.heads import PROBE, Request
 from loggos.balance.proxy.https import redirect
+from loggos.balance.proxy.password import CHALLENGE
 from loggos.balance.proxy.probes import ProbeExchange, may_be_probe
 from loggos.balance.proxy.routing import Service
 from loggos.balance.proxy.uploads import BufferedExchange
@@ -27,6 +28,10 @@ def serve(client: Client, request: Request, now_s: float) -> None:
         return
     if service.rate_limit is not None and not is_probe and (wait_s := service.rate_limit.wait_s(client.origin, now_s)):
         _throttle(client, request, ceil(wait_s))
+        return
+    if service.password is not None and not service.password.admits(request):
+        client.log(401, request)
+        client.reject(401, "this site needs a password, with any user name", request, CHALLENGE)
         return
     client.deadline_s = now_s + service.silence_s
     if request.body is not None and _needs_buffer(client, request, service):

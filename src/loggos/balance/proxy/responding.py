@@ -21,6 +21,7 @@ from loggos.balance.proxy.bodies import LAST_CHUNK, BadMessageError, as_chunks
 from loggos.balance.proxy.compression import INLINE_BYTES_MAX
 from loggos.balance.proxy.heads import CHUNKED, CLOSE, KEEP_ALIVE, UPGRADE, Response, check_start, find_head_end
 from loggos.balance.proxy.memory import BUFFER_FACTOR
+from loggos.balance.proxy.password import NO_INDEX, PRIVATE
 from loggos.balance.proxy.rollout import AssetMissingError
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX
 
@@ -168,6 +169,10 @@ class Responder:
                 raise _HasCopyError(copy)
         if service.sticky is not None:
             service.sticky.mark(request, response, replica, client.is_https)
+        if service.is_unindexed:
+            response.fields.lines.append(NO_INDEX)
+        if service.password is not None:
+            service.password.mark(request, response, client.is_https)
         if response.status == 101:
             exchange.begin_tunnel()
             head = response.rebuilt(UPGRADE)
@@ -262,7 +267,12 @@ class Responder:
         request.keeps_alive = request.keeps_alive and request.is_http11 and not client.is_stopping
         has_body = request.method == b"GET"
         self.sent_bytes = (copy.size_bytes - copy.head_bytes) * has_body
-        self._pieces = client.proxy.router.assets.pieces(copy, b"" if request.keeps_alive else CLOSE, has_body=has_body)
+        lines = b"" if request.keeps_alive else CLOSE
+        if exchange.service.is_unindexed:
+            lines += NO_INDEX
+        if exchange.service.password is not None:
+            lines += PRIVATE
+        self._pieces = client.proxy.router.assets.pieces(copy, lines, has_body=has_body)
         self.client_drained()
 
     def _pace_replica(self) -> None:

@@ -20,6 +20,7 @@ from loggos.balance.proxy.buckets import first_segment
 from loggos.balance.proxy.meter import Meter
 from loggos.balance.proxy.own_zone import OwnZoneFirst
 from loggos.balance.proxy.pages import OwnPages
+from loggos.balance.proxy.password import Password, with_locked_routes
 from loggos.balance.proxy.paths import longest_prefix
 from loggos.balance.proxy.rate_limit import RateLimit
 from loggos.balance.proxy.redirects import Redirects
@@ -94,6 +95,8 @@ class Service:
         self.buffers_responses = self._settings.buffers_responses and not listing.streams_responses and not listing.bucket
         self._body_bytes_max = listing.body_bytes_max or self._settings.body_bytes_max
         self.compresses = self._settings.compresses and not listing.is_uncompressed and not listing.bucket
+        self.password = Password(listing.application, listing.password) if listing.password else None
+        self.is_unindexed = listing.is_unindexed
         self.sticky = (self.sticky or Sticky(self)) if listing.is_sticky else None
         if self.rate_limit is None or self.rate_limit.rate != listing.rate:
             self.rate_limit = RateLimit(listing.rate) if listing.rate else None
@@ -212,6 +215,7 @@ class Router:
 
     def update(self, listings: Sequence[ServiceListing]) -> None:
         """Replace all services. No request that starts after this call goes to a replica that is unpublished in it."""
+        listings = with_locked_routes(listings)
         replicas = _without_displaced(listings)
         for service in self._services.values():
             service.hand_over(replicas.get(service.name, ()))

@@ -10,6 +10,7 @@ from loggos.cli.fleet.environments import expire, promote
 from loggos.cli.fleet.export import export
 from loggos.cli.fleet.init import init
 from loggos.cli.fleet.inspection import ls, show, why
+from loggos.cli.fleet.local import local
 from loggos.cli.fleet.logs import logs
 from loggos.cli.fleet.restart import restart
 from loggos.cli.fleet.session import exec_command
@@ -26,7 +27,7 @@ def fleet() -> None:
     """Do nothing. Without this callback, Typer would run a group's only command without its name."""
 
 
-for command in (init, apply, scale, revert, restart, start, stop, maintenance, destroy):
+for command in (init, local, apply, scale, revert, restart, start, stop, maintenance, destroy):
     fleet_app.command(rich_help_panel="Change")(command)
 for change in (promote, expire):
     fleet_app.command(rich_help_panel="Change")(change)

@@ -13,6 +13,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.operator_choices import chosen_lines, maintenance_lines, state_of
+from loggos.cli.fleet.outcomes import with_outcomes
 from loggos.cli.fleet.releasing import application_details, describe_artifact, failure_output, print_failure, step_of
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
@@ -182,7 +183,7 @@ def explain_application(api: FleetClient, name: str, as_json: bool, cluster: Clu
     """
     details = application_details(api, name)
     text.warn_if_stale(details.is_current)
-    application = details.application
+    application = msgspec.structs.replace(details.application, workloads=with_outcomes(api, details.application.workloads))
     release = application.latest
     standings = read_standings(api, [each.name for each in application.workloads])
     missed = [each for each in standings if each.state == "missed"]

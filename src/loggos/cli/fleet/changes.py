@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -14,21 +13,23 @@ from typer import Argument, Option
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
+from loggos.cli.fleet.addresses import show_routes, site_url
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
 from loggos.cli.fleet.operator_choices import applied_lines, release_settings
+from loggos.cli.fleet.outcomes import print_outcomes, with_outcomes
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
 from loggos.cli.fleet.run import call_apply
+from loggos.cli.fleet.stale_checkout import check_history
 from loggos.cli.fleet.variants import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Applied, Details, Listing, Status, Submission
-from loggos.fleet.managed.names import PROXY
+from loggos.fleet.api.views import Applied, Details, Status, Submission
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 
@@ -50,6 +51,7 @@ def apply(
     preview: PreviewOption = None,
     host: HostOption = None,
     expires: ExpiresOption = None,
+    yes: YesOption = False,
 ) -> None:
     """Deploy the services, tasks and queues of a fleet file.
 
@@ -71,6 +73,8 @@ def apply(
     claim: dict[str, Any] = {"project": project_of(read), "may_replace": replace}
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
+        if read.application:
+            check_history(api, read, may_ask=not (yes or dry_run))
         report = (lambda line: None) if options.as_json else (lambda line: print(text.fitted(line), flush=True))
         specs = upload_sources(read, api, vendor=vendor, rebuild=rebuild, report=report, is_dry_run=dry_run)
         if read.application:
@@ -96,21 +100,26 @@ def release_file(
         _show_environment(read.application, read.environment)
     if not options.as_json:
         _show_applied(submission, specs, [queue.name for queue in read.queues], is_dry_run=is_dry_run)
+    statuses: Sequence[Status] = ()
     if is_dry_run:
         from loggos.cli.fleet.fit import finish_dry_run
 
         finish_dry_run(api, options.cluster, specs, read.queues, submission, as_json=options.as_json)
     elif submission.application:
-        finish_release(api, submission, options)
+        statuses = finish_release(api, submission, options)
     else:
         finish(api, submission.workloads, options)
     if not (options.detach or is_dry_run):
         _check_ports(api, specs)
+    if options.as_json:
+        return
     routes = list(dict.fromkeys(route for spec in specs for route in spec.proxied))
-    if routes and not (options.detach or is_dry_run or options.as_json or submission.is_in_maintenance):
-        show_routes(api, routes)
-    if not options.as_json:
-        show_certificates(api, specs, is_dry_run=is_dry_run)
+    is_served = not (options.detach or is_dry_run or submission.is_in_maintenance)
+    proxy = show_routes(api, routes) if routes and is_served else None
+    show_certificates(api, specs, is_dry_run=is_dry_run)
+    print_outcomes(api, statuses)
+    if proxy and (url := site_url(proxy, [route for spec in specs for route in spec.routes])):
+        print(f"\nOpen {url}")
 
 
 def _show_environment(name: str, environment: Environment) -> None:
@@ -150,21 +159,6 @@ def _check_ports(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
             for finding in details.status.findings:
                 if finding.kind == "port_closed":
                     raise CommandError(Situation.NEGATIVE_RESULT, f"{spec.name} is deployed. {finding.what} {finding.advice}")
-
-
-def show_routes(api: FleetClient, routes: Sequence[str]) -> None:
-    """Print where the routes are served. A user who may not view the proxy still needs them, such as a preview's host."""
-    hosts = ", ".join(routes)
-    try:
-        proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
-        addresses = sorted(task.address for task in proxy.tasks if task.state == "ready")
-        verdict = f"The proxy serves {hosts} at {', '.join(addresses)}." if addresses else ""
-    except AdminError as error:
-        verdict = f"Whether the proxy serves {hosts} is unknown: {error}"
-        with suppress(AdminError):  # A deployer may see its state, but not its tasks.
-            for status in msgspec.convert(api.call("fleet.list", names=[PROXY]), Listing).workloads:
-                verdict = f"The proxy serves {hosts}." if status.ready else ""
-    print("", text.wrapped(verdict or f"No proxy is known to serve {hosts}: see `loggos fleet why proxy`."), sep="\n")
 
 
 def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:
@@ -237,26 +231,32 @@ def finish(api: FleetClient, applied: Sequence[Applied], options: ChangeOptions)
     require_success(statuses, revisions)
 
 
-def finish_release(api: FleetClient, submission: Submission, options: ChangeOptions) -> None:
-    """Wait for a release, and then for what it does not wait for: the proxy, databases and tasks. Raises CommandError."""
+def finish_release(api: FleetClient, submission: Submission, options: ChangeOptions) -> Sequence[Status]:
+    """Wait for a release, and then for what it does not wait for: the proxy, databases and tasks. Raises CommandError.
+
+    Return the states of its services, with what the checks of their outcome have found.
+    """
     name = submission.application
     result = {"application": name, "release": submission.release, "applied": submission.workloads, "removed": submission.removed}
     if options.detach:
         if options.as_json:
             text.print_json({**result, "workloads": []})
-        return
+        return ()
     application, release = await_release(api, name, submission.release, options.timeout_s, options.as_json)
     tasks = {each.name for each in application.workloads if each.kind == "task"} - {scoped(name, RELEASE)}
     rest = [each for each in submission.workloads if each.name in tasks or each.name not in release.revisions]
     revisions = {each.name: release.revisions.get(each.name, each.revision) for each in rest if release.state == "done"}
     statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
     own = tuple(each for each in application.workloads if each.name not in revisions)  # `statuses` is newer for the others
+    if release.state == "done":
+        own = with_outcomes(api, own)
     if options.as_json:
         text.print_json({**result, "outcome": release, "workloads": [*own, *statuses]})
     if application.maintenance:
         warn(f"{name} is in maintenance mode: `loggos fleet maintenance {name} off` ends that")
     require_done(msgspec.structs.replace(application, workloads=own), release)
     require_success(statuses, revisions)
+    return own
 
 
 def scale(

@@ -13,6 +13,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, explain_application, failed_applications, find_application, show_application
 from loggos.cli.fleet.operator_choices import chosen_lines
+from loggos.cli.fleet.outcomes import with_outcomes
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
 from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, wait_paragraphs, waits_json
@@ -101,7 +102,7 @@ def why(
 
 def _explain_workload(api: FleetClient, cluster: ClusterChoice, name: str, as_json: bool) -> None:
     details = _details(api, name)
-    status = details.status
+    (status,) = with_outcomes(api, [details.status])
     standings = read_standings(api, [name])
     missed = [each for each in standings if each.state == "missed"]
     has_ended = status.state in _ENDED and status.kind != "service"
@@ -122,7 +123,7 @@ def _explain_workload(api: FleetClient, cluster: ClusterChoice, name: str, as_js
 
 def _explain_all(api: FleetClient, cluster: ClusterChoice, as_json: bool) -> None:
     listing = _listing(api)
-    statuses = [each for each in listing.workloads if each.cause and not _is_past(each)]
+    statuses = [each for each in with_outcomes(api, listing.workloads) if each.cause and not _is_past(each)]
     standings = read_standings(api, [each.name for each in listing.workloads])
     missed = [each for each in standings if each.state == "missed"]
     waits = read_waits(api, cluster, [each.name for each in listing.workloads if each.state != "stopped"], standings)

@@ -27,6 +27,7 @@ from loggos.operations.workloads.logs import last_lines, read_logs
 OUTPUT_WAIT_MS: Final = 300  # between two reads of a running command's output
 READS_MAX: Final = 100  # in a row: enough for all that a node keeps, and a command that floods its log cannot outlast --timeout
 BLOCKAGE_CHECK_S: Final = 5.0  # between two checks whether a running release command is blocked, or blocks queries
+_CRASHES: Final = ("exited", "missing_program", "out_of_memory")  # kinds of findings
 _GAVE_UP: Final = (
     "It gave up waiting for a lock that another transaction held, so that queries would not queue behind it. Apply again once"
     f" that has ended, or raise `{lock_timeout.KEY}`. A failed CREATE INDEX CONCURRENTLY leaves an invalid index: drop it first."
@@ -139,6 +140,7 @@ class _Report:
         self._built_by: tuple[str, int] | None = None
         self._knows_builder = False
         self._cause: list[str] = []
+        self._crashed: set[str] = set()  # the services whose first crash was shown
         self._next_check_s = time.monotonic() + BLOCKAGE_CHECK_S
 
     def update(self, application: ApplicationView, release: ReleaseView) -> None:
@@ -155,6 +157,8 @@ class _Report:
             self._show_blockage()
         if release.state in ("rolling", "reverting"):
             self._announce(release, release.failure and f"{release.failed_workload} failed")
+        if release.state == "rolling" and not application.good:
+            self._show_first_crashes(application)
         if release.state in ("rolling", "reverting", "done"):
             command = scoped(self._name, RELEASE)
             self._progress.show([each for each in application.workloads if each.name != command])
@@ -182,6 +186,18 @@ class _Report:
             self._step = step
             self._progress.erase()
             print(text.fitted(step), flush=True)
+
+    def _show_first_crashes(self, application: ApplicationView) -> None:
+        """Show at once why a first release does not start. It gets further attempts, since the cause may pass."""
+        for status in application.workloads:
+            crash = next((each for each in status.findings if each.kind in _CRASHES and each.log_task), None)
+            if crash is not None and status.kind == "service" and status.name not in self._crashed:
+                self._crashed.add(status.name)
+                finding = Finding(crash.kind, f"{status.name} has crashed, and is started again. {crash.what}")
+                self._progress.erase()
+                print(
+                    "", *text.finding_lines(finding, last_lines(self._api, status.name, crash.log_task)), "", sep="\n", flush=True
+                )
 
     def _show_blockage(self) -> None:
         """Print once that a lock blocks the queries of a database. The long poll has no such findings."""

@@ -66,7 +66,7 @@ def _words(command: Sequence[str]) -> list[str]:
 def exiting_on_signals() -> Iterator[None]:
     """Turn the signals that end a command into SystemExit, so that its session is closed."""
     with ExitStack() as cleanup:
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
                 cleanup.callback(signal.signal, number, signal.signal(number, lambda received, _: sys.exit(128 + received)))
         yield

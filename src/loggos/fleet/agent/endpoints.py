@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.private_sites import is_unindexed, locked, without_passwords
 from loggos.fleet.agent.serving_revisions import asset_keys, serving_revisions
 from loggos.fleet.agent.shifts import Shifts
 from loggos.fleet.choices.listings import page_listings
@@ -172,6 +173,8 @@ class Endpoints:
                 draining = [task.id for task in self._release_drained() if call.service in ("", task.workload)]
                 listing = self._listing(call.service, is_live=caller.is_current and self._context.is_in_touch)
                 listing = self.shifts.added_to(listing, call.traffic)
+                if not (caller.principal.is_unrestricted or _is_proxy(caller.principal)):
+                    listing = replace(listing, services=without_passwords(listing.services))
                 left_s = deadline_s - self._now_s()
                 if left_s <= 0 or watcher.next_call is not None or _has_news(watcher, listing, draining):
                     watcher.sent = listing
@@ -245,7 +248,7 @@ class Endpoints:
         ]
         if not name:
             services = [*self._with_claims(services), *bucket_listings(machine, self._context.members), *page_listings(machine)]
-        return tuple(services)
+        return tuple(locked(self._context, each) for each in services)
 
     def _with_claims(self, services: list[ServiceListing]) -> list[ServiceListing]:
         """Reserve the routes that are claimed but not served, and drop those whose hosts have passed to another application."""
@@ -318,6 +321,7 @@ class Endpoints:
             redirects=() if workload.is_stopped else tuple((host, redirect_target(spec)) for host in spec.redirected),
             concurrency=spec.concurrency,
             streams_responses=spec.streams_responses,
+            is_unindexed=is_unindexed(machine, spec),
         )
 
     # --- drains -----------------------------------------------------------------------------------------------------------------
@@ -363,9 +367,13 @@ def _outcomes_of(traffic: Traffic, is_set_by_hand: bool) -> dict[str, Outcomes]:
     return {address: replace(each, has_queue=has_queue) for address, each in traffic.replicas.items()}
 
 
+def _is_proxy(caller: Principal) -> bool:
+    return caller.name.endswith(WORKLOAD_SUFFIX) and built_in(caller.name.removesuffix(WORKLOAD_SUFFIX)).serves_routes
+
+
 def _with_trusted_traffic(call: Watch, caller: Principal) -> Watch:
     """Return a call without the traffic that its caller may not report. The autoscaler acts on it, so reporting is scaling."""
-    if caller.name.endswith(WORKLOAD_SUFFIX) and built_in(caller.name.removesuffix(WORKLOAD_SUFFIX)).serves_routes:
+    if _is_proxy(caller):
         return call
     return replace(call, traffic={name: each for name, each in call.traffic.items() if allows(caller, FleetRight.SUBMIT, name)})
 

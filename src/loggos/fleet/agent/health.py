@@ -59,6 +59,7 @@ class HealthCheck:
         self._on_change = on_change
         self.clock = clock or TaskClock(asyncio.get_running_loop().time)
         self.is_ready = is_ready
+        self.first_ready_s = asyncio.get_running_loop().time() if is_ready else None  # as far as this agent has seen
         self.problem = problem
         self.last_problem = problem  # it stays after a recovery
         self.is_failing = False  # the last probe has failed, which alone does not make it unready
@@ -185,6 +186,8 @@ class HealthCheck:
         if (self.is_ready, self.problem) != (not problem, problem):
             self.lapses += self.is_ready and bool(problem)
             self.is_ready = not problem
+            if self.is_ready and self.first_ready_s is None:
+                self.first_ready_s = asyncio.get_running_loop().time()
             self.problem = problem
             self.last_problem = problem or self.last_problem
             self._on_change()

@@ -56,6 +56,13 @@ class RotationPart(Protocol):
         """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
 
 
+class UsePart(Protocol):
+    """The module `use`, for a service that `is_database`."""
+
+    async def is_used(self, host: Host, primary: Task) -> bool:
+        """Return whether a database shows any sign of a client other than Loggos. Raises LoggosError or OSError."""
+
+
 def launch_part(managed: Managed) -> LaunchPart:
     """Return the module that completes the launches of a service's instances and its clients."""
     return cast(LaunchPart, managed.load_part("launch"))
@@ -69,3 +76,8 @@ def environment_part(managed: Managed) -> EnvironmentPart:
 def rotation_part(managed: Managed) -> RotationPart:
     """Return the module that gives running instances their credentials, if the service `rotates`."""
     return cast(RotationPart, managed.load_part("rotation"))
+
+
+def use_part(managed: Managed) -> UsePart:
+    """Return the module that looks for a database's clients."""
+    return cast(UsePart, managed.load_part("use"))

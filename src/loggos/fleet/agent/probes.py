@@ -53,6 +53,7 @@ class Check:
     text: str = ""  # that the response's body must contain
     steady_pattern: str = ""  # the problem is UNSTEADY if the body passes, but does not match this
     keeps_connection: bool = False  # if the server does
+    rejects_bad_request: bool = False  # a "page" also fails with 400, which a visitor of the front page should never get
     clock: TaskClock | None = field(default=None, compare=False)  # on which `timeout_s` runs, instead of real time
 
 
@@ -166,7 +167,8 @@ class NetworkProbe:
             status = int(line[1])
             if check.expects == "response":
                 break
-            if status >= 500 or (check.expects == "success" and not 200 <= status < 400):
+            is_rejected = status == 400 and check.rejects_bad_request
+            if status >= 500 or is_rejected or (check.expects == "success" and not 200 <= status < 400):
                 return f"{method} {check.target} returned {status}"
             if check.text.encode() not in body:
                 return f"the response to {method} {check.target} lacks {check.text}"

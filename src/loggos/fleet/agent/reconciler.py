@@ -107,6 +107,13 @@ class Reconciler:
         monitor.on_runner_change = self._on_runner_change
         agent.env.spawner.spawn(self._run(), "reconcile")
 
+    def ready_for_s(self, task_id: int) -> float:
+        """Return the time since the present start of a task first became ready, or 0 if it has not."""
+        health = self._tracked[task_id].health if task_id in self._tracked else None
+        if health is None or health.first_ready_s is None:
+            return 0.0
+        return self.agent.env.loop.time() - health.first_ready_s
+
     # --- decisions --------------------------------------------------------------------------------------------------------------
 
     async def catch_up(self) -> None:

@@ -138,6 +138,15 @@ def _command_state(machine: FleetStateMachine, release: AppRelease) -> str:
     return "succeeded" if release.state in (ReleaseState.DONE, ReleaseState.FAILED) else "stopped"
 
 
+def _progress_of_command(machine: FleetStateMachine, command: str) -> str:
+    for task in machine.open_tasks_of(command):
+        if task.state is TaskState.PENDING and task.reason:
+            return f"the release command is not placed: {task.reason}"
+        if task.state <= TaskState.PLACED and machine.spec_of(task).code:
+            return "installing and building for the release command"
+    return "running the release command"
+
+
 def _progress(machine: FleetStateMachine, release: AppRelease) -> str:
     command = scoped(release.application, RELEASE)
     if machine.is_rehearsal and release.state < ReleaseState.DONE:
@@ -147,8 +156,7 @@ def _progress(machine: FleetStateMachine, release: AppRelease) -> str:
     if release.state is ReleaseState.WAITING:
         return "; ".join(f"waiting for {name}, which {why}" for name, why in awaited_services(machine, release).items())
     if release.state is ReleaseState.PREPARING:
-        reasons = [task.reason for task in machine.open_tasks_of(command) if task.state is TaskState.PENDING and task.reason]
-        return f"the release command is not placed: {reasons[0]}" if reasons else "running the release command"
+        return _progress_of_command(machine, command)
     if release.state in (ReleaseState.ROLLING, ReleaseState.REVERTING):
         target = machine.releases[release.application, release.fallback or release.number]
         names = ", ".join(each.name for each in unfinished_services(machine, target) if each.rollout is not RolloutState.FAILED)

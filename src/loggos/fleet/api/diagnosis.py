@@ -188,7 +188,8 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
             if ending is not None and task.is_node_failure:
                 ending = replace(ending, advice=f"It was tried again without counting as a failure. Check node {task.node}.")
             is_explained = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
-            is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_explained
+            is_superseded = rows.is_service and task.revision < rows.workload.stable  # a later revision has worked since
+            is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_explained and not is_superseded
             if ending is not None and (is_recent or (task.id in final and not is_explained)):
                 yield replace(ending, is_problem=task.id in final)
             elif task.oom_kills and is_recent:

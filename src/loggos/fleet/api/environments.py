@@ -92,6 +92,10 @@ class Variation:
     def refusals(self, command: Deploy) -> Iterator[Refusal]:
         """Yield one for each secret that is missing, and for an environment of another project's application."""
         environment, project = command.environment, self.arguments.project
+        for spec in (each for each in command.specs if each.password and each.application):
+            if (secret := scoped(spec.application, spec.password)) not in self._secrets_after(command):
+                reason = f"it must name a secret, and {self._name} has none of that name: {self._setter(secret)} with --generate"
+                yield Refusal(spec.name, "password", reason)
         if not self._name or (environment is None and self._source is None):
             return
         owner = self._machine.owners.get(prefix_of(environment.base)) if environment else None

@@ -153,6 +153,9 @@ def ignored_options(specs: Sequence[WorkloadSpec], nodes: Mapping[int, NodeFacts
         if not facts.knows_route_options and any(spec.is_sticky or spec.rate or spec.redirected for spec in specs):
             effect = "it ignores sticky, rate_limit and redirect_from"
             yield f"the proxy of node {node} was started before Loggos 0.23.0, so {effect}: {_PROXY_ADVICE}"
+        if not facts.knows_overload_options and any(spec.password for spec in specs):
+            effect = "it answers a service that has a password with 503"
+            yield f"the proxy of node {node} was started before Loggos 0.24.0, so {effect}: {_PROXY_ADVICE}"
         if not facts.knows_overload_options and any(spec.concurrency > 0 for spec in specs):
             effect = "it has no queue, and ignores concurrency"
             yield f"the proxy of node {node} was started before Loggos 0.24.0, so {effect}: {_PROXY_ADVICE}"

@@ -2,7 +2,7 @@
 
 On the user's machine:
 
-    folder.py          which files of a folder are uploaded
+    folder.py          which files of a folder are uploaded; git.py asks which are tracked
     requirements.py    which file has a folder's requirements
     python_version.py  which Python a folder asks for
     locker.py          turns any requirements into a lock, with uv

@@ -1,7 +1,8 @@
 """Selects the files of a folder that are uploaded.
 
 The first of these that mentions a path decides: a .loggosignore, the built-in list, a .gitignore. Within each kind the deepest
-file comes first, and the files of enclosing folders count up to the root of a git repository, as they do for git.
+file comes first, and the files of enclosing folders count up to the root of a git repository, as they do for git. A .gitignore
+does not apply to a file that git tracks (gitignore(5)).
 """
 
 from __future__ import annotations
@@ -16,13 +17,16 @@ from pathspec import GitIgnoreSpec
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import BUILT_NAME, FILES_MAX, LOCK_NAME, WHEELS_NAME, Member
+from loggos.fleet.code.git import GitError, repository_of, tracked_files
 from loggos.lib.tabular.text import describe_error, read_small_text
 
 IGNORE_NAME: Final = ".loggosignore"
 FOLDER_BYTES_MAX: Final = 256 << 20  # each task gets a copy of its own; data belongs in Loggos files
 LARGEST_NAMED: Final = 5  # files, in the error about a folder's size
+HELD_BACK_NAMED: Final = 20
+_CLUTTER: Final = ("__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache")  # which no program misses
 ALWAYS_IGNORED: Final = (
-    ".git", ".venv", "__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache",
+    ".git", ".venv", *_CLUTTER,
     ".env", ".env.*", "*.profile", "loggos-data/", "authorities.json", "job.key",  # these hold secrets
     # So do these, which are at risk because a job's script may be in the user's home folder.
     ".ssh", ".gnupg", ".aws", ".azure", ".kube", ".netrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
@@ -32,6 +36,7 @@ ALWAYS_IGNORED: Final = (
 _FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("node1/identity.json",), ("runner.lock", "tasks"))
 _GENERATED: Final = (LOCK_NAME, "loggos.*.lock", WHEELS_NAME, BUILT_NAME)
 _ADVICE: Final = f"list it in {IGNORE_NAME}"
+_OWN, _BUILT_IN, _OF_GIT = range(3)  # the ranks of a .loggosignore, of the built-in list and of a .gitignore
 
 
 class _Rules(NamedTuple):
@@ -48,17 +53,21 @@ class _Rules(NamedTuple):
 
 
 def list_folder(
-    folder: Path, bytes_max: int = FOLDER_BYTES_MAX, is_left_out: Callable[[Path], bool] = lambda _: False
+    folder: Path,
+    bytes_max: int = FOLDER_BYTES_MAX,
+    is_left_out: Callable[[Path], bool] = lambda _: False,
+    report: Callable[[str], None] = lambda _: None,
 ) -> list[Member]:
     """Return the files and symbolic links to upload. Raises InputError if one cannot be, or if they are too many or too large.
 
-    `is_left_out` extends the built-in list.
+    `is_left_out` extends the built-in list. `report` gets a note about the files that git tracks, and that list holds back.
     """
     members: list[Member] = []
     try:
         root = Path(os.path.realpath(folder, strict=True))
-        built_in = _Rules(1, root, GitIgnoreSpec.from_lines(ALWAYS_IGNORED))
-        for member in _walk(root, root, [built_in, *_enclosing_rules(root)], is_left_out):
+        built_in = _Rules(_BUILT_IN, root, GitIgnoreSpec.from_lines(ALWAYS_IGNORED))
+        walk = _Walk(root, is_left_out)
+        for member in walk.members(root, [built_in, *_enclosing_rules(root)]):
             members.append(member)
             if len(members) > FILES_MAX:
                 raise InputError(f"{folder} has more than {FILES_MAX:,} files: list those not needed in {IGNORE_NAME}")
@@ -72,18 +81,30 @@ def list_folder(
             f"{folder} has {size_bytes / (1 << 20):,.1f} MiB, and at most {bytes_max >> 20} MiB can be uploaded. The largest "
             f"files are {named}: list those not needed in {IGNORE_NAME}, and keep data in Loggos files"
         )
+    for name in walk.held_back[:HELD_BACK_NAMED]:
+        report(f"Note: {name} is committed, but not uploaded. {_held_back_advice(root, name)}")
+    if len(walk.held_back) > HELD_BACK_NAMED:
+        report(f"Note: neither are {len(walk.held_back) - HELD_BACK_NAMED:,} further ones, which may hold secrets")
     return members
+
+
+def _held_back_advice(root: Path, name: str) -> str:
+    if not _leads_into(root, root / name):
+        return "It is a link to a place outside the folder"
+    if _is_foreign(root / name):
+        return "It is a virtual environment, or a node's data"
+    return f"If it is needed and has no secrets, add the line !/{name} to {IGNORE_NAME}"
 
 
 def _enclosing_rules(root: Path) -> list[_Rules]:
     """Return the rules of the folders above `root` in its git repository, except any that ignore `root` itself."""
-    repository = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)
+    repository = repository_of(root) or root
     folders = [folder for folder in root.parents if folder.is_relative_to(repository)]
     return [rules for folder in folders for rules in _rules_in(folder) if not rules.verdict(root, is_folder=True)]
 
 
 def _rules_in(folder: Path) -> Iterator[_Rules]:
-    for rank, name in ((0, IGNORE_NAME), (2, ".gitignore")):
+    for rank, name in ((_OWN, IGNORE_NAME), (_OF_GIT, ".gitignore")):
         if (folder / name).is_file():
             try:
                 yield _Rules(rank, folder, GitIgnoreSpec.from_lines(read_small_text(folder / name).split("\n")))
@@ -91,27 +112,68 @@ def _rules_in(folder: Path) -> Iterator[_Rules]:
                 raise InputError(f"{folder / name} has an invalid pattern: {error}") from None
 
 
-def _walk(root: Path, folder: Path, inherited: list[_Rules], is_left_out: Callable[[Path], bool]) -> Iterator[Member]:
-    rules = sorted([*_rules_in(folder), *inherited], key=lambda each: each.rank)
-    for path in sorted(folder.iterdir()):
-        status = path.lstat()
-        is_folder = stat.S_ISDIR(status.st_mode)
-        verdicts = ((each.rank == 1 and is_left_out(path)) or each.verdict(path, is_folder) for each in rules)
-        name = path.relative_to(root).as_posix()
-        if next((verdict for verdict in verdicts if verdict is not None), False) or any(map(path.match, _GENERATED)):
-            continue
-        if stat.S_ISREG(status.st_mode):
-            yield Member(name, path, status.st_size, is_executable=bool(status.st_mode & stat.S_IXUSR))
-        elif path.is_dir() and _is_foreign(path):
-            continue
-        elif is_folder:
-            yield from _walk(root, path, rules, is_left_out)
-        elif stat.S_ISLNK(status.st_mode):
-            yield Member(name, path, link=_link_target(root, path))
+class _Walk:
+    """One walk of a folder, which also notes the tracked files that the built-in list holds back."""
+
+    def __init__(self, root: Path, is_left_out: Callable[[Path], bool]) -> None:
+        self._root = root
+        self._is_left_out = is_left_out
+        self._tracked = _tracked_paths(root)
+        self.held_back: list[str] = []
+
+    def members(self, folder: Path, inherited: list[_Rules], is_in_ignored_folder: bool = False) -> Iterator[Member]:
+        rules = sorted([*_rules_in(folder), *inherited], key=lambda each: each.rank)
+        for path in sorted(folder.iterdir()):
+            status = path.lstat()
+            is_folder = stat.S_ISDIR(status.st_mode)
+            name = path.relative_to(self._root).as_posix()
+            rank = self._ignoring_rank(path, is_folder, rules)
+            is_ignored_by_git = is_in_ignored_folder or rank == _OF_GIT
+            if rank == _OWN or any(map(path.match, _GENERATED)) or (is_ignored_by_git and name not in self._tracked):
+                continue
+            if rank == _BUILT_IN or (not stat.S_ISREG(status.st_mode) and path.is_dir() and _is_foreign(path)):
+                if name in self._tracked and path.name not in _CLUTTER:
+                    self.held_back.append(name)
+            elif stat.S_ISREG(status.st_mode):
+                yield Member(name, path, status.st_size, is_executable=bool(status.st_mode & stat.S_IXUSR))
+            elif is_folder:
+                yield from self.members(path, rules, is_ignored_by_git)
+            elif is_ignored_by_git and path.is_symlink() and not _leads_into(self._root, path):
+                self.held_back.append(name)  # Loggos 0.23.0 left it out, so it must not fail an upload.
+            elif stat.S_ISLNK(status.st_mode):
+                yield Member(name, path, link=_link_target(self._root, path))
+
+    def _ignoring_rank(self, path: Path, is_folder: bool, rules: list[_Rules]) -> int | None:
+        """Return the rank of the rules that ignore a path, or None if it is not ignored."""
+        for each in rules:
+            if each.rank == _BUILT_IN and self._is_left_out(path):
+                return _OWN
+            is_ignored = each.verdict(path, is_folder)
+            if is_ignored is not None:
+                return each.rank if is_ignored else None
+        return None
+
+
+def _tracked_paths(root: Path) -> set[str]:
+    """Return the relative paths of the files that git tracks, and of their folders."""
+    try:
+        files = tracked_files(root)
+    except GitError:  # `apply` reports that when it asks for the commit.
+        return set()
+    paths: set[str] = set()
+    for name in files:
+        while name and name not in paths:
+            paths.add(name)
+            name = name.rpartition("/")[0]
+    return paths
 
 
 def _is_foreign(folder: Path) -> bool:
     return any(all(os.path.exists(folder / name) for name in names) for names in _FOREIGN_MARKS)
+
+
+def _leads_into(root: Path, path: Path) -> bool:
+    return Path(os.path.realpath(path)).is_relative_to(root)
 
 
 def _link_target(root: Path, link: Path) -> str:

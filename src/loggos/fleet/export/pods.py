@@ -177,8 +177,12 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
 def _variables(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifest]:
     """Return a container's variables. Those that refer to others come last, since Kubernetes expands only earlier ones."""
     variables = {each["name"]: each for each in (*_addresses(spec, used), *_own_variables(spec))}
-    for name, value in spec.environment if spec.uses else ():
-        if REFERENCE.search(value):
+    paths = {volume.variable: _mount_path(volume) for volume in spec.volumes}
+    for name, written in spec.environment:
+        value = expand([written], paths)[0]
+        if value != written:
+            variables[name] |= {"value": literal(value)}
+        if spec.uses and REFERENCE.search(value):
             variables[name] = variables.pop(name) | {"value": REFERENCE.sub(r"$(\1)", literal(value))}
     return list(variables.values())
 

@@ -49,6 +49,8 @@ class ApplicationTable:
         if not self.name:
             if "assets" in section:
                 raise section.error("assets", "only an application keeps its earlier releases: add [application], or remove it")
+            if "password" in section:
+                raise section.error("password", "it names a secret of an application: add [application], or remove it")
             return spec
         if self.lock_timeout_ms and section is self.release:
             spec = lock_timeout.with_lock_timeout(spec, self.lock_timeout_ms)

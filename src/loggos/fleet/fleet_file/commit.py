@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -11,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.folder import list_folder
+from loggos.fleet.code.git import GitError, repository_of, run_git
 from loggos.fleet.state.applications import GitCommit
 
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
 
-GIT_TIMEOUT_S: Final = 30
 TEXT_CHARS_MAX: Final = 200  # of a subject or an author
 _LAST_COMMIT: Final = ("log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H%x00%s%x00%an")
 _STATUS: Final = ("status", "--porcelain", "-z", "--no-renames", "--untracked-files=all")
@@ -25,29 +24,47 @@ _STATUS: Final = ("status", "--porcelain", "-z", "--no-renames", "--untracked-fi
 def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
     """Return the commit that is checked out, or None if git tracks nothing of the project."""
     own = file.path.resolve()
-    folders = sorted({source.folder.resolve() for source in file.sources.values() if source.folder})
-    start = folders[0] if folders else own.parent
-    top = next((folder for folder in (start, *start.parents) if (folder / ".git").exists()), None)
+    folders = _code_folders(file)
+    top = _repository(file)
     if top is None:
         return None
     inside = [str(path) for path in (own, *folders) if path.is_relative_to(top)]
     try:
-        if not _git(top, "ls-files", "--", *inside):
+        if not run_git(top, "ls-files", "--", *inside):
             return None
-        digest, subject, author = _git(top, *_LAST_COMMIT).rstrip("\n").split("\0")
-        changes = _git(top, *_STATUS, "--", *inside).split("\0")[:-1]
-    except (OSError, ValueError, subprocess.SubprocessError) as error:
-        cause = os.fsdecode(getattr(error, "stderr", b"") or b"").partition("\n")[0] or error
-        warn(f"the release names no commit, because git cannot read {top}: {cause}")
+        digest, subject, author = run_git(top, *_LAST_COMMIT).rstrip("\n").split("\0")
+        changes = run_git(top, *_STATUS, "--", *inside).split("\0")[:-1]
+    except (GitError, ValueError) as error:
+        effects = "the release names no commit, and lacks the committed files that a .gitignore matches"
+        warn(f"{effects}, because git cannot read {top}: {error}")
         return None
     untracked = {top / change[3:] for change in changes if change.startswith("??")}
     is_dirty = len(untracked) < len(changes) or own in untracked or _uploads_any(folders, untracked)
     return GitCommit(digest, _printable(subject), _printable(author), is_dirty)
 
 
-def _git(folder: Path, *words: str) -> str:
-    command = ["git", "--no-optional-locks", "--literal-pathspecs", "-C", str(folder), *words]
-    return os.fsdecode(subprocess.run(command, input=b"", capture_output=True, check=True, timeout=GIT_TIMEOUT_S).stdout)
+def lacks_commit(file: FleetFile, digest: str) -> bool:
+    """Return whether the history of the checked-out commit is known to lack another. That of a shallow clone is unknown."""
+    top = _repository(file)
+    if top is None or not re.fullmatch("[0-9a-f]{40,64}", digest):
+        return False
+    try:
+        if run_git(top, "rev-parse", "--is-shallow-repository").strip() == "true":
+            return False
+        if not run_git(top, "rev-list", "--ignore-missing", "--max-count=1", digest):
+            return True  # It was never fetched.
+        return bool(run_git(top, "rev-list", "--max-count=1", digest, "--not", "HEAD"))
+    except GitError:  # `commit_of` reports that.
+        return False
+
+
+def _code_folders(file: FleetFile) -> list[Path]:
+    return sorted({source.folder.resolve() for source in file.sources.values() if source.folder})
+
+
+def _repository(file: FleetFile) -> Path | None:
+    folders = _code_folders(file)
+    return repository_of(folders[0] if folders else file.path.resolve().parent)
 
 
 def _uploads_any(folders: list[Path], paths: set[Path]) -> bool:

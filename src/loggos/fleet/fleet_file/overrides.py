@@ -23,6 +23,7 @@ TABLES: Final = ("application", "defaults", "service", "task", *(each.table for 
 SHARED_TABLES: Final = ("queue", *BUILT_IN)  # of the whole cluster
 ENVIRONMENTS_MAX: Final = 20  # each is read whenever the file is
 PREVIEW: Final = "preview"  # the environment of previews by default, which needs no table
+LOCAL: Final = "local"  # that of `loggos fleet local`, which needs no table either
 PREVIEW_LIFETIME_MS: Final = 7 * 86_400_000
 BRANCH_CHARS_MAX: Final = 255
 PREVIEW_CHARS: Final = 40  # to which a preview's name is cut, unless that leaves no room for the digest
@@ -40,6 +41,7 @@ class Choice:
     branch: str = ""
     host: str = ""
     lifetime_ms: int = 0
+    is_local: bool = False  # it runs on a node of its own, so it shares no address with the file's application
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,7 @@ class Variant:
     environment: Environment
     host: str  # of the environment, or ""
     label: str = ""  # of a preview, in its name and its host
+    is_local: bool = False
 
 
 def environment_names(root: Section, application: str) -> list[str]:
@@ -72,9 +75,11 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
     """Return what was chosen of the file whose own application is `base`. Raises InputError."""
     name = choice.environment or PREVIEW
     known = environment_names(root, base)
+    if not base and choice.is_local:
+        raise InputError(f'{root.file}: only an application runs locally: add [application] with name = "shop"')
     if not base:
         raise InputError(f'{root.file}: only an application has environments and previews: add [application] with name = "shop"')
-    if name not in known and not (choice.branch and name == PREVIEW):
+    if name not in known and not choice.is_local and not (choice.branch and name == PREVIEW):
         advice = f"it has {', '.join(known)}" if known else "add a table such as [env.staging]"
         raise InputError(f"{root.file} has no environment {shown(name)}: {advice}. For {base} itself, name none")
     if choice.branch and name in ("prod", "production"):
@@ -90,7 +95,7 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
     host = table.get("host", parse_host, "")
     lifetime_ms = table.get("preview_expires", parse_positive_duration, PREVIEW_LIFETIME_MS)
     if not choice.branch:
-        return Variant(merged, application, Environment(base, name), host)
+        return Variant(merged, application, Environment(base, name), host, is_local=choice.is_local)
     label = branch_label(base, choice.branch)
     environment = Environment(base, name, choice.branch, application, choice.lifetime_ms or lifetime_ms)
     return Variant(merged, preview_prefix(base) + label, environment, host, label)

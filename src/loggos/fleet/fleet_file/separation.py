@@ -27,18 +27,19 @@ Names = dict[str, str]  # the name that replaces each
 
 # A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
-_DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!\S*\$\{)")
+DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!\S*\$\{)")
 
 
 def separated(
     base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant, host: str
 ) -> list[WorkloadSpec]:
     """Return the specifications of `variant`, given those of the file's own application. `host` is a preview's, or ""."""
-    hosts = _derived_hosts(base, variant.host) | _overridden_hosts(base, specs, sections)
+    own_host = variant.host or (_local_host(base, variant) if variant.is_local else "")
+    hosts = _derived_hosts(base, own_host) | _overridden_hosts(base, specs, sections)
     hosts = _with_redirected(hosts, base)
     buckets = _own_buckets(base, specs, sections, "" if variant.label else f"-{variant.environment.name}")
     specs = [_renamed(spec, sections[spec.name], hosts, buckets, _is_inherited) for spec in specs]
-    taken = [*base]
+    taken = [] if variant.is_local else [*base]
     if variant.label:
         taken += specs
         own = [name for name in _hosts(specs) if name not in _hosts(base) and not name.startswith(ANY_HOST)]
@@ -50,6 +51,13 @@ def separated(
         _check_addresses(spec, sections[spec.name], taken, variant)
         _check_data(spec, sections[spec.name], base, variant)
     return specs
+
+
+def _local_host(base: Sequence[WorkloadSpec], variant: Variant) -> str:
+    """Return a host that leads to this machine, or "" if the file's own hosts do."""
+    if all(f".{host}".endswith(".localhost") or host == ANY_HOST for host in _hosts(base)):
+        return ""
+    return f"{variant.environment.base.replace('_', '-').strip('-')}.localhost"
 
 
 def _is_inherited(section: Section, key: str) -> bool:
@@ -93,6 +101,11 @@ def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec
         if new and sections[spec.name].is_overridden("route"):
             hosts |= dict.fromkeys(_hosts([old]), new[0]) | dict(zip(_hosts([old]), new, strict=False))
     return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
+
+
+def own_variables(spec: WorkloadSpec, section: Section) -> dict[str, str]:
+    """Return the variables that a workload's environment sets, without those that it inherits."""
+    return {name: value for name, value in spec.environment if _variables_with(section, name).is_overridden(name)}
 
 
 def _variables_with(section: Section, name: str) -> Section:
@@ -164,5 +177,5 @@ def _check_data(spec: WorkloadSpec, section: Section, base: Sequence[WorkloadSpe
             raise _clash(section, "uses", f"{used}, which {owner} uses and which is outside the application", variant, advice)
     for name, value in spec.environment:
         table = _variables_with(section, name)
-        if _DATABASE_URL.search(value) and not table.is_overridden(name):
+        if DATABASE_URL.search(value) and not table.is_overridden(name):
             raise _clash(table, name, f"the database of {owner}", variant, f"to share it or to use another, set {name}")

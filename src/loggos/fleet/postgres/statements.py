@@ -23,12 +23,13 @@ CHARS_MAX: Final = 1_000
 TIMEOUT_S: Final = 5
 _FOLDERS: Final = ("lib", "lib/postgresql", "lib64/pgsql")  # beside the programs' folder
 _OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings"
+OF_APPLICATION: Final = f"""FROM public.{LIBRARY} JOIN pg_database ON oid = dbid
+  WHERE datname = '{DATABASE}' AND userid <> '{SUPERUSER}'::regrole AND query !~ '{_OF_PROBE}'"""
 _SLOWEST: Final = f"""
 SELECT coalesce(jsonb_agg(slowest), '[]') FROM (
   SELECT left(query, {CHARS_MAX}) AS text, calls, total_exec_time / 1000 AS total_s, mean_exec_time / 1000 AS mean_s,
          max_exec_time / 1000 AS max_s
-  FROM public.{LIBRARY} JOIN pg_database ON oid = dbid
-  WHERE datname = '{DATABASE}' AND userid <> '{SUPERUSER}'::regrole AND query !~ '{_OF_PROBE}'
+  {OF_APPLICATION}
   ORDER BY mean_exec_time DESC LIMIT {SHOWN}) slowest
 """
 _TOKEN: Final = re.compile(

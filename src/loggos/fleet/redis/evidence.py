@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.redis.connection import FAILURES, Connection
 from loggos.fleet.redis.instance import Instance, own_port
-from loggos.fleet.redis.names import namespace_of
+from loggos.fleet.redis.names import TEST_KEY, namespace_of
 from loggos.fleet.redis.queues import QueueWatch
 from loggos.fleet.redis.replica import Replica
 from loggos.security.kazoo_tls import kazoo_options
@@ -63,7 +63,7 @@ async def keep_testing(replica: Replica) -> None:
         login = next(iter(replica.instance.logins.items()))
         connection = Connection(replica.host, own_port(), replica.tls, *login, clock=replica.clock)
         try:
-            await connection.call("SET", "loggos:test", "", "PX", 1)
+            await connection.call("SET", TEST_KEY, "", "PX", 1)
             report.wrote_ms = time_ns() // 1_000_000
             report.write_failure = ""
         except FAILURES as error:

@@ -24,6 +24,8 @@ from loggos.fleet.specs.uses import variable_prefix
 from loggos.fleet.state.table_rows import VolumeState
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.runner.interface import Launch
@@ -112,10 +114,21 @@ async def instance_of(host: Host, task: Task) -> Instance:
 
 async def launcher_of(host: Host, task: Task, instance: Instance, timeout_s: float) -> Connection:
     """Return a connection to the launcher of a running instance on any node. Raises LaunchError."""
+    address, tls = await _way_to(host, task, instance)
+    return Connection(address, task.port_of(names.API_PORT), tls, timeout_s=timeout_s)
+
+
+async def server_of(host: Host, task: Task, timeout_s: float) -> Connection:
+    """Return a connection to a running instance on any node, as its administrator. Raises LaunchError."""
+    instance = await instance_of(host, task)
+    address, tls = await _way_to(host, task, instance)
+    return Connection(address, task.port, tls, names.ADMIN, instance.admin_password, timeout_s=timeout_s)
+
+
+async def _way_to(host: Host, task: Task, instance: Instance) -> tuple[str, SSLContext | None]:
     config = host.agent.config
     authority = (await DatabaseStep(host).credentials(task.workload)).authority()
-    address = local_host(config.host) if task.node == config.id else instance.own.host
-    return Connection(address, task.port_of(names.API_PORT), trusting(instance, authority), timeout_s=timeout_s)
+    return local_host(config.host) if task.node == config.id else instance.own.host, trusting(instance, authority)
 
 
 async def switch_over(host: Host, task: Task, timeout_s: float) -> None:

@@ -5,6 +5,7 @@ from typing import Final
 ADMIN: Final = "loggos"  # the user of the launcher, of Sentinel and of replication
 API_PORT: Final = "api"
 SENTINEL_PORT: Final = "sentinel"
+TEST_KEY: Final = "loggos:test"  # which a launcher writes as the application, and which expires at once
 VOLUME: Final = "data"
 SNAPSHOT: Final = "snapshot"  # the folder in the volume that backups copy
 # Files in an instance's $LOGGOS_SECRETS.

@@ -18,7 +18,7 @@ from loggos.fleet.relay.targets import Rank, Target, encrypting_port
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
 from loggos.fleet.runner.protocol import ENCRYPTING_PORTS, Message
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.specs.uses import address_variables, expand, has_relay_tls, sets_up_tls, variable_prefix
+from loggos.fleet.specs.uses import address_variables, has_relay_tls, sets_up_tls, variable_prefix
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, TaskState
 
@@ -176,10 +176,3 @@ class Addresses:
         machine = self._agent.machine
         specs = [machine.spec_of(task) for task in machine.tasks_on(self._agent.config.id)]
         return relayed_services(machine, specs, self._ports, self._agent.section, self._authority_of)
-
-
-async def expand_variables(task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-    """Replace ${NAME} in the `env` of a workload that uses a service, but never in a secret. This is the last launch step."""
-    variables = launch.environment
-    written = {name: expand(value, variables) for name, value in spec.environment if spec.uses and variables.get(name) == value}
-    return replace(launch, environment={**variables, **written})

@@ -54,6 +54,8 @@ def spec_problem(spec: WorkloadSpec) -> str:
     of_kind = _service_problems(spec) if spec.kind is Kind.SERVICE else _batch_problems(spec)
     problem = next(_text_problems(spec), "") or next(_number_problems(spec), "") or next(of_kind, "")
     problem = problem or next((reason for _, reason in option_problems(spec)), "")
+    if not problem and spec.password and not spec.application:
+        problem = "its password must name a secret of its application, and it has none"
     return problem and f"{spec.name}: {problem}"
 
 

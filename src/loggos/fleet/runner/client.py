@@ -206,6 +206,13 @@ class RunnerClient:
         sizes: dict[str, int] | None = await self._call("folder_sizes", device=device)
         return sizes
 
+    async def written_files(self, task: int, ready_for_s: float) -> dict[str, list[str]]:
+        """Return the "databases" and other "files" that a task has written outside its volumes (written_files.py)."""
+        found: dict[str, list[str]] | None = None
+        while found is None:
+            found = await self._call("written_files", task=task, ready_for_s=ready_for_s)
+        return found
+
     async def complete_volume(self, key: str) -> None:
         """Give the volume that was filled as `key + PARTIAL` its key."""
         await self._call("complete_volume", key=key)

@@ -318,6 +318,8 @@ class Server:
                 result = [asdict(usage) for usage in self._supervisor.volumes.usage(now_ms())]
             case "folder_sizes":
                 result = self._supervisor.folder_sizes.advance(int(request["device"]))
+            case "written_files":
+                result = self._supervisor.written_files(int(request["task"]), float(request["ready_for_s"]))
             case "container_support":
                 result = asdict(self._supervisor.container_support())
             case "relay":

@@ -25,6 +25,7 @@ from typing import Final, NoReturn
 from loggos.fleet.runner.accounts import Account, Accounts
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.container_support import container_support
+from loggos.fleet.runner.containers import mount_point
 from loggos.fleet.runner.folder_sizes import FolderSizes
 from loggos.fleet.runner.helpers import FIRST_HELPER, launch_beside
 from loggos.fleet.runner.interface import ContainerSupport, Ending, LastExit, Launch, RunnerStatus, TaskStatus, Usage, VolumeMount
@@ -50,6 +51,7 @@ from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
 from loggos.fleet.runner.trees import remove_tree
 from loggos.fleet.runner.volumes import Volumes
+from loggos.fleet.runner.written_files import Writer, WrittenFiles
 from loggos.lib.hangs import CHECKS, HangDetector
 from loggos.lib.niceness import weigh_session
 from loggos.lib.starvation import StarvationMeter
@@ -78,6 +80,7 @@ class _Task:
     shutdown_grace_ms: int | None = None  # once a shutdown has stopped it
     detector: HangDetector | None = None  # of its shim
     has_hung: bool = False
+    started_ns: int = 0  # the wall time at which its command first ran
     starvation: StarvationMeter = field(default_factory=StarvationMeter)
     cleanup: Iterator[None] | None = None  # the remaining steps after its shim has died
     final: TaskStatus | None = None  # the shim's last report, which is published once the shim has exited
@@ -103,6 +106,7 @@ class Supervisor:
         self._ports = PortPool(range(settings.ports[0], settings.ports[1] + 1))
         self._logs = LogStore(layout)
         self.folder_sizes = FolderSizes(self._logs)
+        self._written_files = WrittenFiles()
         self.log_calls = LogCalls(self._logs, lambda number, message: self._send(self._live[number], message))
         self.volumes = Volumes(layout)
         self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms, cgroup, selector)
@@ -175,6 +179,17 @@ class Supervisor:
         if task is None or not task.shim:
             return None
         return task.starvation.read(process.pid for process in descendants(task.shim))
+
+    def written_files(self, number: int, ready_for_s: float) -> dict[str, list[str]] | None:
+        """Continue the search for a task's data outside its volumes, and return any result. Raises OSError."""
+        task = self._live.get(number)
+        if task is None or not task.shim or not task.started_ns:
+            raise OSError(f"task {number} does not run")
+        volumes = [path for each in task.volumes for path in (str(self._layout.volume(each.key)), mount_point(each))]
+        ready_ns = time.time_ns() - int(ready_for_s * 1e9)
+        return self._written_files.advance(
+            number, Writer(self._layout.task(number), task.shim, volumes, task.started_ns, ready_ns)
+        )
 
     def container_support(self) -> ContainerSupport:
         """Return what the containers of this runner can do."""
@@ -425,6 +440,8 @@ class Supervisor:
                 task.final = status
             else:
                 task.status = status
+                if status.phase == "running" and not task.started_ns:
+                    task.started_ns = time.time_ns()
                 self.version += 1
         return bool(data)
 

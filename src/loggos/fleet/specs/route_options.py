@@ -28,6 +28,7 @@ def option_problems(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         "redirect_from": spec.redirected,
         "concurrency": spec.concurrency,
         "buffer_responses": spec.streams_responses,
+        "password": spec.password,
     }
     for key, value in options.items():
         if value and all(split_route(route).port for route in spec.routes):
@@ -38,6 +39,8 @@ def option_problems(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "rate_limit", "a rate must be per second, minute or hour"
     if not NO_CONCURRENCY_LIMIT <= spec.concurrency <= REQUESTS_MAX:
         yield "concurrency", f"a limit must be between 1 and {REQUESTS_MAX:,} requests"
+    if spec.password and any(split_route(route).port for route in spec.routes):
+        yield "password", "a TCP route cannot ask for it: give that route a service of its own"
     for host in spec.redirected:
         if not is_single_host(host):
             yield "redirect_from", f'"{host[:80]}" is not a single host name: write it like "www.example.org"'

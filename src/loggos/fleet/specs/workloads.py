@@ -287,6 +287,7 @@ class WorkloadSpec(Record, frozen=True):
     bucket_public: tuple[str, ...] = ()  # the key prefixes of its bucket that anyone may read; "" is all of it
     concurrency: int = 0  # the requests that each proxy sends to a replica at once, NO_CONCURRENCY_LIMIT, or 0 for automatic
     streams_responses: bool = False
+    password: str = ""  # the name, within its application, of the secret that its visitors must know
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

@@ -133,7 +133,7 @@ class _Uploader:
         deployed: Collection[str] = (),
     ) -> Code:
         """Loggos 0.7.0 left nothing out. Its archive is kept while it is `deployed` and unchanged, or tasks would run again."""
-        members = list_folder(folder, is_left_out=is_left_out)
+        members = list_folder(folder, is_left_out=is_left_out, report=self.report)
         bundler = Bundler(self._target, os.environ, self.report, self.is_vendoring, self.is_dry_run)
         with tempfile.TemporaryDirectory(prefix="loggos-code-") as name, Path(name, "code.tar").open("w+b") as archive:
             members, lock = bundler.bundle(folder, members, packaging, Path(name))

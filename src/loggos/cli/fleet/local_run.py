@@ -1,0 +1,246 @@
+"""The steps of `loggos fleet local`, and what it prints. local/working_copy/ has their parts."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import psutil
+
+from loggos.balance.policies import POLICIES
+from loggos.base.errors import InputError
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.fleet import text
+from loggos.cli.fleet.addresses import site_url
+from loggos.cli.fleet.output import OUTAGE_S
+from loggos.cli.fleet.releasing import await_release, require_done
+from loggos.cli.fleet.rollout import await_rollout, explain, require_success
+from loggos.cli.fleet.run import call_apply
+from loggos.cli.fleet.session import exiting_on_signals
+from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.views import Details, Submission
+from loggos.fleet.fleet_file.overrides import LOCAL, Choice
+from loggos.fleet.fleet_file.reader import FleetFile, read_fleet_file
+from loggos.fleet.fleet_file.separation import own_variables
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.runner.arguments import expand
+from loggos.fleet.secrets.env_file import parse_env_file
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
+from loggos.host.signals import describe_exit_code
+from loggos.lib.tabular.text import decode_text
+from loggos.local.working_copy.cluster import HOST, directory_of, exclusively, running_cluster
+from loggos.local.working_copy.edits import Edits
+from loggos.local.working_copy.processes import Processes, Program
+from loggos.local.working_copy.stand_ins import local_specs, processes_of, stand_in_name
+from loggos.local.working_copy.variables import overridden, process_variables, remote_databases
+from loggos.node.ports import is_free
+
+USUAL_PORTS: Final = range(8_000, 8_100)
+START_S: Final = 300.0  # enough to install Patroni, and to create a database
+POLL_S: Final = 0.3
+NOT_FOUND: Final = 127  # a shell's exit code
+_HINT: Final = "If a package is missing, install the project's requirements. If a secret is, add it to .env, and start again."
+
+
+def run_locally(path: Path, command: Sequence[str], port: int | None) -> int:
+    """Run a command or else the services, and return the exit code. Raises LoggosError."""
+    file = read_fleet_file(path, POLICIES, Choice(LOCAL, is_local=True))
+    dotenv = _read_dotenv(file.path.parent / ".env")
+    specs = processes_of(file)
+    if not command and not _services(file):
+        raise InputError(f"{file.path} has no service that runs from a folder: name a command after --")
+    directory = directory_of(file.path.parent, file.application)
+    with exiting_on_signals(), running_cluster(directory, _say) as cluster, FleetClient(cluster, None) as api:
+        with exclusively(directory):
+            _deploy(api, file, local_specs(file, specs, port or _site_port(api)))
+        programs = {}
+        replaced: set[str] = set()
+        remote: set[str] = set()
+        for spec in specs:
+            stand_in = _stand_in_variables(api, stand_in_name(spec))
+            replaced |= overridden(spec, stand_in, dotenv)
+            folder = file.sources[spec.name].folder or file.path.absolute().parent
+            variables = process_variables(spec, stand_in, dotenv, folder, cluster)
+            for name in remote_databases(variables, own_variables(spec, file.sections[spec.name])):
+                remote.add(name)
+                del variables[name]
+            words = expand(spec.command, variables, spec.ports)
+            programs[spec.name] = Program(spec.name.partition(".")[2], words, folder, variables, spec.stop_signal or "SIGTERM")
+        _say_what_differs(file, replaced, remote)
+        if command:
+            first = min(specs, key=lambda spec: (not spec.routes, spec.kind is not Kind.SERVICE))
+            return _run_command(command, programs[first.name])
+        _serve(api, file, programs)
+    return 0
+
+
+def _say(line: str) -> None:
+    """Print to standard error, since standard output is the command's."""
+    print(text.one_line(line), file=sys.stderr, flush=True)
+
+
+def _say_what_differs(file: FleetFile, replaced: set[str], remote: set[str]) -> None:
+    if replaced:
+        _say(f"The local node sets {', '.join(sorted(replaced))}, in place of the values in .env.")
+    if remote:
+        advice = f"If you mean to use one, set its variable in [env.{LOCAL}.defaults]"
+        _say(f"Not passed on, since they name a database on another machine: {', '.join(sorted(remote))}. {advice}.")
+    if outside := {name for spec in file.specs for name in spec.uses} - {spec.name for spec in file.specs}:
+        _say(f"The local node lacks {', '.join(sorted(outside))} of `uses`. Set the addresses in [env.{LOCAL}.defaults].")
+
+
+def _read_dotenv(path: Path) -> dict[str, str]:
+    try:
+        raw = path.read_bytes() if path.is_file() else b""
+    except OSError as error:
+        raise InputError(f"{path} cannot be read: {error.strerror}; check its permissions") from None
+    lines = decode_text(raw, str(path)).splitlines()
+    has_values = any("=" in line and not line.lstrip().startswith("#") for line in lines)
+    return parse_env_file(raw, str(path)).values if has_values else {}
+
+
+def _services(file: FleetFile) -> list[WorkloadSpec]:
+    services = (spec for spec in processes_of(file) if spec.kind is Kind.SERVICE)
+    return [spec for spec in services if not file.sources[spec.name].image and (spec.count or spec.is_on_every_node)]
+
+
+def _site_port(api: FleetClient) -> int:
+    """Return the port that the proxy has, since another command may be using it, or else a free one."""
+    if api.call_through_election("fleet.list", names=[PROXY])["workloads"]:
+        proxy = _details(api, PROXY)
+        if any(_is_running(task.pid, task.id) for task in proxy.tasks if task.state == "ready"):
+            return proxy.spec.port
+    return next((port for port in USUAL_PORTS if is_free(HOST, port)), USUAL_PORTS.start)
+
+
+def _deploy(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec]) -> None:
+    """Apply the specifications, and wait for all of them. Raises LoggosError."""
+    submission = msgspec.convert(call_apply(api, specs=specs, may_replace=True), Submission)
+    for refusal in submission.refusals:
+        raise file.error(refusal.name, refusal.key, refusal.reason)
+    databases = [spec.name for spec in specs if is_database(spec)]
+    if created := [each.name for each in submission.workloads if each.action == "created" and each.name in databases]:
+        _say(f"Creating {' and '.join(created)}.")
+    application, release = await_release(api, submission.application, submission.release, START_S, as_json=True)
+    revisions = {each.name: release.revisions.get(each.name, each.revision) for each in submission.workloads}
+    statuses = await_rollout(api, revisions if release.state == "done" else {}, START_S, as_json=True)
+    for status in statuses or application.workloads:
+        if status.state != "ready":
+            explain(api, status.name, [each for each in status.findings if each.is_problem])
+    require_done(application, release)
+    require_success(statuses, revisions)
+
+
+def _details(api: FleetClient, name: str) -> Details:
+    return msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
+
+
+def _is_running(pid: int, task: int) -> bool:
+    """Return whether a process is a task's. Just after the node has started, its rows are still those of its last run."""
+    with suppress(psutil.Error):
+        return psutil.Process(pid).environ().get("LOGGOS_TASK") == str(task)
+    return False
+
+
+def _stand_in_variables(api: FleetClient, name: str) -> dict[str, str]:
+    deadline_s = time.monotonic() + START_S
+    while time.monotonic() < deadline_s:
+        details = _details(api, name)
+        for task in details.tasks:
+            if task.state == "ready" and task.revision == details.status.revision and _is_running(task.pid, task.id):
+                return dict(psutil.Process(task.pid).environ())
+        time.sleep(POLL_S)
+    explain(api, name, details.status.findings)
+    raise CommandError(Situation.NEGATIVE_RESULT, f"the local node has not prepared {name} within {START_S:.0f} s")
+
+
+def _run_command(command: Sequence[str], like: Program) -> int:
+    """Run a command with a program's variables, here and on this terminal, from which it also gets Ctrl-C."""
+    signal.signal(signal.SIGINT, lambda *_: None)  # Unlike SIG_IGN, this is not inherited.
+    try:
+        process = subprocess.Popen(expand(command, like.variables), env=like.variables)
+    except OSError as error:
+        warn(f"cannot run {command[0]}: {error.strerror}. Check its name, and install the project's requirements")
+        return NOT_FOUND
+    try:
+        code = process.wait()
+    finally:
+        process.terminate()
+    return code if code >= 0 else 128 - code
+
+
+def _serve(api: FleetClient, file: FleetFile, programs: dict[str, Program]) -> None:
+    """Run the services until a signal ends the command, and again after each edit."""
+    services = _services(file)
+    width = max(len(each.name) for each in programs.values())
+
+    def write(name: str, line: str) -> None:
+        sys.stdout.write(f"{text.styled(name.ljust(width), bold=True)} | {line}\n")
+        sys.stdout.flush()
+
+    processes = Processes(write)
+    edits = Edits({programs[spec.name].folder.resolve() for spec in services})
+    _say_what_is_left_out(file, services)
+    if routes := [route for spec in services for route in spec.routes]:
+        _say(f"Open {site_url(_details(api, PROXY), routes) or ', '.join(routes)}. Ctrl-C ends this command.")
+    try:
+        while True:
+            if _prepare(file, programs, processes):
+                for spec in services:
+                    processes.start(programs[spec.name])
+            edits.changed()  # The build and the release command may have written source files.
+            changed = _await_edit(edits, processes)
+            if file.path.resolve() in changed:
+                _say(f"To take up the change of {file.path.name}, run this command again.")
+            _say(f"{os.path.relpath(changed[0])} has changed, so the services restart.")
+            processes.stop()
+    finally:
+        processes.stop()
+
+
+def _say_what_is_left_out(file: FleetFile, services: Sequence[WorkloadSpec]) -> None:
+    others = [spec for spec in processes_of(file) if spec not in services and not is_release_command(spec)]
+    if others:
+        names = ", ".join(spec.name.partition(".")[2] for spec in others)
+        _say(f"Not started, as tasks, images or services without replicas: {names}.")
+    if services[0].build and not _builds(file):
+        _say(f"`build` does not run, since it would change this folder. If it should, repeat it in [env.{LOCAL}.application].")
+
+
+def _builds(file: FleetFile) -> bool:
+    return file.root.table("application").is_overridden("build")
+
+
+def _prepare(file: FleetFile, programs: dict[str, Program], processes: Processes) -> bool:
+    """Run the local build command and the release command, and return whether they have succeeded."""
+    first = _services(file)[0]
+    like = programs[first.name]
+    steps = [Program("build", first.build, like.folder, like.variables)] if first.build and _builds(file) else []
+    steps += [
+        programs[spec.name] for spec in processes_of(file) if is_release_command(spec) and not file.sources[spec.name].image
+    ]
+    for step in steps:
+        if code := processes.run(step):
+            _say(f"The {step.name} command has failed: {describe_exit_code(code)}. The next edit runs it again.")
+            _say(_HINT)
+            return False
+    return True
+
+
+def _await_edit(edits: Edits, processes: Processes) -> list[Path]:
+    while not (changed := edits.changed()):
+        if any(processes.collect()):
+            _say(_HINT)
+        time.sleep(POLL_S)
+    time.sleep(POLL_S)  # An editor or git may be writing further files.
+    return changed

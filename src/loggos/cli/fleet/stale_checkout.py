@@ -1,0 +1,37 @@
+"""Keeps `apply` from undoing a colleague's release unnoticed."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from loggos.cli.exit_codes import warn
+from loggos.cli.fleet.destroy import should_ask
+from loggos.cli.fleet.releasing import application_details
+from loggos.cli.options import confirm
+from loggos.client.admin_api import AdminError
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+    from loggos.fleet.fleet_file.reader import FleetFile
+
+
+def check_history(api: FleetClient, file: FleetFile, *, may_ask: bool) -> None:
+    """Warn if the checkout lacks the commit that runs, and ask on a terminal. Raises CommandError if the answer is no."""
+    from loggos.fleet.fleet_file.commit import lacks_commit
+
+    if file.environment and file.environment.branch:  # A preview follows its branch through every rebase.
+        return
+    running = None
+    with suppress(AdminError):  # It has no release yet.
+        details = application_details(api, file.application)
+        running = next((each for each in details.releases if each.number == details.application.good), None)
+    if running is None or running.commit is None or not lacks_commit(file, running.commit.digest):
+        return
+    commit = running.commit
+    warn(
+        f'{file.application} runs the commit {commit.short} by {commit.author}, "{commit.subject}", which is not in the '
+        "history of this checkout. Applying it undoes that work: pull or merge first, unless that is what you want"
+    )
+    if may_ask and should_ask(yes=False):
+        confirm()

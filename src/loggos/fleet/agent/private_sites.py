@@ -1,0 +1,64 @@
+"""Adds to a listing what keeps strangers and search engines from staging and previews."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import ConfigError
+from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+from loggos.protocols.routes import split_route
+from loggos.protocols.site_password import NOBODY, password_digest
+from loggos.security.sealing import unseal
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.tables import FleetTables
+    from loggos.protocols.service_watch import ServiceListing
+
+STAGING: Final = "staging"  # Another environment, such as a region's, may be meant for the public.
+
+
+def is_unindexed(tables: FleetTables, spec: WorkloadSpec) -> bool:
+    """Return whether search engines are asked not to index a service."""
+    application = tables.applications.get(spec.application)
+    environment = application.environment if application else None
+    return bool(spec.password or (environment and (environment.branch or environment.name == STAGING)))
+
+
+def locked(agent: Agent, listing: ServiceListing) -> ServiceListing:
+    """Return a service's listing with its password, if it has one, or if a revision with one still serves, as during a revert.
+
+    Its routes then move to a field that a proxy of an earlier release does not know, and that one answers them with 503.
+    """
+    machine = agent.machine
+    workload = machine.workloads.get(listing.name)
+    if workload is None:
+        return listing
+    serving = (task for task in machine.open_tasks_of(listing.name) if task.is_published)
+    specs = [machine.spec_of(workload), *map(machine.spec_of, serving)]
+    spec = next((each for each in specs if each.password), None)
+    if spec is None:
+        return listing
+    routes = tuple(route for route in listing.routes if not split_route(route).port)
+    reserved = tuple(dict.fromkeys((*listing.reserved, *routes)))
+    return replace(listing, routes=(), reserved=reserved, locked_routes=routes, password=_digest(agent, spec))
+
+
+def without_passwords(listings: Sequence[ServiceListing]) -> tuple[ServiceListing, ...]:
+    """Return the listings for a watcher that is not the fleet's proxy. A digest would let it sign in."""
+    return tuple(replace(each, password=NOBODY) if each.password else each for each in listings)
+
+
+def _digest(agent: Agent, spec: WorkloadSpec) -> str:
+    name = scoped(spec.application, spec.password)
+    secret = agent.machine.secrets.get((name, agent.machine.secret_version(name)))
+    if secret is None:
+        return NOBODY
+    keys = agent.access.secrets.sealing_keys() if agent.access.secrets is not None else ()
+    try:
+        return password_digest(spec.application, unseal(name, secret.sealed, keys))
+    except ConfigError:  # It is damaged, which the tasks that need it report.
+        return NOBODY

@@ -1,0 +1,105 @@
+"""The route that checks what running services do. `apply` calls it at its end, and `fleet why` again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.managed_parts import use_part
+from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.references import literal_references
+from loggos.fleet.api.views import Finding
+from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
+from loggos.fleet.outcomes.findings import replica_findings, unchecked, unused_database
+from loggos.fleet.outcomes.replicas import INSPECT, INSPECT_S, Inspect, Inspection
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.node.api import Arguments, Call, Route
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.managed_parts import Host
+    from loggos.fleet.state.table_rows import Task
+
+REPLICAS_MAX: Final = 3  # of one service that are inspected, since all run the same program
+SERVICES_AT_ONCE: Final = 16
+ASK_S: Final = INSPECT_S + 2
+
+
+class Check(Arguments, frozen=True):
+    """Names workloads. Those that the caller may not view, or that are no running services of a user, get no findings."""
+
+    names: tuple[str, ...]
+
+
+class OutcomeApi:
+    """Serves `routes`."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._agent = host.agent
+        self._turns = asyncio.Semaphore(SERVICES_AT_ONCE)
+        self._asking_database = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
+        self.routes: Routes = {"fleet.check": Route(FleetRight.VIEW, Check, self._check)}
+
+    async def _check(self, call: Call, arguments: Check) -> dict[str, list[Finding]]:
+        machine = self._agent.machine
+        rows = (machine.workloads.get(name) for name in dict.fromkeys(arguments.names))
+        specs = [machine.spec_of(row) for row in rows if row and not row.is_stopped]
+        specs = [each for each in specs if allows(call.principal, FleetRight.VIEW, each.name) and managed_of(each) is UNMANAGED]
+        services = [each for each in specs if each.kind is Kind.SERVICE and self._ready_tasks(each.name)]
+        of_replicas = await asyncio.gather(*(self._inspect_replicas(call, spec) for spec in services))
+        findings = {spec.name: found for spec, found in zip(services, of_replicas, strict=True)}
+        await self._add_unused_databases(call, services, findings)  # after the visits, which may make the first connection
+        for name, warning in literal_references(machine, specs):
+            findings.setdefault(name, []).append(Finding("literal_reference", f"{warning}.", is_problem=False))
+        return {name: found for name, found in findings.items() if found}
+
+    def _ready_tasks(self, name: str) -> list[Task]:
+        machine = self._agent.machine
+        return [task for task in machine.open_tasks_of(name) if task.is_published and machine.is_visible(task)]
+
+    async def _inspect_replicas(self, call: Call, spec: WorkloadSpec) -> list[Finding]:
+        async with self._turns:
+            tasks = sorted(self._ready_tasks(spec.name), key=lambda task: -task.revision)[:REPLICAS_MAX]
+            inspections = await asyncio.gather(*(self._inspect(task, visits=task is tasks[0]) for task in tasks))
+        by_task = {task.id: each for task, each in zip(tasks, inspections, strict=True)}
+        return list(replica_findings(spec, by_task, names_files=allows(call.principal, FleetRight.LOGS, spec.name)))
+
+    async def _inspect(self, task: Task, *, visits: bool) -> Inspection:
+        try:
+            return await self._agent.ask(task.node, INSPECT, Inspect(task.id, visits), Inspection, ASK_S)
+        except AgentUnreachableError as error:
+            return Inspection(unknown=str(error))
+
+    async def _add_unused_databases(
+        self, call: Call, services: Sequence[WorkloadSpec], findings: dict[str, list[Finding]]
+    ) -> None:
+        """Add a finding for each database without a sign of use, to the first service that uses it."""
+        machine = self._agent.machine
+        clients = {used: spec for spec in reversed(services) for used in spec.uses}
+        for name, spec in clients.items():
+            primary = next((task for task in self._ready_tasks(name) if task.is_primary), None)
+            if primary is None or not allows(call.principal, FleetRight.VIEW, name):
+                continue  # The lack of a primary has its own finding.
+            if self._has_failing_client(name, spec.application):
+                continue  # That is the likelier cause, and has its own finding.
+            database = machine.spec_of(primary)
+            try:
+                if is_database(database) and not await self._is_used(primary, database):
+                    findings[spec.name].append(unused_database(spec, database))
+            except (LoggosError, OSError) as error:
+                findings[spec.name].append(unchecked(f"whether anything uses {name} is unknown: {error}"))
+
+    def _has_failing_client(self, database: str, application: str) -> bool:
+        """Return whether a service of an application that uses a database has a replica that is not ready, or has crashed."""
+        machine = self._agent.machine
+        specs = (machine.spec_of(row) for row in machine.workloads)
+        clients = (each for each in specs if each.application == application and database in each.uses)
+        tasks = (task for each in clients if each.kind is Kind.SERVICE for task in machine.open_tasks_of(each.name))
+        return any(task.is_active and (task.restarts or not task.is_published) for task in tasks)
+
+    async def _is_used(self, primary: Task, database: WorkloadSpec) -> bool:
+        async with self._asking_database:
+            return await use_part(managed_of(database)).is_used(self._host, primary)

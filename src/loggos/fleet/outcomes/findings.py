@@ -1,0 +1,89 @@
+"""Says what the evidence about a running service means, and what to do. Nothing here does I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.agent.probes import is_timeout
+from loggos.fleet.api.views import Finding
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.specs.uses import variable_prefix
+
+if TYPE_CHECKING:
+    from loggos.fleet.outcomes.replicas import Inspection
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+PATHS_NAMED: Final = 3
+_ON_A_VOLUME: Final = 'Add volumes = ["data"] to the service, and have it write below $LOGGOS_VOLUME_DATA'
+
+
+def replica_findings(spec: WorkloadSpec, inspections: Mapping[int, Inspection], *, names_files: bool) -> Iterator[Finding]:
+    """Yield the findings about a service's replicas, whose inspections are by task. `names_files` reveals their paths."""
+    for task, inspection in inspections.items():
+        if inspection.page_problem:
+            yield _of_front_page(spec, task, inspection)
+    databases = {task: each.databases for task, each in inspections.items() if each.databases}
+    if databases:
+        named = f" {_listed(databases)}" if names_files else ""
+        what = f"It keeps an SQLite database{named} outside a volume, so each release or restart loses its data."
+        yield Finding("unkept_database", what, _database_advice(spec), tasks=tuple(databases))
+    files = {task: each.files for task, each in inspections.items() if each.files}
+    if files:
+        named = _listed(files) if names_files else "files"
+        what = f"It has written {named} outside a volume since it became ready. Each release or restart loses that."
+        advice = f"If that is data, keep it in a `bucket` or on a volume. {_volume_advice(spec)}."
+        yield Finding("unkept_files", what, advice, tasks=tuple(files))
+    if unknown := next((each.unknown for each in inspections.values() if each.unknown), ""):
+        yield unchecked(f"whether it writes data outside a volume is unknown: {unknown}")
+
+
+def unchecked(reason: str) -> Finding:
+    """Return the finding about a check that could not be made."""
+    return Finding("unchecked", f"Not checked: {reason.rstrip('.')}.", is_problem=False)
+
+
+def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
+    """Return the finding about a service whose database shows no sign of any client."""
+    variables = managed_of(database).client_variables(variable_prefix(spec, database.name), is_only=False)
+    url = next(each for each in variables if each.endswith("_URL"))
+    what = f"It uses {database.name}, which is empty, and to which nothing is connected."
+    advice = (
+        "If it should have connected by this time, find the variable in which it expects the address, and set that in `env`, "
+        f'as in NAME = "${{{url}}}". If it needs no {managed_of(database).noun}, remove that from the fleet file.'
+    )
+    return Finding("unused_database", what, advice)
+
+
+def _of_front_page(spec: WorkloadSpec, task: int, inspection: Inspection) -> Finding:
+    problem = inspection.page_problem
+    if is_timeout(problem):
+        advice = "It may be busy, or still loading. If that lasts, its output may show what it waits for."
+        return Finding("front_page", f"Its front page is slow: {problem}.", advice, False, (task,))
+    advice = f"A variable or a migration may be missing. See its output with `loggos fleet logs {spec.name}`."
+    if problem.endswith("returned 400"):
+        host = inspection.page_host or "the nodes' addresses"
+        advice = f"A server usually answers like that to a host that it does not know: allow {host} in its settings."
+    return Finding("front_page", f"Its front page fails: {problem}.", advice, tasks=(task,), log_task=task)
+
+
+def _database_advice(spec: WorkloadSpec) -> str:
+    if spec.uses:
+        return f"If it should use {_joined(spec.uses)}, set the variable that tells it so. {_volume_advice(spec)} otherwise."
+    return f"{_volume_advice(spec)}, or use PostgreSQL."
+
+
+def _volume_advice(spec: WorkloadSpec) -> str:
+    if not spec.volumes:
+        return _ON_A_VOLUME
+    return f"Have it write below $LOGGOS_VOLUME_{spec.volumes[0].name.upper().replace('-', '_')}"
+
+
+def _joined(names: Sequence[str]) -> str:
+    return " or ".join(names)
+
+
+def _listed(by_task: Mapping[int, Sequence[str]]) -> str:
+    paths = sorted({path for own in by_task.values() for path in own})
+    further = " and further files" if len(paths) > PATHS_NAMED else ""
+    return ", ".join(paths[:PATHS_NAMED]) + further

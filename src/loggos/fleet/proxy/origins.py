@@ -1,0 +1,27 @@
+"""How a browser addresses a route's host at the fleet's proxy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, HTTP_PORT, HTTPS_PORT
+
+if TYPE_CHECKING:
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+
+class Origin(NamedTuple):
+    """The beginning of a URL. A browser sends `authority` as the field Host."""
+
+    scheme: str
+    authority: str
+
+
+def origin_at(proxy: WorkloadSpec, task_port: int, host: str) -> Origin:
+    """Return the origin of a host at the proxy's task that has this port."""
+    if proxy.tls is not None:
+        scheme, port = "https", proxy.tls.https_port
+    else:
+        scheme, port = "https" if CERTIFICATE_VARIABLE in dict(proxy.environment) else "http", task_port
+    usual_port = HTTPS_PORT if scheme == "https" else HTTP_PORT
+    return Origin(scheme, host if port == usual_port else f"{host}:{port}")

@@ -1,0 +1,118 @@
+"""Finds the data that a task has written outside its volumes, and that therefore ends with the task.
+
+What a program writes while it starts, it also writes at its next start. So a file counts only if it has changed since the task
+became ready. An SQLite database counts whenever it was written, because it is there to be written again.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.processes import descendants
+from loggos.fleet.runner.trees import walk
+
+NAMED_MAX: Final = 100  # files of each kind
+STEP_MS: Final = 20  # of one call, which keeps the runner from its other work
+ABANDONED_MS: Final = 10_000  # without a call, after which a search begins again
+_SQLITE_HEADERS: Final = (b"SQLite format 3\0", b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83")  # of a database, and of its WAL
+_NOT_DATA: Final = re.compile(r"(?i)cache|(^|/)\.?(_?logs?|npm)/|\.(pyc|pid|lock|log(\.[\w-]+)?)$|-schedule[^/]*$")
+_TEMPORARY: Final = re.compile(r"(?i)(^|/)(tmp|temp|run)/|\.tmp$")
+
+
+@dataclass(frozen=True, slots=True)
+class Writer:
+    """A task whose files are searched. The times are this machine's, and `volumes` are the paths that the task knows them by."""
+
+    home: Path
+    shim: int
+    volumes: Sequence[str]
+    started_ns: int
+    ready_ns: int
+
+
+class WrittenFiles:
+    """The searches that are under way. Each advances only while it is asked for."""
+
+    def __init__(self) -> None:
+        self._searches: dict[int, _Search] = {}
+
+    def advance(self, task: int, writer: Writer) -> dict[str, list[str]] | None:
+        """Return the paths of a task's "databases" and other "files", or None if more is to be read."""
+        began_ms = now_ms()
+        self._searches = {number: each for number, each in self._searches.items() if began_ms - each.asked_ms < ABANDONED_MS}
+        search = self._searches.setdefault(task, _Search(writer))
+        search.asked_ms = began_ms
+        for _ in search.steps:
+            if now_ms() - began_ms >= STEP_MS:
+                return None
+        del self._searches[task]
+        return {"databases": sorted(search.databases), "files": sorted(search.files)}
+
+
+class _Search:
+    def __init__(self, writer: Writer) -> None:
+        self._writer = writer
+        self.asked_ms = 0
+        self.databases: set[str] = set()
+        self.files: set[str] = set()
+        self.steps = self._steps()
+
+    def _steps(self) -> Iterator[None]:
+        home = self._writer.home
+        for top, prefix in (home / "work", ""), (home / "tmp", "$TMPDIR/"), (home / "container/upper", "/"):
+            for directory, name, status in walk(top):
+                if self._has_changed(status):
+                    self._judge(prefix + _relative_path(top, directory, name), status, _is_sqlite(name, directory))
+                yield
+        yield from self._steps_of_open_files()
+
+    def _steps_of_open_files(self) -> Iterator[None]:
+        """Find a database in a folder that is not the task's own, such as /tmp, if it is open at this moment."""
+        known = (self._writer.home, *map(Path, self._writer.volumes))
+        for process in descendants(self._writer.shim):
+            with suppress(OSError):
+                for link in Path(f"/proc/{process.pid}/fd").iterdir():
+                    with suppress(OSError):
+                        path, status = link.readlink(), link.stat()
+                        is_elsewhere = status.st_nlink > 0 and not any(map(path.is_relative_to, known))
+                        if is_elsewhere and self._has_changed(status) and _is_sqlite(str(link), None):
+                            self._judge(str(path), status, is_sqlite=True)
+                    yield
+
+    def _has_changed(self, status: os.stat_result) -> bool:
+        return stat.S_ISREG(status.st_mode) and status.st_size > 0 and status.st_mtime_ns >= self._writer.started_ns
+
+    def _judge(self, path: str, status: os.stat_result, is_sqlite: bool) -> None:
+        if _NOT_DATA.search(path) or path.endswith(("-shm", "-journal")):
+            return
+        is_temporary = path.startswith("$TMPDIR/") or _TEMPORARY.search(path)
+        if is_sqlite and len(self.databases) < NAMED_MAX:
+            self.databases.add(path.removesuffix("-wal"))
+        elif status.st_mtime_ns >= self._writer.ready_ns and not is_temporary and len(self.files) < NAMED_MAX:
+            self.files.add(path)
+
+
+def _relative_path(top: Path, directory: int, name: str) -> str:
+    """Return the path of an entry of an open directory below `top`. Without /proc, it is only the name."""
+    try:
+        return Path(os.readlink(f"/proc/self/fd/{directory}"), name).relative_to(top).as_posix()
+    except (OSError, ValueError):
+        return name
+
+
+def _is_sqlite(name: str, directory: int | None) -> bool:
+    """Return whether a file begins as SQLite's do. The task may meanwhile have put a link or a pipe in its place."""
+    flags = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | (0 if directory is None else os.O_NOFOLLOW)
+    try:
+        with open(os.open(name, flags, dir_fd=directory), "rb", buffering=0) as file:
+            return stat.S_ISREG(os.fstat(file.fileno()).st_mode) and file.read(16).startswith(_SQLITE_HEADERS)
+    except OSError:
+        return False

@@ -1,0 +1,63 @@
+"""Notices that a source file of the working copy was changed, added or removed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.fleet.code.folder import list_folder
+
+# Only these count, since a program that writes other files into its folder would restart itself for ever.
+SOURCE_SUFFIXES: Final = (
+    ".py", ".html", ".htm", ".jinja", ".jinja2", ".j2", ".css", ".scss", ".js", ".mjs", ".cjs", ".jsx", ".ts", ".tsx", ".vue",
+    ".svelte", ".go", ".sql", ".toml", ".yaml", ".yml", ".ini",
+)  # fmt: skip
+
+Times = dict[Path, int | None]  # of the last modification, or None for what is missing
+
+
+class Edits:
+    """Compares the times of the source files that would be uploaded. It lists them again only if a folder has changed."""
+
+    def __init__(self, folders: Collection[Path]) -> None:
+        self._roots = folders
+        self._folders: Times = {}
+        self._files: Times = {}
+        self.changed()
+
+    def changed(self) -> list[Path]:
+        """Return the files that have changed since the last call."""
+        files: Collection[Path] = self._files
+        if not self._folders or _times(self._folders) != self._folders:
+            with suppress(InputError):  # A file was removed during the listing, so the next call lists again.
+                files = self._list()
+        before, self._files = self._files, _times(files)
+        return sorted(path for path in before.keys() | self._files.keys() if before.get(path) != self._files.get(path))
+
+    def _list(self) -> list[Path]:
+        """Return the source files, and note the times of the folders, also of those that have none yet."""
+        folders = _times(self._roots)
+
+        def is_left_out(path: Path) -> bool:
+            if path.is_symlink() or path.name in ("node_modules", "__pycache__", ".git"):
+                return True
+            if path.is_dir():
+                folders.update(_times([path]))
+                return False
+            return path.suffix not in SOURCE_SUFFIXES
+
+        files = [member.source for root in self._roots for member in list_folder(root, sys.maxsize, is_left_out)]
+        self._folders = folders
+        return files
+
+
+def _times(paths: Collection[Path]) -> Times:
+    times: Times = dict.fromkeys(paths)
+    for path in paths:
+        with suppress(OSError):
+            times[path] = path.stat().st_mtime_ns
+    return times

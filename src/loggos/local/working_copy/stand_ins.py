@@ -1,0 +1,71 @@
+"""Turns a fleet file into what its local node runs: one instance of each database, the proxy, and a stand-in for the rest."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.fleet.fleet_file.workload import default_spec
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.proxy.table import default_proxy
+from loggos.fleet.rules.trials import NO_TRIAL_MS
+from loggos.fleet.specs.workloads import RELEASE, Kind, WorkloadSpec, scoped
+
+if TYPE_CHECKING:
+    from loggos.fleet.fleet_file.reader import FleetFile
+
+_IDLE: Final = ("sleep", str(2**31 - 1))
+_RELEASE_STAND_IN: Final = "local-release"  # A service cannot have the release command's name.
+
+
+def processes_of(file: FleetFile) -> list[WorkloadSpec]:
+    """Return the workloads that are the user's own programs, including tasks and the release command."""
+    return [spec for spec in file.specs if spec.application and not is_database(spec)]
+
+
+def stand_in_name(spec: WorkloadSpec) -> str:
+    """Return the name of the service that holds a workload's variables."""
+    return scoped(spec.application, _RELEASE_STAND_IN) if spec.name == scoped(spec.application, RELEASE) else spec.name
+
+
+def local_specs(file: FleetFile, processes: list[WorkloadSpec], proxy_port: int) -> list[WorkloadSpec]:
+    """Return what to deploy, so that `processes` can run in the terminal."""
+    databases = [_one_instance(spec) for spec in file.specs if is_database(spec)]
+    names = {spec.name for spec in (*databases, *processes)}
+    stand_ins = [_stand_in(spec, names, proxy_port) for spec in processes]
+    needs_proxy = any(spec.proxied for spec in stand_ins)
+    return [*databases, *stand_ins, *([replace(default_proxy(), port=proxy_port)] if needs_proxy else [])]
+
+
+def _one_instance(database: WorkloadSpec) -> WorkloadSpec:
+    resources = replace(database.resources, cpu_milli=default_spec("").resources.cpu_milli)
+    return replace(database, count=1, resources=resources, constraints=(), tolerates=(), spread="", queue="")
+
+
+def _stand_in(spec: WorkloadSpec, names: set[str], proxy_port: int) -> WorkloadSpec:
+    """Return a service that does nothing. It has no check, so it keeps its port while the process restarts or is broken."""
+    idle = default_spec(stand_in_name(spec))
+    is_service = spec.kind is Kind.SERVICE
+    return replace(
+        idle,
+        command=_IDLE,
+        count=1,
+        resources=replace(idle.resources, cpu_milli=10, memory_mib=32),
+        timing=replace(idle.timing, healthy_ms=NO_TRIAL_MS),
+        application=spec.application,
+        environment=spec.environment,
+        uses=tuple(name for name in spec.uses if name in names),
+        used_roles=spec.used_roles,
+        port=spec.port if is_service else 0,
+        ports=spec.ports,
+        routes=spec.routes,
+        body_bytes_max=spec.body_bytes_max,
+        silence_ms=spec.silence_ms,
+        streams_uploads=spec.streams_uploads,
+        streams_responses=spec.streams_responses,
+        volumes=tuple(replace(each, size_mib=0, is_backed_up=False, backup_command=(), backup_paths=()) for each in spec.volumes),
+        bucket=spec.bucket,
+        bucket_url=f"http://localhost:{proxy_port}" if spec.bucket_url else "",
+        bucket_public=spec.bucket_public,
+    )
