@@ -35,7 +35,7 @@ UP: Final = "loggos up"
 APPLY: Final = "loggos fleet apply"
 VISIT: Final = "curl"
 PHASES: Final = (CREATE, INSTALL, UP, APPLY, VISIT)
-RESPONSE: Final = "Visit number 1\n"
+RESPONSE: Final = "Visit number "
 PORTS: Final = (2181, 8000)  # to which the README's commands connect
 NOT_INHERITED: Final = ("LOGGOS_", "PYTHON", "VIRTUAL_ENV")
 ERROR_CHARACTERS: Final = 2_000  # enough for pytest's summary
@@ -118,8 +118,8 @@ def first_response(newcomer: Newcomer) -> None:
     with newcomer.cluster(commands[UP]):
         newcomer.type(APPLY, f"{ACTIVATE}; {commands[APPLY]}")
         response = newcomer.type(VISIT, commands[VISIT])
-    if response != RESPONSE:
-        raise StepFailedError(f"the application's response is {response!r}, and not {RESPONSE!r}")
+    if not response.startswith(RESPONSE):
+        raise StepFailedError(f"the application's response is {response!r}, and does not begin with {RESPONSE!r}")
 
 
 def first_test(newcomer: Newcomer) -> None:

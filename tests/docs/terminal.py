@@ -1,5 +1,6 @@
 """A reader's terminal beside `loggos up`, in a network namespace of their own, where the default ports are free."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -67,5 +68,7 @@ def terminal(directory, flags=""):
     shutil.copy(ROOT / "README.md", directory)
     with ExitStack() as stack:
         opened = Terminal(stack, directory)
-        assert opened.start(f"loggos up --json {flags}", opened.home).readline(), "the cluster did not start"
+        started = opened.start(f"loggos up --json {flags}", opened.home).readline()
+        assert started, "the cluster did not start"
+        opened.nodes = json.loads(started)["nodes"]
         yield opened

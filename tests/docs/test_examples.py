@@ -47,8 +47,8 @@ def run_page(page, directory, count=None):
     return outputs
 
 
-def test_the_tutorial(tmp_path):
-    outputs = run_page("docs/tutorial.md", tmp_path)
+def test_the_tutorial_for_data(tmp_path):
+    outputs = run_page("docs/data-tutorial.md", tmp_path)
     assert "archived 3 orders\n" in outputs
     assert outputs[-1] == "coffee\t1\ntea\t5\n"
 

@@ -144,8 +144,9 @@ def test_the_commands_run_as_printed(tmp_path):
             return output
 
         assert reader.type("python -c 'import loggos; print(loggos.__file__)'").startswith(f"{folder}/venv/")
+        assert "check this" not in output_of("fleet apply")
         assert outputs[VISIT] == re.search(r"# prints: (.*\n)", README)[1]
-        assert reader.type("loggos db psql visits.db -- -Atc 'SELECT count(*) FROM visits'") == "1\n"
+        assert reader.type("loggos db psql visits.db -- -Atc 'SELECT count(*) FROM visits'") == "2\n"
         assert re.fullmatch(r"fencing token \d+\n", output_of("cluster.lock("))
         assert output_of("cluster.topic(") == "{'pieces': 3}\n"
         assert "/sorted/_SUCCESS" in output_of("fs ls")
