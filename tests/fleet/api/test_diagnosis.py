@@ -11,6 +11,7 @@ from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.specs.workloads import Kind, Postgres, WorkloadSpec
 from loggos.fleet.state.table_rows import (
+    STARVED,
     Cause,
     Change,
     Exit,
@@ -44,6 +45,13 @@ def ended(cause, code=0, detail="", **fields):
 
 def said(rows):
     return [(each.kind, each.is_problem) for each in status_of(rows, NOW_MS).findings]
+
+
+def test_a_busy_machine_does_not_hide_repeated_crashes():
+    slow = replace(RUNNING, health=f"nothing listens{STARVED}")
+    assert said(rows(slow)) == [("starting", False)]
+    crashing = replace(slow, restarts=2, exit=Exit(Cause.EXITED, 1, "", NOW_MS))
+    assert "exit code 1" in status_of(rows(crashing), NOW_MS).findings[0].what
 
 
 def test_an_unready_database_gets_no_advice_about_ports():

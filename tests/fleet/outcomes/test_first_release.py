@@ -116,6 +116,7 @@ def test_a_first_release_shows_its_first_crash_before_it_gives_up(fleet, tmp_pat
     project = Project(fleet, tmp_path, "typo")
     (tmp_path / "site_.py").write_text("def (")
     first, _, rest = project.apply("", trial="2m", code=1).partition("typo.web has crashed, and is started again")
+    assert "site_.py, line 1, is not valid Python" in first.partition("Uploading")[0]
     assert "failed" not in first and rest.index("SyntaxError") < rest.index("failed")
     (tmp_path / "site_.py").write_text(SITE)
     project.apply('env.TITLE = "a"')

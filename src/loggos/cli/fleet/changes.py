@@ -23,7 +23,7 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
 from loggos.cli.fleet.run import call_apply
-from loggos.cli.fleet.stale_checkout import check_history
+from loggos.cli.fleet.stale_checkout import check_history, running_release
 from loggos.cli.fleet.variants import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
@@ -73,10 +73,14 @@ def apply(
     claim: dict[str, Any] = {"project": project_of(read), "may_replace": replace}
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
-        if read.application:
-            check_history(api, read, may_ask=not (yes or dry_run))
+        running = running_release(api, read.application) if read.application else None
+        if running is not None:
+            check_history(read, running, may_ask=not (yes or dry_run))
         report = (lambda line: None) if options.as_json else (lambda line: print(text.fitted(line), flush=True))
-        specs = upload_sources(read, api, vendor=vendor, rebuild=rebuild, report=report, is_dry_run=dry_run)
+        is_first = bool(read.application) and running is None
+        specs = upload_sources(
+            read, api, vendor=vendor, rebuild=rebuild, report=report, is_dry_run=dry_run, checks_syntax=is_first
+        )
         if read.application:
             _warn_of_hidden_variables(api, read)
             claim |= {"commit": commit} if (commit := commit_of(read, warn)) else {}

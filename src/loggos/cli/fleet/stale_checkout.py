@@ -13,20 +13,25 @@ from loggos.client.admin_api import AdminError
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
+    from loggos.fleet.api.views import ReleaseView
     from loggos.fleet.fleet_file.reader import FleetFile
 
 
-def check_history(api: FleetClient, file: FleetFile, *, may_ask: bool) -> None:
+def running_release(api: FleetClient, application: str) -> ReleaseView | None:
+    """Return an application's last good release, or None if it has none."""
+    with suppress(AdminError):
+        details = application_details(api, application)
+        return next((each for each in details.releases if each.number == details.application.good), None)
+    return None
+
+
+def check_history(file: FleetFile, running: ReleaseView, *, may_ask: bool) -> None:
     """Warn if the checkout lacks the commit that runs, and ask on a terminal. Raises CommandError if the answer is no."""
     from loggos.fleet.fleet_file.commit import lacks_commit
 
     if file.environment and file.environment.branch:  # A preview follows its branch through every rebase.
         return
-    running = None
-    with suppress(AdminError):  # It has no release yet.
-        details = application_details(api, file.application)
-        running = next((each for each in details.releases if each.number == details.application.good), None)
-    if running is None or running.commit is None or not lacks_commit(file, running.commit.digest):
+    if running.commit is None or not lacks_commit(file, running.commit.digest):
         return
     commit = running.commit
     warn(

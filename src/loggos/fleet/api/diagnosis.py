@@ -248,7 +248,7 @@ def _full_reason(rows: WorkloadRows, task: Task) -> str:
 
 def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
     cause = None if task.is_ready else _why_not_ready(spec, task)
-    if task.is_starved:
+    if task.is_starved and task.restarts <= 1:  # A program that keeps crashing is not merely slow.
         yield Finding("starting", f"Starting slowly on a busy machine: {task.health}.", is_problem=False, tasks=(task.id,))
     elif cause is not None:
         yield cause

@@ -8,6 +8,7 @@ On the user's machine:
     locker.py          turns any requirements into a lock, with uv
     other_locks.py     reads the locks of Poetry, Pipenv and PDM, and pylock.toml
     wheels.py          builds the packages that come from folders and from git, and vendors the others
+    syntax.py          finds syntax errors before a first release
     bundle.py          combines these steps into the members of an archive
 
 On a node:

@@ -57,6 +57,13 @@ class Bundler:
         (scratch / LOCK_NAME).write_bytes(lock.text().encode())
         return [*files.values(), Member(LOCK_NAME, scratch / LOCK_NAME)], file_digest(scratch / LOCK_NAME)
 
+    def python_of(self, folder: Path, packaging: Packaging) -> str:
+        """Return the minor version of the Python that a bundled folder runs on. Raises InputError."""
+        folder = folder.resolve()
+        is_off = packaging.requirements is None
+        requirements = Requirements(folder) if is_off else read_requirements(folder, packaging, lambda _: None)
+        return choose_python(requirements, packaging, self.target().python, lambda _: None).minor
+
     def _python_and_lock(self, requirements: Requirements, packaging: Packaging, node: Target, uv: Uv) -> tuple[Python, Lock]:
         """Lock for the folder's Python. An application that names no version moves to a later one if a package needs that."""
         python = choose_python(requirements, packaging, node.python, self.report)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache, partial
 from http import HTTPStatus
+from itertools import islice
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -22,6 +23,7 @@ from loggos.fleet.code.bundle import Bundler
 from loggos.fleet.code.folder import list_folder
 from loggos.fleet.code.lock import Target
 from loggos.fleet.code.requirements import Packaging
+from loggos.fleet.code.syntax import OWN_PYTHON, syntax_notes
 from loggos.fleet.fleet_file.pages import page_paths
 from loggos.fleet.fleet_file.reader import FleetFile, read_fleet_file
 from loggos.fleet.managed.registry import BUILT_IN
@@ -40,6 +42,7 @@ Report = Callable[[str], None]  # receives a line about each step that takes tim
 CHUNK_BYTES: Final = 704 << 10  # in base64, it fits into a request of 1 MiB
 RETRY_S: Final = 20.0  # outlasts an election, or the restart of a node
 CALL_TIMEOUT_S: Final = 60.0  # an agent may try the nodes' file servers for 30 s
+SYNTAX_NOTES_MAX: Final = 3
 RESTARTS_MAX: Final = 8  # of one upload, each because its agent has failed
 
 
@@ -51,16 +54,17 @@ def upload_sources(
     rebuild: bool = False,
     report: Report = lambda _: None,
     is_dry_run: bool = False,
+    checks_syntax: bool = False,
 ) -> tuple[WorkloadSpec, ...]:
     """Upload what a fleet file's workloads need, and return their specifications with `code` or `image`. Raises InputError.
 
     With `vendor`, the wheels of the requirements are uploaded too. With `rebuild`, no stored build is used again. A dry run only
-    computes the digests.
+    computes the digests. With `checks_syntax`, `report` also gets notes about Python files that cannot be parsed.
     """
     if rebuild and not any(spec.build for spec in file.specs):
         raise InputError(f"{file.path} has no build command: leave out --rebuild, or set build in [application]")
     rebuild_ms = time.time_ns() // 1_000_000 if rebuild else 0
-    uploader = _Uploader(api, vendor, report, is_dry_run)
+    uploader = _Uploader(api, vendor, report, is_dry_run, checks_syntax)
 
     @cache
     def code_of(folder: Path, packaging: Packaging, may_submit: bool) -> Code:
@@ -124,6 +128,7 @@ class _Uploader:
     is_vendoring: bool
     report: Report
     is_dry_run: bool = False
+    checks_syntax: bool = False
 
     def folder(
         self,
@@ -137,6 +142,9 @@ class _Uploader:
         bundler = Bundler(self._target, os.environ, self.report, self.is_vendoring, self.is_dry_run)
         with tempfile.TemporaryDirectory(prefix="loggos-code-") as name, Path(name, "code.tar").open("w+b") as archive:
             members, lock = bundler.bundle(folder, members, packaging, Path(name))
+            if self.checks_syntax and bundler.python_of(folder, packaging) == OWN_PYTHON:
+                for note in islice(syntax_notes(members), SYNTAX_NOTES_MAX):
+                    self.report(note)
             if _repack(members, archive) not in deployed and deployed:
                 whole = {each.name: each for each in (*list_folder(folder), *members)}
                 if _repack(whole.values(), archive) not in deployed:
