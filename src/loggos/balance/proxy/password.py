@@ -1,6 +1,6 @@
 """Admits only the visitors who know a service's password, by HTTP's Basic scheme (RFC 7617). The user's name is ignored.
 
-A visitor who has given it gets a cookie, so that the application's pages can use the field Authorization for themselves.
+The correct password is answered with a cookie, so that the application's pages can use the Authorization header themselves.
 """
 
 from __future__ import annotations
