@@ -9,6 +9,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from types import TracebackType
 
 CREATE, DELETE, EXISTS, SET, GET_CHILDREN, SYNC, MULTI, CREATE2, CREATE_CONTAINER = 1, 2, 3, 5, 8, 9, 14, 15, 19
@@ -99,6 +100,8 @@ class Proxy:
     def close(self) -> None:
         self._closed = True
         self._awake.set()
+        with suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)  # On Linux, closing alone does not end the thread that accepts.
         self._listener.close()
         self.cut(refuse=True)
 

@@ -1,6 +1,9 @@
 """Which requests move on to another node, and which connections are kept, against HTTP servers on loopback."""
 
+import http.client
+import itertools
 import json
+import sys
 import threading
 from contextlib import ExitStack, closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -101,3 +104,32 @@ def test_connections_are_kept_on_request_until_the_transport_closes(serve, idle_
             transport.request([node.address], "/status", None, 60, {})
             transport.request([node.address], "/status", None, 60, {})
     assert len(set(node.callers)) == connections
+
+
+def interrupt_at_call(number, raised):
+    """A profile function that raises as a signal's handler does, when the Python function with this number begins."""
+    calls = itertools.count()
+
+    def profile(frame, event, _):
+        if event == "call" and frame.f_code.co_filename == http.client.__file__ and next(calls) == number:
+            raised.append(frame.f_code.co_name)
+            raise KeyboardInterrupt
+
+    return profile
+
+
+def test_an_interrupt_is_never_lost_in_the_finalizer_of_a_response(serve):
+    node = serve(200)
+    for number in itertools.count():
+        raised = []
+        with closing(Transport(None, idle_s_max=600)) as transport:
+            transport.request([node.address], "/status", None, 60, {})
+            sys.setprofile(interrupt_at_call(number, raised))
+            try:
+                transport.request([node.address], "/status", None, 60, {})
+            except KeyboardInterrupt:
+                continue
+            finally:
+                sys.setprofile(None)
+        break
+    assert number > 0 and raised == []

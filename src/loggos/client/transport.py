@@ -106,8 +106,10 @@ class Transport:
     def read_page(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
         """Return a JSON page of one node, even of one that is not ready. It is empty if it is denied or cannot be read."""
         try:
-            with closing(self._connect(address, None, timeout_s)) as connection:
-                response = send(connection, path, None, self.authorization, timeout_s)
+            with (
+                closing(self._connect(address, None, timeout_s)) as connection,
+                send(connection, path, None, self.authorization, timeout_s) as response,
+            ):
                 page = msgspec.json.decode(response.read(PAGE_BYTES_MAX), type=dict[str, Any])
         except RESPONSE_ERRORS:
             return {}
@@ -167,8 +169,9 @@ def exchange(
     """Send a request, and return the status and content of the reply. Raises OutcomeUnknown."""
     route = path.removeprefix(API_PATH)
     try:
-        response = send(connection, path, body, authorization, timeout_s, keep_s)
-        data = response.read()
+        # A response that stays open is closed by its finalizer, which discards the exception of a signal's handler.
+        with send(connection, path, body, authorization, timeout_s, keep_s) as response:
+            data = response.read()
     except (OSError, http.client.HTTPException) as error:
         raise OutcomeUnknown(f"{connection.host}:{connection.port} did not respond to {route}: {error}") from None
     if data.startswith(b"This port requires TLS") and response.status == http.client.BAD_REQUEST:

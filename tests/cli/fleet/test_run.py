@@ -73,7 +73,10 @@ def test_a_signal_stops_the_task(fleet, number):
     with subprocess.Popen(command, env=fleet.environment, stdout=subprocess.PIPE, text=True) as process:
         name = process.stdout.readline().strip()
         process.send_signal(number)
-        assert process.wait(DEADLINE_S) == 128 + number
+        try:
+            assert process.wait(DEADLINE_S) == 128 + number
+        finally:
+            process.kill()
     wait_for(lambda: state(fleet, name) == "stopped")
 
 

@@ -55,10 +55,11 @@ class Response:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None and self.status < 500 and self._response.isclosed() and not self._response.will_close:
+        was_read = self._response.isclosed()
+        self._response.close()  # Otherwise its finalizer does, which discards the exception of a signal's handler.
+        if kind is None and self.status < 500 and was_read and not self._response.will_close:
             self._pool.put(self.origin, self._connection)
         else:
-            self._response.close()
             self._connection.close()
 
 
