@@ -9,6 +9,7 @@ import psutil
 import pytest
 from playwright.sync_api import expect
 
+from loggos.admin.node_status import NO_LEADER, node_status
 from loggos.fleet.specs.workloads import Kind
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority, issue_certificate
@@ -63,6 +64,8 @@ def test_a_dead_or_hung_node_is_one_problem_on_every_node(tmp_path):
         live.cluster.faults.pause(2)
         await_tree(live, {"no_quorum": {"node_down:2", "node_down:3"}})
         assert "partitions_offline" in json.loads(get(live, "/problems"))["unchecked"]
+        first = live.hosts.split(",")[0]  # It serves for a moment after it has lost its leader, to outlast an election.
+        wait_for(lambda: node_status(first, None, 60).get("error") == NO_LEADER)
         done = live.cli("status", "--json", check=False)
         assert (done.returncode, list(tree(done.stdout))) == (3, ["no_quorum"])
         live.cluster.faults.heal()
