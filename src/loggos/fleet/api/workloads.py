@@ -309,6 +309,9 @@ class WorkloadApi:
         machine = self._context.machine
         old = machine.workloads.get(spec.name)
         if old is None:
+            application = machine.applications.get(spec.application)
+            if application and application.pending and (waiting := machine.reusable_revision(spec, user)):
+                return Applied(spec.name, "unchanged", waiting)  # A release that waits for its command will create it.
             return Applied(spec.name, "created", 1)
         before = machine.spec_of(old)
         changed = tuple(field for field in spec.__struct_fields__ if getattr(spec, field) != getattr(before, field))
