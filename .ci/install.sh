@@ -9,9 +9,10 @@ export CI=true  # a test that needs the history of the repository then fails wit
 # The Debian guest needs mmdebstrap and User-Mode Linux, and the tests in network namespaces iproute2 and nftables.
 # The tests of backups need sshd and SeaweedFS, which they start on loopback, and those of the alerting rules promtool.
 # The example application needs PostgreSQL and Redis, certificates Pebble, and images skopeo and a registry. pgBackRest needs two libraries.
+# BIND, which serves the tests of DNS records, needs its libraries.
 # If these cannot be installed, the tests that need them are skipped, and the run reports that. A skipped gate fails it.
 packages=(python3-venv zookeeper haproxy default-jdk-headless maven runc busybox-static chromium curl nghttp2-client iproute2 nftables
-    mmdebstrap debian-archive-keyring e2fsprogs openssh-server postgresql redis-server pebble skopeo libyaml-0-2 libssh2-1)
+    mmdebstrap debian-archive-keyring e2fsprogs openssh-server postgresql redis-server pebble skopeo libyaml-0-2 libssh2-1 bind9-libs)
 if [ "$(uname -m)" = x86_64 ]; then packages+=(user-mode-linux); fi
 command -v npm >/dev/null || packages+=(npm) # downloads the libraries of the manual's site
 # from_debian PACKAGE…
@@ -29,7 +30,7 @@ from_debian() {
 from_debian "${packages[@]}" & # while .venv is set up
 
 tools="${XDG_CACHE_HOME:-$HOME/.cache}/loggos/tools"
-export PATH="$PATH:$tools/seaweedfs/bin:$tools/debian/usr/bin:$tools/python/bin:$tools/actionlint/bin"
+export PATH="$PATH:$tools/seaweedfs/bin:$tools/debian/usr/bin:$tools/debian/usr/sbin:$tools/python/bin:$tools/actionlint/bin"
 mkdir -p "$tools/debian"
 # from_conda PROGRAM PACKAGE VERSION
 from_conda() {
@@ -74,6 +75,7 @@ unpack() {
 }
 unpack promtool prometheus  # it has its own package from Debian 13 on
 unpack docker-registry
+unpack named bind9
 unpack rclone  # these three are clients of S3
 unpack restic
 unpack pgbackrest

@@ -173,6 +173,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-faust": lambda: not import_module("tests.streams.clients.test_older_clients").PYTHON.exists(),
     "no-job-libraries": lambda: not import_module("tests.fleet.redis.test_queue_watch").PYTHON.exists(),
     "no-pebble": lambda: shutil.which("pebble") is None,
+    "no-bind": lambda: shutil.which("named") is None,
     "no-recent-pebble": lambda: not import_module("tests.fleet.pebble").RECENT_PEBBLE.exists(),
     "no-mmdebstrap": lambda: not import_module("tests.fleet.nginx_image").may_build(),
     "no-registry": lambda: not all(map(shutil.which, ("skopeo", "docker-registry"))),

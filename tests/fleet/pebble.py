@@ -80,6 +80,7 @@ def running_pebble(
     host=HOST,
     target=HOST,
     program="pebble",
+    name_server="",
 ):
     """Run a CA on `host` that validates every name at `http_port` of `target`. Outside a guest, pass four reserved `ports`."""
     folder = Path(folder)
@@ -104,7 +105,7 @@ def running_pebble(
     management = f"{HOST}:{ca.dns_management_port}"
     commands = {
         "pebble-challtestsrv": [f"-dns01={dns}", f"-management={management}", f"-defaultIPv4={target}", *unused],
-        program: [f"-config={folder / 'pebble.json'}", f"-dnsserver={dns}", "-strict"],
+        program: [f"-config={folder / 'pebble.json'}", f"-dnsserver={name_server or dns}", "-strict"],
     }
     environment = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0", "PEBBLE_WFE_NONCEREJECT": str(bad_nonce_percent)}
     with ExitStack() as stack:

@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from loggos.app.child_process import NodeChild
 from loggos.base.addresses import bracketed
 from loggos.base.errors import ConfigError
@@ -33,6 +35,7 @@ from loggos.fleet.agent.node_ca import name_node_ca
 from loggos.fleet.agent.offer import Capacity, disk_shortage, disk_size_mib, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.placer import Placer
 from loggos.fleet.agent.probes import NetworkProbe, Probe
+from loggos.fleet.agent.public_addresses import canonical, detect_public_addresses
 from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.agent.references import expand_variables
 from loggos.fleet.agent.schedules import Schedules
@@ -132,7 +135,9 @@ class AgentProcess(NodeChild):
             registration.stop()
 
     def _offer(self, runner_cgroups: str) -> NodeOffer:
-        return node_offer(self.config, self.section, self.capacity(runner_cgroups), self.disk_mib())
+        offer = node_offer(self.config, self.section, self.capacity(runner_cgroups), self.disk_mib())
+        configured = tuple(map(canonical, self.section.public_addresses))
+        return replace(offer, public_addresses=configured or self.public_addresses())
 
     def components(self, agent: Agent) -> list[object]:
         """Build the components that use only the agent's context, and so also run in the simulator."""
@@ -254,6 +259,10 @@ class AgentProcess(NodeChild):
     def disk_mib(self) -> int:
         """Return the size of the file system that has the node's volumes."""
         return disk_size_mib(Layout(Path(self.section.directory)).volumes)
+
+    def public_addresses(self) -> tuple[str, ...]:
+        """Return the addresses at which the machine seems to be on the internet."""
+        return detect_public_addresses(self.config.own_address[0])
 
     def disk_shortage(self, was_short: bool) -> str:
         """Return which of the node's directories has too little space for further tasks, or ""."""

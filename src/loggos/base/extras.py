@@ -31,6 +31,7 @@ EXTRAS: Final = {
     "dask": ("dask", "distributed", "pandas", "pyarrow"),
     "balance": ("aiohttp", "yarl", "httpx"),
     "backup": ("s3fs", "botocore", "aiohttp", "paramiko"),
+    "dns": ("lexicon",),
 }
 
 

@@ -34,8 +34,9 @@ def doctor(
 ) -> None:
     """Check this machine before or after installation, and say what to correct.
 
-    It checks Python, PostgreSQL, Redis, the disk, open files, cgroups, clocks, the ports of the other machines, and what listens
-    in public. It changes nothing, and exits with 1 if a check has failed. Run it on each machine, with sudo if you can.
+    It checks Python, PostgreSQL, Redis, the disk, open files, cgroups, clocks, the ports of the other machines, what listens in
+    public, and where the routes' names lead. It changes nothing, and exits with 1 if a check has failed. Run it on each machine,
+    with sudo if you can.
 
     Example: loggos doctor
     """

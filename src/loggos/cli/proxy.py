@@ -52,6 +52,7 @@ _DISK_HELP: Final = "The space in $TMPDIR for buffered uploads."
 _BACKLOG_HELP: Final = "The most space in $TMPDIR for buffered responses."
 _CONCURRENCY_HELP: Final = "Requests that a replica gets at once, unless its service sets a limit: a number, auto or off."
 _RESPONSES_HELP: Final = "Buffer responses, so that a slow client does not occupy a replica."
+_DELAY_HELP: Final = "How long to keep accepting connections after SIGTERM, while /.loggos/ready fails."
 _ZONE_HELP: Final = "Prefer the fleet's replicas in this zone, named as in `loggos status`."
 _LOG_HELP: Final = "Print a line for each request. With --json, the lines go to standard error."
 _TRUSTED_OPTION: Final = typer.Option(envvar="LOGGOS_PROXY_TRUSTED", metavar="NETWORK", help=_TRUSTED_HELP)
@@ -66,6 +67,7 @@ def proxy(
     key: Annotated[Path | None, typer.Option(help=_KEY_HELP, show_default=False)] = None,
     timeout: Annotated[float, _TIMEOUT.option(help="How long a request may pass without any data.")] = as_typed("60s"),
     stop_timeout: Annotated[float, SECONDS.option(help="Time for requests in flight after SIGTERM.")] = as_typed("8s"),
+    stop_delay: Annotated[float, SECONDS.option(envvar="LOGGOS_PROXY_STOP_DELAY", help=_DELAY_HELP)] = as_typed("0s"),
     connections: Annotated[int, typer.Option(min=1, help="The most client connections.")] = 10_000,
     memory: Annotated[int, MEBIBYTES.option(envvar="LOGGOS_PROXY_MEMORY", help=_MEMORY_HELP)] = as_typed("256MiB"),
     trust_forwarded: Annotated[bool, typer.Option("--trust-forwarded", help=_TRUST_HELP)] = False,
@@ -98,6 +100,7 @@ def proxy(
         connections_max=connections,
         memory_bytes_max=max(memory - BASE_MIB, BUFFERS_MIB_MIN) << 20,
         silence_s=timeout,
+        stop_delay_s=stop_delay,
         stop_s=stop_timeout,
         head_s=header_timeout,
         idle_s=idle_timeout,

@@ -75,6 +75,7 @@ class RouterFollower:
         self._saved_services: Sequence[ServiceListing] | None = None
         self._router = router
         self._loop = asyncio.get_running_loop()
+        self.has_other_proxy = False  # that is ready, so that visitors can be sent there
         self.first_listing: asyncio.Future[None] = self._loop.create_future()
 
     def take_up(self, services: Sequence[ServiceListing]) -> None:
@@ -102,6 +103,9 @@ class RouterFollower:
 
     def _update(self, services: Sequence[ServiceListing]) -> None:
         self._router.update(services)
+        proxies = [replica for each in services if each.name == os.environ.get("LOGGOS_WORKLOAD") for replica in each.replicas]
+        others = [each for each in proxies if str(each.task) != os.environ.get("LOGGOS_TASK")]
+        self.has_other_proxy = any(each.is_published and not each.is_silent for each in others)
         if not self.first_listing.done():
             self.first_listing.set_result(None)
 
@@ -148,12 +152,13 @@ def run_proxy(listener: Listener, settings: Settings, source: list[ServiceListin
 
 async def _serve(listener: Listener, settings: Settings, source: list[ServiceListing] | FleetClient) -> None:
     send_heartbeats(asyncio.get_running_loop(), heartbeat_descriptor(os.environ))
-    watcher = None
+    watcher = follower = None
     async with open_proxy(settings) as proxy:
         if isinstance(source, list):
             proxy.router.update(source)
         else:
-            watcher = await _follow(proxy.router, source)  # before listening, since a task counts as ready once it listens
+            # This comes before listening, since a task counts as ready once it listens.
+            watcher, follower = await _follow(proxy.router, source)
         is_stopped = asyncio.Event()
         for number in stop_signals():
             asyncio.get_running_loop().add_signal_handler(number, is_stopped.set)
@@ -162,12 +167,17 @@ async def _serve(listener: Listener, settings: Settings, source: list[ServiceLis
         gc.collect()
         gc.freeze()  # later collections, which delay requests, skip the imported modules
         await is_stopped.wait()
+        proxy.is_leaving = True
+        is_only_proxy = isinstance(source, ProxyClient) and follower is not None and not follower.has_other_proxy
+        if settings.stop_delay_s and not is_only_proxy:
+            log.info("stopping in %g s, so that visitors are sent elsewhere first", settings.stop_delay_s)
+            await asyncio.sleep(settings.stop_delay_s)
         await proxy.stop()
     if watcher is not None:
         watcher.leave()
 
 
-async def _follow(router: Router, client: FleetClient) -> Watcher:
+async def _follow(router: Router, client: FleetClient) -> tuple[Watcher, RouterFollower]:
     from loggos.client.fleet.service import Watcher
 
     context_for = lru_cache(1)(client_context)
@@ -177,7 +187,7 @@ async def _follow(router: Router, client: FleetClient) -> Watcher:
     watcher = Watcher(client, follower)
     watcher.start()
     await follower.first_listing
-    return watcher
+    return watcher, follower
 
 
 async def _listen(proxy: Proxy, listener: Listener) -> None:

@@ -64,6 +64,22 @@ def refuses(port):
 
 @pytest.mark.process
 @with_proxy()
+async def test_its_check_needs_no_host_and_fails_while_it_still_serves_after_sigterm(rig):
+    def check():
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            connection.sendall(b"GET /.loggos/ready HTTP/1.0\r\n\r\n")
+            return connection.recv(12)
+
+    with running_proxy("--route", f"shop={await rig.replica()}", LOGGOS_PROXY_STOP_DELAY="600") as (process, port):
+        assert check() == b"HTTP/1.1 200"
+        process.send_signal(signal.SIGTERM)
+        await async_wait_for(lambda: check() == b"HTTP/1.1 503")
+        await rig.client(POST, port=port)
+        await rig.accept(b"body")
+
+
+@pytest.mark.process
+@with_proxy()
 async def test_it_serves_https_with_its_secrets_and_finishes_requests_after_sigterm(rig, secrets):
     route = f"shop={await rig.replica()}"
     names = {"LOGGOS_PROXY_CERTIFICATE": "proxy-cert", "LOGGOS_PROXY_KEY": "proxy-key"}

@@ -87,6 +87,10 @@ class Machine:
         self._network.unplug(self._number)
         self.cut_power()
 
+    def plug_in(self):
+        """Connect a machine again that `destroy` has made vanish."""
+        self._network.ip(self._network.switch, f"link set port{self._number} up")
+
     @contextmanager
     def in_network(self):
         """Move this thread, and the threads and processes that it starts, into the machine's network."""
@@ -129,6 +133,11 @@ class Machine:
             done = subprocess.run([*self._shell, command], env=self.variables, text=True, timeout=deadline_s, **streams)
         print(f"{time.strftime('%X')} {self.address}$ {command}\n{done.stdout[:3000]}", end="", flush=True)
         return done.returncode, done.stdout
+
+    def output_of(self, command):
+        """Return the standard output of a command, whatever its exit code. Nothing is printed."""
+        streams = {"stdin": subprocess.DEVNULL, "capture_output": True, "start_new_session": True}
+        return subprocess.run([*self._shell, command], env=self.variables, text=True, timeout=DEADLINE_S, **streams).stdout
 
     def run(self, command, code=0, answer="y"):
         """Return the output of a command, which must exit with `code`."""

@@ -107,6 +107,9 @@ class SimAgent(AgentProcess):
     def disk_mib(self) -> int:
         return 0
 
+    def public_addresses(self) -> tuple[str, ...]:
+        return ()
+
     def disk_shortage(self, was_short: bool) -> str:
         return "full" if SITES.get()[self.config.id].runner.is_disk_full else ""
 

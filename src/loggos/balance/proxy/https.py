@@ -65,7 +65,7 @@ class Certificates:
             if name in self._own:
                 return self._own[name]
         self._refresh()
-        return self._issued.get(host)
+        return self._issued.get(host) or self._issued.get(covering_names(host)[1])
 
     def challenge(self, host: str) -> bytes:
         """Return the key authorization of a host that is being validated, or b""."""
@@ -125,7 +125,7 @@ class HttpsGate:
         if request.target.startswith(CHALLENGE_PATH):
             answer = self._certificates.challenge(request.host.decode().removesuffix("."))
             if answer and request.target == CHALLENGE_PATH + answer.partition(b".")[0]:
-                return _response(request, b"200 OK", b"Content-Type: application/octet-stream", answer)
+                return whole_response(request, b"200 OK", b"Content-Type: application/octet-stream", answer)
         if is_encrypted or not self._redirects or not request.target.startswith(b"/"):
             return None
         # A balancer that does not name its client's scheme may have ended TLS, and a redirect would then loop.
@@ -141,10 +141,11 @@ class HttpsGate:
 
 def redirect(request: Request, location: bytes) -> bytes:
     """Return the whole response that has a client repeat its request at another URL."""
-    return _response(request, b"308 Permanent Redirect", b"Location: " + location)
+    return whole_response(request, b"308 Permanent Redirect", b"Location: " + location)
 
 
-def _response(request: Request, status: bytes, field: bytes, body: bytes = b"") -> bytes:
+def whole_response(request: Request, status: bytes, field: bytes, body: bytes = b"") -> bytes:
+    """Return a response of the proxy's own with one further field, after which it closes the connection."""
     date = formatdate(usegmt=True).encode()
     head = b"HTTP/1.1 %b\r\nDate: %b\r\n%b\r\nContent-Length: %d\r\n%b\r\n" % (status, date, field, len(body), CLOSE)
     return head if request.method == b"HEAD" else head + body

@@ -6,6 +6,7 @@ The proxy may answer it itself, with a redirect, a page or an error. Otherwise i
 from __future__ import annotations
 
 from math import ceil
+from typing import Final
 
 from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.buckets import check_copy_source
@@ -13,11 +14,13 @@ from loggos.balance.proxy.client import Client
 from loggos.balance.proxy.exchange import Exchange
 from loggos.balance.proxy.forwarding import read_origin
 from loggos.balance.proxy.heads import PROBE, Request
-from loggos.balance.proxy.https import redirect
+from loggos.balance.proxy.https import redirect, whole_response
 from loggos.balance.proxy.password import CHALLENGE
 from loggos.balance.proxy.probes import ProbeExchange, may_be_probe
 from loggos.balance.proxy.routing import Service
 from loggos.balance.proxy.uploads import BufferedExchange
+
+READY_PATH: Final = b"/.loggos/ready"  # the check of a load balancer, for any host or none
 
 
 def serve(client: Client, request: Request, now_s: float) -> None:
@@ -47,6 +50,10 @@ def serve(client: Client, request: Request, now_s: float) -> None:
 
 def _route(client: Client, request: Request) -> Service | None:
     """Return the service for a request, or else respond to it."""
+    if request.target.startswith(READY_PATH):  # It is not logged, because a balancer asks every few seconds.
+        status = b"503 Service Unavailable" if client.proxy.is_leaving else b"200 OK"
+        client.respond(whole_response(request, status, b"Cache-Control: no-store"))
+        return None
     if client.is_trusted:
         held, trusted = request.fields.held, client.settings.trusted
         client.origin, client.forwarding = read_origin(held, client.peer, client.scheme, request.authority, trusted)

@@ -41,6 +41,7 @@ class Proxy:
         self.settings = settings
         self.router = Router(settings, spawn)
         self.https_gate: HttpsGate | None = None
+        self.is_leaving = False  # it is about to stop, so a load balancer should take it out
         self.connections: dict[ClientConnection, None] = {}
         self.streams: dict[Client, None] = {}  # of HTTP/2
         self.busy_streams: dict[Stream, float] = {}  # with the time until which each counts at least

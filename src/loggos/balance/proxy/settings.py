@@ -45,6 +45,7 @@ class Settings:
     listing_lag_s: float = 0.5  # by which another node's proxy may have learned earlier that a replica is ready
     asset_hold_s: float = 5.0  # for the last pages of a revision to load assets that only its draining replica has
     busy_s: float = 1.0  # for which a stream of HTTP/2 is expected to get a large response, and so may delay others
+    stop_delay_s: float = 0.0  # from SIGTERM, for which it fails its check but still accepts connections
     stop_s: float = 8.0  # for requests in flight after SIGTERM; the fleet sends SIGKILL after 10 s
     tick_s: float = 0.25
     trusted: Networks = ()  # of the balancers whose forwarding fields are believed

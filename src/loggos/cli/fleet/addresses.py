@@ -34,6 +34,8 @@ def show_routes(api: FleetClient, routes: Sequence[str]) -> Details | None:
             for status in msgspec.convert(api.call("fleet.list", names=[PROXY]), Listing).workloads:
                 verdict = f"The proxy serves {hosts}." if status.ready else ""
     print("", text.wrapped(verdict or f"No proxy is known to serve {hosts}: see `loggos fleet why proxy`."), sep="\n")
+    if proxy is not None and (dns := proxy.spec.dns) is not None:
+        print(text.wrapped(f"The cluster keeps the DNS records of {', '.join(dns.names)}. `loggos status` reports a failure."))
     return proxy
 
 

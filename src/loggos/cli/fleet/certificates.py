@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Annotated, Final, get_args
@@ -181,7 +182,8 @@ def _outlook(view: CertificateView, https_port: int, is_dry_run: bool) -> str:
     port = "" if https_port in (0, HTTPS_PORT) else f":{https_port}"
     site = f"https://{view.host}{port}" if https_port else view.host
     if view.state == "failed":
-        return f"{site}: its order has failed: {view.detail}. After a fix, run `loggos fleet certificates --retry {view.host}`."
+        retry = f"loggos fleet certificates --retry {shlex.quote(view.host)}"
+        return f"{site}: its order has failed: {view.detail}. After a fix, run `{retry}`."
     if view.state in _UNDER_WAY:
         verb = "would be ordered" if is_dry_run else "is being ordered: `loggos fleet certificates` shows the result"
         return f"{site}: a certificate {verb}."

@@ -18,7 +18,7 @@ from loggos.fleet.impact.engine import answer
 from loggos.fleet.impact.inputs import ClusterState, Holdings, Scenario
 from loggos.fleet.impact.results import FAILURES, Answer, Impact
 from loggos.fleet.placement.tables import Tables
-from loggos.operations.capacity.state import read_holdings, state_of
+from loggos.operations.capacity.state import read_holdings, state_of, with_entrances
 from loggos.operations.capacity.usage import read_usage
 
 LIMITS_SHOWN: Final = 5
@@ -26,6 +26,7 @@ _HEADINGS: Final = {
     "stops": "Stops",
     "read-only": "Takes no writes",
     "overloaded": "Overloaded",
+    "unreachable": "Loses visitors",
     "failing": "Misses its objective already",
     "unknown": "Unknown",
     "degraded": "Serves with fewer replicas",
@@ -44,7 +45,7 @@ def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterSt
     """Return the state of a cluster, which need not run the fleet. Raises what `FleetClient.call` raises."""
     if holdings is not None and not holdings.has_fleet:
         return ClusterState(Tables((), (), ()), holdings.members, holdings)
-    return state_of(read_usage(fleet), holdings)
+    return with_entrances(state_of(read_usage(fleet), holdings))
 
 
 def show_removal(api: AdminClient, members: Sequence[Member], node: int, *, as_json: bool) -> bool:

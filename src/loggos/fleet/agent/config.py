@@ -8,7 +8,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from loggos.fleet.specs.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX
-from loggos.node.config import NodeConfig
+from loggos.node.config import NodeConfig, parse_ip
 
 API: Final = "fleet"  # the protocol under which an agent publishes the address of its API
 BUILT_IN_LABELS: Final = ("node", "rack", "zone", "region")  # taken from the node's id and its [place]
@@ -51,6 +51,10 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proxy_all_interfaces: bool = False
     """The default of `all_interfaces` in a fleet file's [proxy]. `loggos init` sets it when it prefers a private address to a
     public one, and `loggos join` copies it."""
+    public_addresses: tuple[str, ...] = ()
+    """The IPv4 and IPv6 addresses at which visitors reach this machine, for a fleet file's [proxy.dns] and for what-ifs. By
+    default they are the node's address and those of its default routes, as far as they are public. Set them behind NAT, or
+    for a site on a private network."""
     direct_connections: bool = True
     """Whether the kernel connects tasks straight to a PostgreSQL primary, where the runner is root. Otherwise all connections
     go through the relay."""
@@ -63,6 +67,9 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             )
         if len(msgspec.msgpack.encode((list(self.labels.items()), self.taints))) > LABELS_BYTES_MAX:
             raise ValueError(f"fleet.labels and fleet.taints have more than {LABELS_BYTES_MAX} bytes: use fewer or shorter ones")
+        for address in self.public_addresses:
+            if parse_ip(address) is None:
+                raise ValueError(f"fleet.public_addresses has {address!r}, which is no IP address: write it like 203.0.113.1")
         for name in BUILT_IN_LABELS:
             if name in self.labels:
                 raise ValueError(f"fleet.labels has {name}, which comes from the node's id or [place]: remove it")

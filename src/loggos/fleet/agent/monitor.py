@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.runner.interface import RunnerStatus, RunnerUnavailableError
+from loggos.fleet.specs.levels import ENTRANCE_LEVEL
 from loggos.fleet.state.commands import AGENT, CONDITIONS_LEVEL, Offer, Withhold
 from loggos.fleet.state.table_rows import Condition, NodeOffer
 from loggos.node.registrations.state_machine import RegistrationState
@@ -149,6 +150,8 @@ class NodeMonitor:
         if (self._status is None or self._outage is not None) and not condition.lacks_runner:
             return True
         offer = self._offer if agent.log.level >= CONDITIONS_LEVEL else replace(self._offer, disk_mib=0)
+        if agent.log.level < ENTRANCE_LEVEL:
+            offer = replace(offer, public_addresses=())
         row = agent.machine.nodes.get(node)
         if row is not None and (row.epoch, row.offer, row.condition) == (agent.epoch, offer, condition):
             return True

@@ -12,14 +12,15 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.fleet_file.levels import LATER_FIELDS
-from loggos.fleet.specs.levels import BACKLOG_LEVEL, CAPACITY_LEVEL, LEVEL_5_FIELDS, SPEC_LEVEL
+from loggos.fleet.specs.levels import BACKLOG_LEVEL, CAPACITY_LEVEL, ENTRANCE_LEVEL, LEVEL_5_FIELDS, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.workloads import Signal
 
 _NAMED_LEVEL: Final = re.compile(r"level=([0-9]{1,9})")
 _UNDERSTANDS_ALL: Final = max(LATER_FIELDS.values())  # the level from which a client knows every field
 # By route, the key of the result that has such records.
 _RECORDS: Final = {"fleet.show": "spec", "fleet.node": "offer", "plan.inputs": "tables"}
-_LATER_ROW_FIELDS: Final = {"revisions": "commit"}  # that level 6 lacks, by the key that holds the rows
+# By the key that holds the rows: the fields that level 6 lacks, each with its level.
+_LATER_ROW_FIELDS: Final = {"revisions": {"commit": RELEASES_LEVEL}, "offer": {"public_addresses": ENTRANCE_LEVEL}}
 _KNOWN_FIELDS: Final = {  # by the key that holds the record
     **LEVEL_5_FIELDS,
     "spec": LEVEL_5_FIELDS[""],
@@ -49,7 +50,7 @@ def _at_level(level: int, holder: str, value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     if holder not in ("spec", "specs"):
-        later = _LATER_ROW_FIELDS.get(holder, "").split() if level <= SPEC_LEVEL else []
+        later = [field for field, needed in _LATER_ROW_FIELDS.get(holder, {}).items() if level < needed]
         return {field: _at_level(level, field, inner) for field, inner in value.items() if field not in later}
     spec = _without_later_fields(level, "", value)
     autoscale = spec.get("autoscale")

@@ -18,6 +18,7 @@ from loggos.fleet.controller.runs import RunPlanner, latest_attempts
 from loggos.fleet.controller.services import MAINTENANCE_BUILD_MS, ServicePlanner
 from loggos.fleet.controller.step import RECHECK_MS, Step
 from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.managed.registry import built_in
 from loggos.fleet.rules.dependencies import leaving_users
 from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import Kind
@@ -86,6 +87,8 @@ class FleetPlanner(ServicePlanner, RunPlanner):
             tasks += machine.tasks_in(TaskState.PENDING) + machine.tasks_in(TaskState.DRAINING)
             revisions += machine.revisions_on_every_node.of(True)
             parents |= {volume.workload for node in keys[machine.nodes] for volume in machine.volumes_on(node)}
+        if keys[machine.nodes] or any(built_in(task.workload).serves_routes for task in tasks):
+            revisions += machine.revisions_following_proxy.of(True)
         used = {name for task in tasks if task.state is TaskState.ENDED for name in machine.spec_of(task).uses}
         return parents | used | {task.workload for task in tasks} | {name for name, _ in revisions}
 

@@ -25,6 +25,7 @@ from loggos.fleet.controller.step import Step
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.rules.constraints import admits
 from loggos.fleet.rules.room import Room
+from loggos.fleet.rules.serving_nodes import serving_nodes
 from loggos.fleet.state.controller_commands import NewTask
 from loggos.fleet.state.table_rows import Condition, FleetNode, Task, TaskState
 
@@ -73,13 +74,30 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
             else:
                 step.recheck()  # it is better off outdated, or on a draining node, than on none
         self.scale_down(step, replicas.good)
+        target = self.follow_proxy(step, replicas) if step.spec.follows_proxy else 0
         if step.workload.replicas and not replicas.good and not replicas.old:
             # A replica from before the service became a singleton has no lease. It keeps running on a silent node even after it
             # was declared lost, and the singleton would run beside it.
             if step.stray_task() is None:
-                self.create_replicas(step, replicas, 1)
+                self.create_replicas(step, replicas, 1, target)
             else:
                 step.recheck()
+
+    def follow_proxy(self, step: Step, replicas: Replicas) -> int:
+        """End a singleton whose node's proxy does not serve, if another's does. Return its successor's node, or 0 for any."""
+        serving = serving_nodes(step.machine)
+        candidates = [node for node in step.open_nodes(step.spec) if node.node in serving]
+        targets = [node.node for node in candidates if step.fits(step.spec, [node])]
+        # On a silent node, it is the lease that ends the task.
+        misplaced = [task for task in replicas.good if step.machine.is_visible(task) and task.node not in serving]
+        for task in misplaced:
+            if targets:
+                step.end(task, f"the proxy of node {task.node} does not serve")
+            elif candidates:
+                step.recheck()
+        # A task that is tied to a node is not retried elsewhere, so the node whose last task is the oldest goes first.
+        last_tasks = {task.node: task.id for task in sorted(step.machine.tasks_of(step.workload.name), key=lambda each: each.id)}
+        return min(targets, key=lambda node: (last_tasks.get(node, 0), node), default=0)
 
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
         """Keep the wanted number of replicas, with `surge` more while old ones are being replaced."""
@@ -270,8 +288,8 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         """Return whether the backoff has passed, and no task is open beside which another must not run."""
         return step.machine.rival_of(step.workload.name, step.spec) is None and step.has_passed(step.workload.retry_ms)
 
-    def create_replicas(self, step: Step, replicas: Replicas, count: int) -> None:
-        """Create replicas, each as the successor of a task that has none."""
+    def create_replicas(self, step: Step, replicas: Replicas, count: int, node: int = 0) -> None:
+        """Create replicas, on `node` unless that is 0, each as the successor of a task that has none."""
         if not self.may_create(step):
             return
         tasks = step.machine.tasks_of(step.workload.name)
@@ -279,7 +297,7 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         newest = max((task.since_ms for task in replicas.good), default=0)
         gone = [task for task in reversed(tasks) if not task.is_active and task.since_ms >= newest]
         predecessors = chain((task.id for task in (*replicas.old, *gone) if task.id not in replaced), repeat(0))
-        step.create([NewTask(replaces=next(predecessors)) for _ in range(count)])
+        step.create([NewTask(replaces=next(predecessors), wanted_node=node) for _ in range(count)])
 
     def make_room(self, step: Step, replicas: Replicas, old: Sequence[Task], nodes: Sequence[FleetNode]) -> None:
         """Stop one old replica before its successor starts, if that fits nowhere, but would fit without the old one."""

@@ -23,6 +23,7 @@ from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
 from loggos.lib.tabular.text import describe_error
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 
 MANIFESTS_NAME: Final = "kubernetes.yaml"
 RELEASE_NAME: Final = "release.yaml"
@@ -64,7 +65,9 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
     named = _IMAGE.fullmatch(image or object_name(file.application or file.path.resolve().parent.name.lower()))
     if named is None:
         raise InputError(f"{shown(image)} is not the name of an image: write it like registry.example.org/shop:1")
-    has_tls = any(managed_of(spec).serves_routes and (spec.secrets or spec.tls) for spec in file.specs)
+    has_tls = any(
+        managed_of(spec).serves_routes and (CERTIFICATE_VARIABLE in dict(spec.environment) or spec.tls) for spec in file.specs
+    )
     files: dict[str, str] = {}
     commands: list[str] = []
     images: dict[Source, str] = {}

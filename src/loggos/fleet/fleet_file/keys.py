@@ -38,6 +38,7 @@ from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.levels import (
     BACKLOG_LEVEL,
     CAPACITY_LEVEL,
+    ENTRANCE_LEVEL,
     OVERLOAD_LEVEL,
     PASSWORD_LEVEL,
     PUBLIC_BUCKETS_LEVEL,
@@ -238,6 +239,8 @@ SERVICE_KEYS: Final = key_table(
         heir=Heir.SPARE),
     Key("replicas", "count", integer(0, COUNT_MAX), default=1, shown={"replicas": lambda spec: _count_words(spec, Kind.SERVICE)}),
     Key("singleton", "is_exclusive", parse_flag, shown={"placement": "never twice at once"}),
+    Key("with_proxy", "follows_proxy", parse_flag, level=ENTRANCE_LEVEL, shown={"placement": "beside a proxy that serves"},
+        export="use a Service of the type LoadBalancer, or kube-vip"),
     Key("every_node", "is_on_every_node", parse_flag, shown={"placement": "on every node"}),
     Key("autoscale", "autoscale", read=lambda section, _: read_autoscale(section), level_of_value=_autoscale_level,
         further_fields={"autoscale.queues": BACKLOG_LEVEL},

@@ -73,6 +73,8 @@ def read_service(name: str, section: Section) -> WorkloadSpec:
     if autoscale is not None and autoscale.signal in (Signal.REQUESTS, Signal.OBJECTIVE) and not routes:
         raise section.error("autoscale", "the proxy counts the requests, and the service has no route: add route, or use cpu")
     spec = read_table(spec, section, SERVICE_KEYS | SHARED_KEYS, *_SERVICE_ORDER)
+    if spec.follows_proxy and not spec.is_exclusive:
+        raise section.error("with_proxy", "only a singleton can follow the proxy: add singleton = true, or remove with_proxy")
     for key, reason in option_problems(spec):
         raise section.error(key, reason)
     if autoscale is not None and autoscale.signal is Signal.BACKLOG and not spec.uses:

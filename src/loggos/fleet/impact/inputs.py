@@ -74,6 +74,22 @@ class Miss(msgspec.Struct, frozen=True):
     is_grave: bool
 
 
+class Entrance(msgspec.Struct, frozen=True):
+    """Where a route's host leads, or the `error` of resolving it. `nodes` has the node of each address, or 0 for none.
+
+    If the cluster keeps the host's records, visitors avoid a dead machine after `failover_s`, and the records can name the
+    `spare_nodes`. If that `needs_wildcard`, records of the host's own would take precedence, and look the same.
+    """
+
+    host: str
+    nodes: tuple[int, ...] = ()
+    foreign_addresses: tuple[str, ...] = ()
+    failover_s: int = 0
+    spare_nodes: tuple[int, ...] = ()
+    needs_wildcard: bool = False
+    error: str = ""
+
+
 class ClusterState(msgspec.Struct, frozen=True):
     """All that is known about a cluster. What could not be read is empty or None, and the engine reports it as unknown."""
 
@@ -95,6 +111,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     scarce: tuple[Resource, ...] = ()  # what nodes and workloads have lacked for longer than a burst, with causes first
     connections: dict[str, ConnectionUse] = {}  # by database
     rolled: frozenset[str] = frozenset()  # the services whose replicas a scenario replaces
+    entrances: tuple[Entrance, ...] = ()
 
 
 class NodeSize(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final, Literal, get_args
 
 import msgspec
 
@@ -10,8 +10,9 @@ from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.state.headroom import Headroom
 
 # From the best to the worst. What "pauses" returns by itself. What is "degraded" serves with fewer replicas than it wants.
-Fate = Literal["serves", "pauses", "degraded", "unknown", "failing", "overloaded", "read-only", "stops"]
-FATES: Final[tuple[Fate, ...]] = ("serves", "pauses", "degraded", "unknown", "failing", "overloaded", "read-only", "stops")
+# A host is "unreachable" if its DNS records keep sending visitors to a dead machine.
+Fate = Literal["serves", "pauses", "degraded", "unknown", "failing", "unreachable", "overloaded", "read-only", "stops"]
+FATES: Final[tuple[Fate, ...]] = get_args(Fate)
 FAILURES: Final = FATES[FATES.index("failing") :]
 Verdict = Literal["survives", "fails", "unknown"]
 
@@ -19,7 +20,7 @@ Verdict = Literal["survives", "fails", "unknown"]
 class Effect(msgspec.Struct, frozen=True):
     """The fate of one thing for as long as the scenario lasts. `why` is a clause."""
 
-    kind: Literal["quorum", "service", "database", "partitions", "blocks", "files"]
+    kind: Literal["quorum", "service", "database", "partitions", "blocks", "files", "visitors"]
     name: str
     fate: Fate
     why: str = ""

@@ -22,6 +22,7 @@ _VERBS: Final = {  # for one thing, and for several
     "degraded": ("has fewer replicas", "have fewer replicas"),
     "unknown": ("may not keep serving", "may not keep serving"),
     "failing": ("fails its requests", "fail their requests"),
+    "unreachable": ("loses visitors", "lose visitors"),
     "overloaded": ("is overloaded", "are overloaded"),
     "read-only": ("takes no writes", "take no writes"),
     "stops": ("stops", "stop"),

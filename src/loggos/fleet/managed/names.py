@@ -13,6 +13,7 @@ PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `log
     "idle_timeout": "LOGGOS_PROXY_IDLE_TIMEOUT",
     "upload_disk": "LOGGOS_PROXY_UPLOAD_DISK",
     "access_log": "LOGGOS_PROXY_ACCESS_LOG",
+    "stop_delay": "LOGGOS_PROXY_STOP_DELAY",
 }
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from loggos.fleet.export.manifests import TLS_SECRET
 from loggos.fleet.proxy.service import proxy_options
 from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
@@ -14,9 +15,11 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     yield "", "the cluster's ingress controller takes its place, with its own port and policy"
     if proxy_options(spec) or spec.body_bytes_max or spec.silence_ms:
         yield "", "its trusted networks, limits, timeouts and logging are not exported: set them in the ingress controller"
+    if spec.dns:
+        yield "dns", "point the names at the ingress controller's load balancer, for example with ExternalDNS"
     if spec.tls and spec.tls.acme:
         yield "acme", f"install cert-manager, and have it keep a certificate for all hosts in the secret {TLS_SECRET}"
     elif spec.tls and spec.tls.certificates:
         yield "certificates", f"every Ingress uses the secret {TLS_SECRET}: create it, or name a TLS secret for each host"
-    elif spec.secrets:
+    elif CERTIFICATE_VARIABLE in dict(spec.environment):
         yield "certificate", f"run `kubectl create secret tls {TLS_SECRET} --cert=FILE --key=FILE`"

@@ -1,13 +1,15 @@
-"""How a browser addresses a route's host at the fleet's proxy."""
+"""How a browser reaches the fleet's proxy: the origin of a route's host, and the nodes' IP addresses."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from loggos.fleet.proxy.service import proxy_options
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, HTTP_PORT, HTTPS_PORT
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import NodeOffer
 
 
 class Origin(NamedTuple):
@@ -25,3 +27,10 @@ def origin_at(proxy: WorkloadSpec, task_port: int, host: str) -> Origin:
         scheme, port = "https" if CERTIFICATE_VARIABLE in dict(proxy.environment) else "http", task_port
     usual_port = HTTPS_PORT if scheme == "https" else HTTP_PORT
     return Origin(scheme, host if port == usual_port else f"{host}:{port}")
+
+
+def visitor_addresses(spec: WorkloadSpec, offer: NodeOffer) -> tuple[str, ...]:
+    """Return those of a node's public addresses at which the proxy with this specification listens."""
+    if proxy_options(spec).get("all_interfaces") == "true":
+        return offer.public_addresses
+    return tuple(address for address in offer.public_addresses if address == offer.host)

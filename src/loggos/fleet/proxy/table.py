@@ -1,4 +1,4 @@
-"""Turns the tables [proxy] and [proxy.acme] into the specification of the built-in proxy."""
+"""Turns the tables [proxy], [proxy.acme] and [proxy.dns] into the specification of the built-in proxy."""
 
 from __future__ import annotations
 
@@ -11,12 +11,22 @@ from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.key import Key, key_table, pick, read_keys
 from loggos.fleet.fleet_file.keys import PLACEMENT_KEYS, RESOURCE_KEYS, SERVICE_KEYS, SHARED_KEYS, TIMING_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import parse_disk, parse_flag, parse_network, parse_text, parse_timeout, parse_word, shown
+from loggos.fleet.fleet_file.values import (
+    parse_disk,
+    parse_duration,
+    parse_flag,
+    parse_network,
+    parse_text,
+    parse_timeout,
+    parse_word,
+    shown,
+)
 from loggos.fleet.fleet_file.workload import default_spec, read_table
 from loggos.fleet.managed.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
+from loggos.fleet.proxy.dns_table import read_dns
 from loggos.fleet.proxy.service import proxy_options
-from loggos.fleet.specs.levels import SPEC_LEVEL
-from loggos.fleet.specs.workloads import READY_TCP, Acme, Pairs, ProxyTls, SecretRef, WorkloadSpec
+from loggos.fleet.specs.levels import ENTRANCE_LEVEL, SPEC_LEVEL
+from loggos.fleet.specs.workloads import READY_TCP, Acme, Pairs, ProxyDns, ProxyTls, SecretRef, WorkloadSpec
 from loggos.protocols.proxy_certificates import HTTP_PORT, HTTPS_PORT
 
 ACME_KEYS: Final = ("email", "directory", "accept_terms", "ca")
@@ -39,7 +49,12 @@ def _acme_words(spec: WorkloadSpec) -> str | None:
     return ", ".join(filter(None, (acme.directory, acme.email, acme.ca))) if acme else ""
 
 
-def _option(name: str, unit: str = "") -> Key:
+def _dns_words(spec: WorkloadSpec) -> str | None:
+    dns = spec.dns
+    return f"{', '.join(dns.names)} at {dns.server or dns.provider}, with a TTL of {dns.ttl_s} s" if dns else None
+
+
+def _option(name: str, unit: str = "", needed_level: int = SPEC_LEVEL) -> Key:
     """Declare a key that sets one of the PROXY_VARIABLES."""
 
     def words(spec: WorkloadSpec) -> str | None:
@@ -47,7 +62,7 @@ def _option(name: str, unit: str = "") -> Key:
         return None if value is None else value + unit
 
     def level(spec: WorkloadSpec) -> int:
-        return SPEC_LEVEL if name in proxy_options(spec) else 0
+        return needed_level if name in proxy_options(spec) else 0
 
     return Key(name, "environment", level_of_value=level, shown={name.replace("_", " "): words}, after="uploads")
 
@@ -72,6 +87,8 @@ KEYS: Final = key_table(
     _option("idle_timeout", " s"),
     _option("upload_disk", " MiB"),
     _option("access_log"),
+    _option("stop_delay", " s", ENTRANCE_LEVEL),
+    Key("dns", "dns", level=ENTRANCE_LEVEL, shown={"DNS records": _dns_words}, after="uploads"),
     *pick(SHARED_KEYS, *RESOURCE_KEYS, *PLACEMENT_KEYS, *TIMING_KEYS),
 )
 
@@ -139,30 +156,39 @@ def expand(name: str, section: Section) -> WorkloadSpec:
     tls = {key: section.get(key, parse_word, "") for key in ("certificate", "key") if key in section}
     if len(tls) == 1:
         raise section.error(next(iter(tls)), "TLS needs both certificate and key: set each to the name of a secret")
+    dns = read_dns(section.table("dns")) if "dns" in section else None
+    delay_ms = section.get("stop_delay", parse_duration, 1000 * (dns.withdrawal_s + dns.ttl_s) if dns else 0)
+    secrets = {*tls.values(), dns.credentials} if dns else set(tls.values())
+    variables = tuple((f"LOGGOS_PROXY_{key.upper()}", secret) for key, secret in tls.items())
+    spec = read_table(default_spec(name), section, {key.name: key for key in KEYS.values() if key not in _REQUEST_KEYS})
     spec = replace(
-        read_table(default_spec(name), section, {key.name: key for key in KEYS.values() if key not in _REQUEST_KEYS}),
+        spec,
         command=PROXY_COMMAND,
         count=1,
         is_on_every_node=True,
         ready=READY_TCP,
-        secrets=tuple(SecretRef(secret) for secret in sorted(set(tls.values()))),
-        environment=tuple((f"LOGGOS_PROXY_{key.upper()}", secret) for key, secret in tls.items()) + _read_options(section),
+        secrets=tuple(SecretRef(secret) for secret in sorted(secrets)),
+        environment=variables + _read_options(section, dns, delay_ms),
+        dns=dns,
+        timing=replace(spec.timing, stop_ms=delay_ms + spec.timing.stop_ms),  # the delay begins with SIGTERM
     )
     return with_tls(read_keys(spec, section, _REQUEST_KEYS), section)
 
 
-def _read_options(section: Section) -> Pairs:
+def _read_options(section: Section, dns: ProxyDns | None, delay_ms: int) -> Pairs:
     """Return the variables for the options that the table sets."""
     disk_mib = section.get("disk", parse_disk, 0)
     upload_mib = section.get("upload_disk", parse_disk, disk_mib // 2)
     if 0 < disk_mib <= upload_mib:
         raise section.error("upload_disk", "must be less than disk, at which the proxy is killed: lower it, or raise disk")
+    all_interfaces = section.get("all_interfaces", parse_flag, True)  # DNS records name public addresses
     options = {
-        "all_interfaces": str(section.get("all_interfaces", parse_flag, False)).lower() if "all_interfaces" in section else "",
+        "all_interfaces": str(all_interfaces).lower() if "all_interfaces" in section or dns else "",
         "trusted_proxies": " ".join(map(str, section.each("trusted_proxies", parse_network))),
         "header_timeout": section.get("header_timeout", parse_timeout, 0) / 1000,
         "idle_timeout": section.get("idle_timeout", parse_timeout, 0) / 1000,
         "upload_disk": upload_mib,
         "access_log": "" if section.get("access_log", parse_flag, True) else "false",
+        "stop_delay": delay_ms / 1000,
     }
     return tuple((PROXY_VARIABLES[key], str(value)) for key, value in options.items() if value)

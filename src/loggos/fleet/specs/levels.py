@@ -12,6 +12,7 @@ PUBLIC_BUCKETS_LEVEL: Final = 7
 FULL_DISK_LEVEL: Final = 8  # a session on a database starts on a node that is short of disk space
 OVERLOAD_LEVEL: Final = 8  # a service's settings for the proxy's queue and for its buffer of responses
 PASSWORD_LEVEL: Final = 8  # a service's password
+ENTRANCE_LEVEL: Final = 8  # DNS records, the nodes' public addresses, the proxy's stop delay, and a singleton that follows it
 BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 
 # By the field that holds the record. Any other field needs at least SPEC_LEVEL.

@@ -18,6 +18,7 @@ RELEASE: Final = "release"  # within an application, the task that runs its rele
 DEFAULT_QUEUE: Final = "default"
 BUCKET_NAME: Final = re.compile(r"(?!.*\.\.|(\d+\.){3}\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 READY_TCP: Final = "tcp"  # a replica is ready once its port accepts connections
+RFC_2136: Final = "rfc2136"  # the DNS provider that stands for any name server with dynamic updates
 STOP_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH", "SIGKILL")
 
 Pairs = tuple[tuple[str, str], ...]  # names and values, sorted by name
@@ -168,6 +169,22 @@ class ProxyTls(Record, frozen=True):
     acme: Acme | None = None
 
 
+class ProxyDns(Record, frozen=True):
+    """The names in a zone whose address records the cluster keeps. `credentials` names a secret."""
+
+    provider: str
+    zone: str
+    names: tuple[str, ...]
+    credentials: str
+    ttl_s: int
+    server: str = ""  # "host:port", for RFC_2136
+
+    @property
+    def withdrawal_s(self) -> int:
+        """How long it takes to notice that a machine has gone, and to change all records. Hetzner takes 5 s for each change."""
+        return 15 if self.provider == RFC_2136 else 10 + 10 * len(self.names)
+
+
 class Postgres(Record, frozen=True):
     """Marks a service as a database, whose replicas are PostgreSQL instances under Patroni."""
 
@@ -288,6 +305,8 @@ class WorkloadSpec(Record, frozen=True):
     concurrency: int = 0  # the requests that each proxy sends to a replica at once, NO_CONCURRENCY_LIMIT, or 0 for automatic
     streams_responses: bool = False
     password: str = ""  # the name, within its application, of the secret that its visitors must know
+    dns: ProxyDns | None = None  # only of the proxy
+    follows_proxy: bool = False  # a singleton that runs on a node whose proxy serves, while there is one
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

@@ -26,6 +26,7 @@ class NodeOffer(Record, frozen=True):
     limits: str = ""  # how its runner enforces limits: "cgroup v2", "cgroup v1" or "polling"
     proxy_port: int = 0
     disk_mib: int = 0  # the size of the file system that has its volumes, or 0 if that is unknown
+    public_addresses: tuple[str, ...] = ()  # the IP addresses at which visitors reach the machine
 
 
 class Condition(IntEnum):

@@ -78,6 +78,7 @@ class FleetTables(TableStateMachine):
         self.holders_by_node = Holdings(self.tasks, self.spec_of)
         self.revisions_by_workload = self.revisions.group(lambda revision: revision.workload)
         self.revisions_by_parent = self.revisions.group(lambda revision: revision.spec.parent)
+        self.revisions_following_proxy = self.revisions.group(lambda revision: revision.spec.follows_proxy)
         self.revisions_on_every_node = self.revisions.group(lambda revision: revision.spec.is_on_every_node)
         self.revisions_with_cron = self.revisions.group(lambda revision: bool(revision.spec.cron))
         self.idle_workloads = self.workloads.group(lambda workload: bool(workload.idle_ms) and not workload.is_removed)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from loggos.local.doctor import clocks, exposure, ports, programs, resources
+from loggos.local.doctor import clocks, exposure, ports, programs, resources, visitors
 from loggos.local.doctor.finding import Finding
 from loggos.local.doctor.subject import Subject, check_node
 
@@ -21,3 +21,4 @@ def examine(subject: Subject, hosts: Sequence[str]) -> Iterator[Finding]:
     yield from clocks.check_clocks(subject)
     yield from ports.check_ports(subject, hosts)
     yield from exposure.check_exposure(subject)
+    yield from visitors.check_visitors(subject)

@@ -41,7 +41,7 @@ _CODES: Final = {"unspecified": 0, "key-compromise": 1, "affiliation-changed": 3
 
 
 class Progress(NamedTuple):
-    """An order's status, with the URL for its next step, and its challenge's key authorization while that awaits a response."""
+    """An order's status, with the URL for its next step, and the value to publish while its challenge awaits a response."""
 
     status: str
     url: str = ""
@@ -191,12 +191,13 @@ class CaClient:
             if status in ("ready", "processing", "valid"):
                 return Progress(status, order.certificate if status == "valid" else order.finalize)
             authorization = messages.Authorization.from_json(self._post(order.authorizations[0]).json())
-            offered = next((each for each in authorization.challenges if isinstance(each.chall, challenges.HTTP01)), None)
+            kind = challenges.DNS01 if authorization.wildcard else challenges.HTTP01
+            offered = next((each for each in authorization.challenges if isinstance(each.chall, kind)), None)
             if status != "pending":
                 error = (offered.error if offered else None) or order.error
                 raise OrderError(_reason(error) if error else f"the CA reports the order as {status}", is_rejection=True)
             if offered is None:
-                raise OrderError("the CA offers no HTTP-01 challenge", is_rejection=True)
+                raise OrderError(f"the CA offers no {kind.typ.upper()} challenge", is_rejection=True)
             if offered.status != messages.STATUS_PENDING:
                 return Progress(status)
             return Progress(status, offered.uri, offered.chall.validation(self._key))

@@ -6,7 +6,8 @@ import logging
 import socket
 import time
 from contextlib import closing, suppress
-from typing import Any, Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -14,8 +15,13 @@ from loggos.base.addresses import split_address
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.client.fleet.api import FleetClient
 from loggos.operations.acme.orders import Orders
-from loggos.operations.certificates.state import READINESS_ROUTE, Readiness
+from loggos.operations.certificates.state import READINESS_ROUTE, OrderError, Readiness
+from loggos.operations.dns.zone import ZoneError
+from loggos.operations.dns_plan import DnsPlan
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext
+
+if TYPE_CHECKING:
+    from loggos.operations.dns.challenges import DnsChallenges
 
 logger = logging.getLogger(__name__)
 
@@ -46,7 +52,29 @@ class _OwnNode:
         raise NotReadyError("the node has not sent the changed settings to its monitor")
 
     def waits_for(self, host: str, challenge: str) -> str:
-        return self._ask_proxies("challenge", host=host, challenge=challenge)
+        if not host.startswith("*"):
+            return self._ask_proxies("challenge", host=host, challenge=challenge)
+        try:
+            return self._dns_challenges.waits_for(self._dns_plan(), host, challenge)
+        except ZoneError as error:
+            raise OrderError(str(error)) from None
+
+    def withdraw(self, wildcard: str, challenge: str) -> None:
+        try:
+            self._dns_challenges.withdraw(self._dns_plan(), wildcard, challenge)
+        except ZoneError as error:
+            logger.warning("the TXT record of a challenge stays", {"host": wildcard, "why": str(error)})
+
+    def _dns_plan(self) -> DnsPlan:
+        if (plan := self._context.view.assignment.dns) is None:
+            raise NotReadyError("this node has stopped leading, or [proxy.dns] was removed")
+        return plan
+
+    @cached_property
+    def _dns_challenges(self) -> DnsChallenges:
+        from loggos.operations.dns.challenges import DnsChallenges  # imported late: few clusters have a wildcard
+
+        return DnsChallenges(self.speed)
 
     def why_not_served(self, host: str, serial: str) -> str:
         return self._ask_proxies("certificate", host=host, challenge="", serial=serial)

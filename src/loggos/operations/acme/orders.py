@@ -74,8 +74,11 @@ class OrderContext(Protocol):
         """Remove a setting if it has the version `expected`."""
 
     def waits_for(self, host: str, challenge: str) -> str:
-        """Return why some live proxy cannot serve a challenge, or "" if all can."""
+        """Return why the CA might not find a challenge, at some live proxy or for a wildcard in DNS, or "". Raises OrderError."""
         ...
+
+    def withdraw(self, wildcard: str, challenge: str) -> None:
+        """Remove the DNS record of a challenge that has ended, if that is possible."""
 
     def why_not_served(self, host: str, serial: str) -> str:
         """Return why some live proxy does not serve a certificate, or "" if all do."""
@@ -147,7 +150,10 @@ class Orders:
             except OrderError as error:
                 general = error if error.is_general else None
                 self.close()  # the next session registers again, in case the CA has lost the account
+                order = row.state.order
                 self._save(row, row.state.failed(error, plan, self._now_ms(), self._cluster.speed))
+                if row.state.order is None:
+                    self._end_challenge(row.host, order)
                 logger.warning("certificate order failed", {"host": row.host, "why": str(error)})
         if not any(row.state.order for row in wanted):
             self.close()
@@ -222,12 +228,17 @@ class Orders:
             # The claim's key may be older than a request to replace the host's keys.
             keys = None if order.is_finalizing else replace(row.keys, ordered=create_key())
             self._save(row, replace(row.state, order=replace(order, challenge="", waits_for="", is_finalizing=True)), keys)
+            self._end_challenge(row.host, order)
             ca.finalize(progress.url, row.host, row.keys.ordered)
         elif age_ms > ORDER_MS_MAX:
             raise OrderError(order.waits_for or f"the CA still reports the order as {progress.status}")
         elif progress.challenge:
             self._validate(row, order, progress, ca)
         self._poll_ms[row.host] = self._now_ms() + max(POLL_MS, age_ms // POLL_SHARE, ca.retry_after_ms)
+
+    def _end_challenge(self, host: str, order: Order | None) -> None:
+        if host.startswith("*") and order is not None and order.challenge:
+            self._cluster.withdraw(host, order.challenge)
 
     def _install(self, row: _Row, issued: Issued) -> None:
         earlier = sorted(row.state.retired().unexpired(self._now_ms()), key=lambda each: not each.is_revoked)

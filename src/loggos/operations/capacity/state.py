@@ -11,6 +11,7 @@ import msgspec
 from loggos.base.errors import LoggosError
 from loggos.fleet.history.series import REPLICA_CONNECTIONS, Key
 from loggos.fleet.impact.inputs import ClusterState, ConnectionUse, Holdings, Miss, Use
+from loggos.operations.capacity.entrances import read_entrances
 from loggos.operations.capacity.headroom import headrooms
 from loggos.operations.capacity.outside_use import taken_from_offers
 from loggos.operations.capacity.usage import LATEST_S, RECENT_S, Usage, database_users, read_usage, services_of
@@ -56,6 +57,11 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
     state = msgspec.structs.replace(state, taken=taken_from_offers(usage), connections=_connections(usage))
     scarce = tuple(each for each in usage.resources.resources if each.is_lasting)
     return msgspec.structs.replace(state, is_current=inputs.is_current, missing=tuple(usage.missing), scarce=scarce)
+
+
+def with_entrances(state: ClusterState) -> ClusterState:
+    """Return the state with where its routes' hosts lead. This asks DNS, for a bounded time."""
+    return msgspec.structs.replace(state, entrances=read_entrances(state.tables))
 
 
 def _connections(usage: Usage) -> dict[str, ConnectionUse]:

@@ -32,6 +32,7 @@ from loggos.operations.certificates.state import (
     Withdrawal,
     account_name,
     account_state,
+    certified_names,
     host_states,
 )
 from loggos.operations.certificates.views import Accepted, CertificateList, CertificateView, ordered_view, revocation_views, utc
@@ -100,26 +101,29 @@ class CertificateApi:
         acme = hosts.acme_of(proxy)
         states = await self._states() if acme else {}
         own = hosts.own_certificates(machine, proxy, self._delivery.keys())
-        plan = hosts.order_plan(machine, self._delivery.keys(), proxy)
+        certified = certified_names(states)
+        plan = hosts.order_plan(machine, self._delivery.keys(), proxy, certified)
         routed = hosts.routed_hosts(machine)
         now_ms = self._context.env.clock.wall_ms()
         views = []
-        for host in hosts.hosts_in(arguments.routes or routed):
+        sees_all = allows(call.principal, FleetRight.VIEW, PROXY)
+        wildcards = hosts.wildcards(proxy) if acme and sees_all else []
+        for host in hosts.hosts_in(arguments.routes or [*routed, *wildcards]):
             visible = tuple(sorted(name for name in routed.get(host, ()) if allows(call.principal, FleetRight.VIEW, name)))
             if host in routed and not visible:
                 continue
             if found := hosts.covering(own, host):
                 state = "valid" if found.expires_ms > now_ms else "expired"
                 view = CertificateView(host, state, f"secret {found.secret}", found.expires_ms)
-            elif (why := hosts.why_not_ordered(host, acme)) or plan is None:
+            elif (why := hosts.why_not_ordered(host, proxy)) or plan is None:
                 view = CertificateView(host, "none", detail=why or "this cluster is a rehearsal, which orders nothing")
             else:
-                view = ordered_view(host, states, plan, now_ms)
+                name = hosts.certificate_name(host, proxy, certified)
+                view = replace(ordered_view(name, states, plan, now_ms), host=host)
             views.append(replace(view, workloads=visible))
         listed = CertificateList(tuple(views), proxy.tls.https_port if proxy.tls else 0, call.is_current)
         if plan is None:
             return listed
-        sees_all = allows(call.principal, FleetRight.VIEW, PROXY)
         shown = {view.host for view in views if view.workloads} | (set(states) if sees_all and not arguments.routes else set())
         revoked = [each for host in states if host in shown for each in revocation_views(host, states[host], plan, now_ms)]
         account = account_state(self._delivery.settings.of(ACCOUNT), plan) if sees_all else None
@@ -128,13 +132,25 @@ class CertificateApi:
     def _version(self) -> int:
         return max((row.version for row in self._delivery.settings.rows if row.kind in (CERTIFICATE, ACCOUNT)), default=0)
 
-    def _plan_for(self, action: str) -> hosts.OrderPlan:
+    async def _plan(self) -> hosts.OrderPlan | None:
+        machine = self._context.machine
+        states = await self._states() if hosts.acme_of(hosts.proxy_spec(machine)) else {}
+        return hosts.order_plan(machine, self._delivery.keys(), certified=certified_names(states))
+
+    async def _plan_for(self, action: str) -> hosts.OrderPlan:
         if (level := self._context.log.level) < WITHDRAWAL_LEVEL:
             raise level_not_active_error(action, WITHDRAWAL_LEVEL, level)
-        if (plan := hosts.order_plan(self._context.machine, self._delivery.keys())) is None:
+        if (plan := await self._plan()) is None:
             advice = "for a certificate of your own, store another with `loggos secret set`, and ask its issuer to revoke it"
             raise ApiError(f"{action} needs a running proxy with [proxy.acme]: {advice}", 404)
         return plan
+
+    def _require_own_certificate(self, host: str) -> None:
+        """Raise ApiError for a host that shares a wildcard's certificate, since a change would concern other hosts too."""
+        proxy = hosts.proxy_spec(self._context.machine)
+        certified = certified_names(host_states(self._delivery.settings.of(CERTIFICATE)))
+        if proxy is not None and (name := hosts.certificate_name(host, proxy, certified)) != host:
+            raise ApiError(f"{host} has the certificate of '{name}': name that instead", 404)
 
     async def _update(self, call: Call, kind: str, name: str, make_value: Callable[[], object]) -> None:
         await self._delivery.follow()
@@ -158,8 +174,10 @@ class CertificateApi:
             require(context.access, call, FleetRight.SUBMIT, PROXY)
             for each in services:  # or the caller could not see the outcome
                 require(context.access, call, FleetRight.VIEW, each)
-        plan = self._plan_for("replacing or revoking a certificate")
+        plan = await self._plan_for("replacing or revoking a certificate")
         states = await self._states()
+        if name not in states or not arguments.reason:  # One from before the wildcard can still be revoked.
+            self._require_own_certificate(name)
         now_ms = context.env.clock.wall_ms()
         known = [host for host, state in states.items() if host in plan.hosts or (arguments.reason and state.unexpired(now_ms))]
         if not (chosen := tuple(host for host in known if is_all or host == name)):
@@ -179,7 +197,7 @@ class CertificateApi:
 
     async def _replace_account_key(self, call: Call, _: Arguments) -> Accepted:
         require(self._context.access, call, FleetRight.SUBMIT, PROXY)
-        plan = self._plan_for("replacing the ACME account's key")
+        plan = await self._plan_for("replacing the ACME account's key")
 
         def requested() -> object:
             return replace(account_state(self._delivery.settings.of(ACCOUNT), plan), is_requested=True, retry_ms=0, error="")
@@ -191,10 +209,12 @@ class CertificateApi:
     async def _retry(self, call: Call, arguments: Host) -> dict[str, str]:
         context = self._context
         host = arguments.host.lower().removesuffix(".")
-        plan = hosts.order_plan(context.machine, self._delivery.keys())
+        plan = await self._plan()
+        self._require_own_certificate(host)
         if plan is None or host not in plan.hosts:
             raise ApiError(f"no certificate is ordered for {host!r}: `loggos fleet certificates` lists the hosts", 404)
-        if not any(allows(call.principal, FleetRight.SUBMIT, name) for name in hosts.routed_hosts(context.machine)[host]):
+        services = hosts.routed_hosts(context.machine).get(host, [])
+        if not any(allows(call.principal, FleetRight.SUBMIT, name) for name in services):
             require(context.access, call, FleetRight.SUBMIT, PROXY)
         state = (await self._states()).get(host, HostState()).under(plan)
         now_ms = context.env.clock.wall_ms()

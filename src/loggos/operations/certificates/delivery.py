@@ -22,12 +22,13 @@ from loggos.base.errors import ConfigError, LoggosError, NotReadyError
 from loggos.base.state_machine import Command, CommandRejectedError, Outcome
 from loggos.fleet.agent.agent import OUTCOME_TIMEOUT_S
 from loggos.fleet.managed.names import PROXY, PROXY_COMMAND
+from loggos.fleet.managed.registry import built_in
 from loggos.fleet.proxy.service import PROXY_SERVICE
 from loggos.node.api import ApiError
 from loggos.node.log_listeners import BaseLogListener
-from loggos.operations.certificates.hosts import acme_of, own_pairs, proxy_spec
-from loggos.operations.certificates.state import CERTIFICATE, HostKeys, HostState, host_states
-from loggos.operations.settings import SETTINGS, SettingRow, SettingsStateMachine, unseal_setting
+from loggos.operations.certificates.hosts import acme_of, certificate_name, own_pairs, proxy_spec
+from loggos.operations.certificates.state import CERTIFICATE, HostKeys, HostState, certified_names, host_states
+from loggos.operations.settings import SETTINGS, SettingsStateMachine, unseal_setting
 from loggos.protocols import proxy_certificates as names
 from loggos.protocols.proxy_certificates import INDEX_FILE, IssuedIndex, host_file
 
@@ -43,6 +44,7 @@ logger = logging.getLogger("loggos.fleet")
 
 SERVES_CHALLENGE: Final = "certificate.serves"  # the request to an agent, with a host and its key authorization
 SERVES_CERTIFICATE: Final = "certificate.presents"  # likewise, with a host and a serial number
+WILDCARD_LABEL: Final = "loggos-check"  # in place of the star, for a handshake that should get a wildcard's certificate
 HANDSHAKE_S: Final = 2.0  # less than an agent waits for the reply
 FOLLOW_S: Final = 5.0  # for the first copy of the settings
 RETRY_S: Final = 1.0
@@ -60,7 +62,7 @@ class CertificateDelivery(BaseLogListener):
         self._make_log = make_log
         self._log: RemoteLog | None = None
         self._changes = self.settings.rows.watch()
-        self._source: tuple[list[SettingRow], Sequence[bytes]] | None = None  # from which the next two were made
+        self._source: tuple[object, ...] | None = None  # from which the next two were made
         self._index = IssuedIndex()
         self._files: dict[str, bytes] = {}
         self._delivered: dict[int, dict[str, bytes]] = {}  # by task
@@ -94,6 +96,8 @@ class CertificateDelivery(BaseLogListener):
 
     async def prepare(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Give the proxy its ports and certificates. This is a launch step."""
+        if built_in(spec.acts_as).serves_routes:  # so also a session of `loggos fleet exec`
+            launch = self._without_dns_credentials(launch)
         if not _is_proxy(spec):
             return launch
         config = self._agent.config
@@ -110,6 +114,11 @@ class CertificateDelivery(BaseLogListener):
         files = await self._current_files() if spec.tls.acme else {}
         return dataclasses.replace(launch, environment={**launch.environment, **variables}, files={**launch.files, **files})
 
+    def _without_dns_credentials(self, launch: Launch) -> Launch:
+        """Only the leader's monitor needs them, and the proxy is open to the internet."""
+        withheld = {each.spec.dns.credentials for each in self._agent.machine.revisions_of(PROXY) if each.spec.dns is not None}
+        return dataclasses.replace(launch, files={name: value for name, value in launch.files.items() if name not in withheld})
+
     def batch_done(self, index: Index) -> None:
         if self._changes:
             self.restored()
@@ -122,14 +131,18 @@ class CertificateDelivery(BaseLogListener):
         await self.follow()
         rows = self.settings.of(CERTIFICATE)
         keys = self.keys()
-        if (rows, keys) == self._source:
+        proxy = proxy_spec(self._agent.machine)
+        if (rows, keys, proxy) == self._source:
             return self._files
         index = IssuedIndex()
         files = {}
-        for host, state in host_states(rows).items():
+        states = host_states(rows)
+        certified = certified_names(states)
+        for host, state in states.items():
             if state.order is not None and state.order.challenge:
                 index.challenges[host] = state.order.challenge
-            if state.issued is None:
+            is_superseded = proxy is not None and certificate_name(host, proxy, certified) != host  # and so is not renewed
+            if state.issued is None or is_superseded:
                 continue
             pem = self._files.get(host_file(host))
             with suppress(ConfigError, msgspec.MsgspecError):  # the problem `secret_key_missing` reports it
@@ -138,7 +151,7 @@ class CertificateDelivery(BaseLogListener):
             if pem:
                 files[host_file(host)] = pem
                 index.certificates[host] = hashlib.sha256(pem).hexdigest()
-        self._source = (rows, keys)
+        self._source = (rows, keys, proxy)
         self._index = index
         self._files = {**files, INDEX_FILE: msgspec.json.encode(index)}
         return self._files
@@ -195,7 +208,7 @@ class CertificateDelivery(BaseLogListener):
             return why
         address = (self._agent.machine.nodes[self._agent.config.id].offer.host, proxy.tls.https_port)
         try:
-            presented = await asyncio.to_thread(_presented, address, host)
+            presented = await asyncio.to_thread(_presented, address, host.replace("*", WILDCARD_LABEL))
         except OSError as error:
             return f"a TLS handshake with it failed: {error}"
         return "" if presented == ssl.PEM_cert_to_DER_cert(issued.leaf.strip()) else "it still presents another"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -31,11 +31,13 @@ class OrderPlan(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...]
     roots: str = ""
     http_port: int = 0
+    dns_revision: str = ""  # identifies [proxy.dns] and the version of its secret
 
     @property
     def digest(self) -> str:
         """Identifies the settings. A failure under other settings causes no back-off."""
-        return hashlib.sha256(msgspec.json.encode((self.acme, self.roots, self.http_port))).hexdigest()[:16]
+        settings = msgspec.json.encode((self.acme, self.roots, self.http_port))
+        return hashlib.sha256(settings + self.dns_revision.encode()).hexdigest()[:16]
 
 
 class OwnCertificate(NamedTuple):
@@ -86,7 +88,7 @@ def own_certificates(fleet: FleetTables, proxy: WorkloadSpec, keys: Sequence[byt
         from loggos.security.certificates import expiry_s, host_names  # imported late: a node without TLS saves the memory
 
         with suppress(ValueError):
-            pem = _secret_value(fleet, proxy, secret, keys)
+            pem = secret_value(fleet, proxy, secret, keys)
             found.append(OwnCertificate(secret, host_names(pem), int(expiry_s(pem) * 1000)))
     return found
 
@@ -96,13 +98,28 @@ def covering(own: Sequence[OwnCertificate], host: str) -> OwnCertificate | None:
     return next((each for name in covering_names(host) for each in own if name in each.names), None)
 
 
-def why_not_ordered(host: str, acme: Acme | None) -> str:
+def wildcards(proxy: WorkloadSpec) -> list[str]:
+    """Return the wildcards among the names of [proxy.dns], for which a CA can be asked by DNS-01."""
+    return [name for name in proxy.dns.names if name.startswith("*.")] if proxy.dns else []
+
+
+def certificate_name(host: str, proxy: WorkloadSpec, certified: Collection[str]) -> str:
+    """Return the name for which a host's certificate is ordered: the wildcard that covers it, or else its own.
+
+    `certified` are the names that have a certificate. A host's own is renewed until the wildcard has one, in case DNS-01 fails.
+    """
+    wildcard = covering_names(host)[1]
+    keeps_own = host in certified and wildcard not in certified
+    return wildcard if wildcard in wildcards(proxy) and not keeps_own else host
+
+
+def why_not_ordered(host: str, proxy: WorkloadSpec) -> str:
     """Return why no certificate can be ordered for a host, or "". A CA with roots of its own may know private names."""
-    if acme is None:
+    if (acme := acme_of(proxy)) is None:
         return "none of the proxy's certificates covers it: add one to certificates, or add [proxy.acme]"
     advice = "route a public name, or add your own certificate to [proxy] certificates"
-    if host.startswith("*"):
-        return "a wildcard cannot be validated over HTTP: route each name, or add your own certificate to [proxy] certificates"
+    if host.startswith("*") and host not in wildcards(proxy):
+        return "a wildcard is validated through DNS: name it in [proxy.dns], or add your own certificate to [proxy] certificates"
     if host.rpartition(".")[2].isdigit() or ":" in host:
         return f"it is an IP address: {advice}"
     if "." not in host or (not acme.ca and host.endswith(_PRIVATE_SUFFIXES)):
@@ -110,19 +127,23 @@ def why_not_ordered(host: str, acme: Acme | None) -> str:
     return ""
 
 
-def order_plan(fleet: FleetTables, keys: Sequence[bytes], proxy: WorkloadSpec | None = None) -> OrderPlan | None:
+def order_plan(
+    fleet: FleetTables, keys: Sequence[bytes], proxy: WorkloadSpec | None = None, certified: Collection[str] = ()
+) -> OrderPlan | None:
     """Return what is to be ordered, or None without [proxy.acme] and in a rehearsal. `proxy` replaces the current one."""
     proxy = proxy or proxy_spec(fleet)
     if proxy is None or proxy.tls is None or (acme := proxy.tls.acme) is None or fleet.is_rehearsal:
         return None
     own = own_certificates(fleet, proxy, keys)
-    hosts = sorted(host for host in routed_hosts(fleet) if not why_not_ordered(host, acme) and not covering(own, host))
-    roots = _secret_value(fleet, proxy, acme.ca, keys).decode("ascii", errors="ignore")
-    return OrderPlan(acme, tuple(hosts), roots, proxy.tls.http_port)
+    uncovered = [host for host in (*routed_hosts(fleet), *wildcards(proxy)) if not covering(own, host)]
+    hosts = sorted({certificate_name(host, proxy, certified) for host in uncovered if not why_not_ordered(host, proxy)})
+    dns_revision = repr((proxy.dns, proxy.secrets)) if proxy.dns else ""
+    roots = secret_value(fleet, proxy, acme.ca, keys).decode("ascii", errors="ignore")
+    return OrderPlan(acme, tuple(hosts), roots, proxy.tls.http_port, dns_revision)
 
 
-def _secret_value(fleet: FleetTables, proxy: WorkloadSpec, name: str, keys: Sequence[bytes]) -> bytes:
-    """Return a secret that the proxy receives, or b"" if it is missing or cannot be decrypted."""
+def secret_value(fleet: FleetTables, proxy: WorkloadSpec, name: str, keys: Sequence[bytes]) -> bytes:
+    """Return a secret that the proxy's specification names, or b"" if it is missing or cannot be decrypted."""
     versions = {each.name: each.version for each in proxy.secrets}
     try:
         return unseal(name, fleet.secrets[name, versions[name] or fleet.secret_version(name)].sealed, keys)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -280,6 +280,11 @@ class Readiness(msgspec.Struct, frozen=True):
 
     waits_for: str = ""
     unattended: tuple[str, ...] = ()
+
+
+def certified_names(states: Mapping[str, HostState]) -> set[str]:
+    """Return the hosts and wildcards that have a certificate."""
+    return {name for name, state in states.items() if state.issued is not None}
 
 
 def host_states(rows: Iterable[SettingRow]) -> dict[str, HostState]:

@@ -15,6 +15,7 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.node.config import NodeConfig
 from loggos.operations.certificates.hosts import OrderPlan
+from loggos.operations.dns_plan import DnsPlan
 from loggos.operations.settings import SettingRow
 
 SPEED_VARIABLE: Final = "LOGGOS_MONITOR_SPEED"
@@ -44,6 +45,8 @@ DUTIES: Final = (
 SLOW_CHECKS: Final = Duty("checks", "loggos.operations.checks.duty:run", ("checks",), 900)
 # It runs only on the leader, while [proxy.acme] is set.
 CERTIFICATES: Final = Duty("certificates", "loggos.operations.acme.duty:run", (), 900)
+# It runs only on the leader, while [proxy.dns] is set.
+DNS_RECORDS: Final = Duty("dns", "loggos.operations.dns.duty:run", (), 900)
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +62,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[str, ...] = ()  # the slow checks that have something to check
     rows: tuple[SettingRow, ...] = ()
     certificates: OrderPlan | None = None
+    dns: DnsPlan | None = None
     fleet_nodes: tuple[str, ...] = ()  # with `certificates`: the ZooKeeper addresses at which an agent can be found
 
 

@@ -89,6 +89,8 @@ KINDS: Final = {
     "zone_risk_service": Kind("fleet", _WARNING, WORK_S, "workload"),
     "certificate_failed": Kind("certificates", _WARNING, REBOOT_S),
     "certificate_overdue": Kind("certificates", _WARNING, AT_ONCE),
+    "dns_failed": Kind("dns", _WARNING, BLIP_S),
+    "dns_address_unknown": Kind("dns", _WARNING, REBOOT_S),
     "backup_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_incomplete": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_behind": Kind("backups", _WARNING, REBOOT_S, "backup"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Final
@@ -76,10 +77,12 @@ def order_problems(plan: OrderPlan, states: Mapping[str, HostState], now_ms: int
         view = ordered_view(host, states, plan, now_ms)
         issued = states[host].issued if host in states else None
         cause = view.detail[:1].upper() + view.detail[1:]
-        remedy = (
-            "Check that the name resolves to the nodes, and that port 80 reaches their proxies (see all_interfaces in [proxy]). "
-            f"Then run `loggos fleet certificates --retry {host}`"
-        ) + (f", or wait for the attempt at {utc(view.next_ms)}" if view.next_ms else "")
+        check = "the name resolves to the nodes, and that port 80 reaches their proxies (see all_interfaces in [proxy])"
+        if host.startswith("*"):
+            check = "the credentials of [proxy.dns] may change the zone's TXT records"
+        remedy = f"Check that {check}. Then run `loggos fleet certificates --retry {shlex.quote(host)}`"
+        if view.next_ms:
+            remedy += f", or wait for the attempt at {utc(view.next_ms)}"
         link = f"/certificates?search={host}"
         if view.failures or view.state == "failed":
             what = f"The certificate of {host} cannot be {'renewed' if issued else 'obtained'}"

@@ -12,6 +12,7 @@ _KINDS_BY_SECTION: Final = {
     "a-deployment-fails-or-does-not-finish": ("release_failed", "rollout_failed", "removal_stuck"),
     "a-service-runs-out-of-memory": ("limit_near", "memory_leak"),
     "a-scheduled-task-fails-or-does-not-run": ("task_failed", "schedule_failed", "task_stuck"),
+    "some-visitors-cannot-reach-the-site": ("dns_failed", "dns_address_unknown"),
     "a-certificate-is-missing-or-expires": ("certificate_failed", "certificate_overdue", "certificate_expiring"),
     "the-database-is-down-or-does-not-accept-writes": (
         "database_no_primary",

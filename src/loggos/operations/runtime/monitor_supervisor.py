@@ -12,12 +12,27 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.base.ids import Index
 from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.state.commands import FLEET
+from loggos.fleet.state.tables import FleetTables
 from loggos.lib.hangs import CHECKS
+from loggos.node.log_listeners import TableListener
 from loggos.operations.backup.rehearsal import is_rehearsal
 from loggos.operations.certificates.hosts import acme_of, order_plan, proxy_spec
-from loggos.operations.monitor.duties import CERTIFICATES, DIRECTORY, DUTIES, LOG_FILE, SLOW_CHECKS, Assignment, monitor_speed
+from loggos.operations.certificates.state import CERTIFICATE, certified_names, host_states
+from loggos.operations.dns_plan import dns_plan
+from loggos.operations.monitor.duties import (
+    CERTIFICATES,
+    DIRECTORY,
+    DNS_RECORDS,
+    DUTIES,
+    LOG_FILE,
+    SLOW_CHECKS,
+    Assignment,
+    monitor_speed,
+)
 from loggos.operations.monitor.saved_settings import SavedSettings
 from loggos.operations.problems.kinds import problem
 from loggos.operations.runtime.running_node import RunningNode
@@ -47,6 +62,22 @@ FIRST_CHECK_S: Final = {
 TABLES_ZNODE: Final = b"/loggos/tables"  # as in analytics/tables/pointers.py, which a node does not import
 
 
+class _ProxyChanges(TableListener):
+    """Calls `wake` when the nodes that serve visitors may have changed, so that DNS records need not wait for a check."""
+
+    def __init__(self, fleet: FleetTables, wake: Callable[[], None]) -> None:
+        self._fleet = fleet
+        self._wake = wake
+        self.watches = (fleet.nodes.watch(), fleet.tasks.watch())
+
+    def batch_done(self, index: Index) -> None:
+        nodes, tasks = self.watches
+        if nodes or not tasks.keys().isdisjoint(self._fleet.tasks_by_workload.of(PROXY)):
+            self._wake()
+        nodes.clear()
+        tasks.clear()
+
+
 class MonitorSupervisor:
     """Supervises the monitor of a started node, whose HTTP API is at `console`. Raises ConfigError for an invalid speed."""
 
@@ -68,6 +99,7 @@ class MonitorSupervisor:
         self._began_s = self._now()
         self._restart_at_s = float("-inf")
         self._pause_s = RESTART_FIRST_S
+        self._follows_proxies = False
         self._wake = asyncio.Event()
         node.settings.on_change = self._wake.set
         self._task = node.env.spawner.spawn(self._run(), "monitor")
@@ -103,18 +135,28 @@ class MonitorSupervisor:
         if may_check and (checks or kinds.intersection(SLOW_CHECKS.kinds)):
             duties += (SLOW_CHECKS,)
         assignment = replace(self._constants, leader=int(self._replica.leader), duties=duties, checks=checks, rows=rows)
-        return self._with_certificates(assignment) if may_check else assignment
+        return self._with_dns(self._with_certificates(assignment)) if may_check else assignment
+
+    def _with_dns(self, assignment: Assignment) -> Assignment:
+        fleet = self._node.placement.fleet
+        if (proxy := proxy_spec(fleet)) is None or proxy.dns is None:
+            return assignment
+        if not self._follows_proxies:
+            self._follows_proxies = True
+            self._replica.subscribe(FLEET, _ProxyChanges(fleet, self._wake.set))
+        return replace(assignment, duties=(*assignment.duties, DNS_RECORDS), dns=dns_plan(fleet, self._node.settings.keys()))
 
     def _with_certificates(self, assignment: Assignment) -> Assignment:
         node = self._node
         fleet = node.placement.fleet
         if acme_of(proxy_spec(fleet)) is None:
             return assignment
+        certified = certified_names(host_states(node.settings.machine.of(CERTIFICATE)))
         published = [each.at for row in node.members.registrations for each in row.addresses if each.protocol == "zookeeper"]
         return replace(
             assignment,
             duties=(*assignment.duties, CERTIFICATES),
-            certificates=order_plan(fleet, node.settings.keys()),
+            certificates=order_plan(fleet, node.settings.keys(), certified=certified),
             fleet_nodes=tuple(filter(None, [node.config.seen_locally(node.config.client_address), *sorted(published)])),
         )
 

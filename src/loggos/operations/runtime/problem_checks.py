@@ -22,9 +22,11 @@ from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
 from loggos.operations.certificates.hosts import order_plan
-from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, account_state, host_states
+from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, account_state, certified_names, host_states
+from loggos.operations.dns_plan import DNS, dns_plan, dns_state
 from loggos.operations.members.zones import member_zones
 from loggos.operations.problems import databases, disks, nodes, security, stored_data, workloads
+from loggos.operations.problems.dns_records import dns_problems
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import Found, grouped
 from loggos.operations.problems.kinds import SLOW_CHECKS, kinds_of, problem
@@ -76,7 +78,7 @@ class ProblemChecks:
             unchecked.update(nodes.unchecked_by(peers))
         checks = {"members": self._members, "streams": self._streams, "files": self._files}
         if not self._fleet.is_rehearsal:
-            checks |= {"fleet": self._workloads, "certificates": self._certificates, "backups": self._services}
+            checks |= {"fleet": self._workloads, "certificates": self._certificates, "dns": self._dns, "backups": self._services}
         for area, check in checks.items():
             with self._guarded(area, found, unchecked):
                 found += await check() if is_current else ()
@@ -264,12 +266,18 @@ class ProblemChecks:
 
     async def _certificates(self) -> list[Found]:
         settings = self._node.settings
-        if (plan := order_plan(self._fleet, settings.keys())) is None:
-            return []
         states = host_states(settings.machine.of(CERTIFICATE))
+        if (plan := order_plan(self._fleet, settings.keys(), certified=certified_names(states))) is None:
+            return []
         now_ms = self._clock.wall_ms()
         withdrawals = security.withdrawal_problems(plan, states, account_state(settings.machine.of(ACCOUNT), plan), now_ms)
         return list(map(Found, (*security.order_problems(plan, states, now_ms), *withdrawals)))
+
+    async def _dns(self) -> list[Found]:
+        settings = self._node.settings
+        if (plan := dns_plan(self._fleet, settings.keys())) is None:
+            return []
+        return list(map(Found, dns_problems(plan, dns_state(settings.machine.of(DNS)))))
 
     async def _services(self) -> list[Found]:
         return [Found(each) for service in self._node.services for each in service.problems()]

@@ -95,7 +95,9 @@ def capacity(request: Request) -> View:
     fits = (*nodes.items(), *sorted({(task.workload, task.revision, task.number) for task in state.tables.tasks if not task.run}))
     places = frozenset((task.workload, task.node, task.is_published) for task in state.tables.tasks if not task.run)
     variables = {
-        **_what_if(request, state, (fits, places, misses, state.holdings, state.is_current), is_late=not has_use),
+        **_what_if(
+            request, state, (fits, places, misses, state.holdings, state.is_current, state.entrances), is_late=not has_use
+        ),
         "missed": missed,
         "nodes": nodes,
         "has_use": has_use,

@@ -15,7 +15,7 @@ from loggos.fleet.impact.results import Impact
 from loggos.fleet.impact.wording import summary
 from loggos.operations.capacity.prices import Spending, spending
 from loggos.operations.capacity.scenario_text import parse_added, parse_load
-from loggos.operations.capacity.state import read_holdings, state_of
+from loggos.operations.capacity.state import read_holdings, state_of, with_entrances
 from loggos.operations.capacity.usage import Usage, read_usage
 from loggos.security.grants import CLUSTER_NAME, ResourceType
 from loggos.ui.admin.caller import may_view
@@ -45,14 +45,14 @@ def _holdings(clients: Clients, may_locate: bool) -> Holdings | None:
 
 
 def _read_tables(clients: Clients, may_locate: bool) -> ClusterState:
-    return state_of(Usage(clients.read_fleet("plan.inputs", PlanInputs)), _holdings(clients, may_locate))
+    return with_entrances(state_of(Usage(clients.read_fleet("plan.inputs", PlanInputs)), _holdings(clients, may_locate)))
 
 
 def _read_history(clients: Clients, may_locate: bool) -> Known:
     with clients.fleet() as fleet:
         usage = read_usage(fleet)
     state = state_of(usage, _holdings(clients, may_locate))
-    return Known(state, True, spending(usage, state))
+    return Known(with_entrances(state), True, spending(usage, state))
 
 
 def _may_locate(request: Request) -> bool:
@@ -121,6 +121,8 @@ def hints(request: Request) -> list[Hint]:
 
 
 def _remedy(loss: Impact) -> str:
+    if loss.failures and all(each.kind == "visitors" for each in loss.failures):
+        return "Let the cluster keep its DNS records with [proxy.dns], or use a floating address or a load balancer"
     if loss.obstacles:
         return " ".join(dict.fromkeys(each.remedy for each in loss.obstacles.values()))
     causes = [each for each in loss.failures if not each.cause]

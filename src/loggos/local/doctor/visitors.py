@@ -1,0 +1,68 @@
+"""Resolves the hosts of the cluster's routes, and says what their visitors would meet if a machine died."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.forecasts import PlanInputs
+from loggos.fleet.impact.inputs import Entrance
+from loggos.fleet.impact.visitors import dead_share, misdirected
+from loggos.fleet.managed.registry import built_in
+from loggos.fleet.placement.tables import Tables
+from loggos.local.doctor.finding import Finding, listed
+from loggos.local.doctor.subject import RESPONSE_S, Subject
+from loggos.local.node_settings import as_seen_locally
+from loggos.node.config import is_loopback
+from loggos.operations.capacity.entrances import read_entrances
+
+CHECK: Final = "visitors"
+_KEEP_RECORDS: Final = "Name the host in [proxy.dns], or use a floating address or a load balancer"
+
+
+def check_visitors(subject: Subject) -> Iterator[Finding]:
+    """Yield a finding for each routed host, if this machine's node runs the fleet on a network."""
+    if not subject.status or "fleet" not in subject.config.services or is_loopback(subject.config.host):
+        return
+    try:
+        with FleetClient(as_seen_locally(subject.config).client_address, subject.transport.profile) as fleet:
+            tables = msgspec.convert(fleet.call("plan.inputs", timeout_s=RESPONSE_S), PlanInputs).tables
+    except LoggosError as error:
+        yield Finding(CHECK, "unknown", f"The routes cannot be read: {error}", "See `loggos status`")
+        return
+    for entrance in read_entrances(tables):
+        yield judge(entrance, tables)
+
+
+def judge(entrance: Entrance, tables: Tables) -> Finding:
+    """Return whether a host leads to proxies that are ready, and would still do so after the loss of a machine."""
+    host = entrance.host
+    if entrance.error:
+        remedy = "Point its DNS records at the nodes, or name it in [proxy.dns]"
+        return Finding(CHECK, "warning", f"Visitors may not find {host}: {entrance.error}", remedy)
+    live = {row.node for row in tables.nodes if row.is_live}
+    ready = {task.node for task in tables.tasks if built_in(task.workload).serves_routes and task.is_published}
+    nodes = set(entrance.nodes) - {0}
+    if dead := nodes - (live & ready):
+        percent = 100 * dead_share(entrance, dead)
+        evidence = f"{host} sends {percent:.0f} % of new visitors to node {listed(dead)}, where no proxy is known to be ready"
+        remedy = (
+            "Wait for its TTL, and see `loggos status`" if entrance.failover_s else f"Change its DNS records. {_KEEP_RECORDS}"
+        )
+        return Finding(CHECK, "failed", evidence, remedy)
+    if entrance.foreign_addresses:
+        evidence = f"{host} resolves to {', '.join(entrance.foreign_addresses)}, which no node is known to have"
+        remedy = "For a load balancer or a floating address, test a fail-over. Behind NAT, set `public_addresses` in [fleet]"
+        return Finding(CHECK, "unknown", evidence, remedy)
+    evidence = f"{host} resolves to node {listed(nodes)}, where the proxy is ready"
+    if len(tables.nodes) == 1:
+        return Finding(CHECK, "ok", evidence)
+    worst = max(dead_share(entrance, [node]) for node in nodes)
+    evidence += f". After the loss of a machine, {misdirected(entrance, worst)}"
+    if entrance.failover_s:
+        return Finding(CHECK, "ok", evidence)
+    return Finding(CHECK, "warning", evidence, _KEEP_RECORDS)

@@ -1,0 +1,178 @@
+"""Makes the A and AAAA records of the cluster's names equal to the addresses that steering.py has chosen.
+
+Invariants:
+
+- Each change directly follows a write to the log that expects the version of the state. A leader without a quorum, or one that
+  has been overtaken, fails at that write.
+- No set of records is ever emptied. If no chosen machine has an address of one IP version, those records stay as they are.
+- The records count as correct only once they have been read back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import closing
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from loggos.fleet.specs.workloads import RFC_2136, ProxyDns
+from loggos.operations.dns.steering import next_return_ms, steer
+from loggos.operations.dns.zone import RecordSet, Zone, ZoneError
+from loggos.operations.dns_plan import DnsPlan, DnsState
+
+logger = logging.getLogger(__name__)
+
+AUDIT_MS: Final = 600_000  # between two readings of records that should not have changed
+FIRST_AUDIT_MS: Final = 60_000  # after a change, in case a request of a former leader was still on its way
+RETRY_FIRST_MS: Final = 2_000  # it doubles
+RETRY_MS_MAX: Final = 300_000
+# At a provider, an attempt begins only within an allowance of 150 reads and changes, which gains one every 10 s. Each takes
+# about 5 requests, which keeps within Cloudflare's 1,200 requests in 5 minutes, and Hetzner's 3,600 in an hour.
+CALL_MS: Final = 10_000
+ALLOWANCE_MS: Final = 150 * CALL_MS
+RESERVE_MS: Final = ALLOWANCE_MS * 4 // 5  # additions, audits and retries leave this much for the next machine that fails
+
+
+class StateStore(Protocol):
+    """The state on the log."""
+
+    def read(self) -> tuple[DnsState, int]:
+        """Return the state and its version, as this node last saw them."""
+        ...
+
+    def write(self, state: DnsState, expected: int) -> int:
+        """Commit the state if it has the version `expected`, and return its next one. Raises LoggosError."""
+        ...
+
+
+class RecordKeeper:
+    """Keeps the records while its node leads. `open_zone` takes the settings and the credentials, and raises ZoneError."""
+
+    def __init__(self, store: StateStore, open_zone: Callable[[ProxyDns, str], Zone], now_ms: Callable[[], int]) -> None:
+        self._store = store
+        self._open_zone = open_zone
+        self._now_ms = now_ms
+        self._state, self._version = store.read()
+        self._serving_since_ms: dict[int, int] = {}
+        self._attempted: tuple[str, str] | None = None  # the digest and the credentials of the last attempt
+        self._due_ms = 0  # of the next attempt with those
+        self._retry_ms = RETRY_FIRST_MS
+
+    def advance(self, plan: DnsPlan) -> int:
+        """Do what is due, and return the time of the next pass. Raises LoggosError if the log has rejected a write."""
+        stored, version = self._store.read()
+        if version > self._version:
+            self._state, self._version = stored, version
+            self._attempted = None
+        now_ms = self._now_ms()
+        serving = [each.node for each in plan.machines if each.is_serving and each.addresses]
+        self._serving_since_ms = {node: self._serving_since_ms.get(node, now_ms) for node in serving}
+        if not serving:
+            return now_ms + AUDIT_MS
+        steered = steer(self._state, plan.machines, self._serving_since_ms, now_ms)
+        if steered != self._state:
+            self._save(steered)
+        addresses = [address for each in plan.machines if each.node in steered.nodes for address in each.addresses]
+        if self._next_attempt_ms(plan, addresses) <= now_ms:
+            self._attempt(plan, addresses)
+        elif self._is_withdrawal(addresses) and not self._state.failure:
+            self._save(replace(self._state, failure="a withdrawal waits, because earlier changes have used up the rate limit"))
+        return_ms = next_return_ms(self._state, self._serving_since_ms)
+        return min(self._next_attempt_ms(plan, addresses), return_ms or now_ms + AUDIT_MS)
+
+    def _is_withdrawal(self, addresses: list[str]) -> bool:
+        return not set(self._state.published).issubset(addresses)
+
+    def _next_attempt_ms(self, plan: DnsPlan, addresses: list[str]) -> int:
+        """Return when to read and correct the records. Only the first attempt at a withdrawal may use the reserve."""
+        digest = plan.digest(addresses)
+        urgent_ms = spare_ms = 0
+        if plan.settings.provider != RFC_2136:
+            urgent_ms = self._state.spent_until_ms - ALLOWANCE_MS
+            spare_ms = urgent_ms + RESERVE_MS
+        if self._attempted == (digest, plan.credentials):
+            return max(self._due_ms, spare_ms)
+        if self._attempted is None and self._state.verified == digest:  # by the previous leader
+            return max(self._state.checked_ms + FIRST_AUDIT_MS, spare_ms)
+        return urgent_ms if self._is_withdrawal(addresses) else spare_ms
+
+    def _attempt(self, plan: DnsPlan, addresses: list[str]) -> None:
+        digest = plan.digest(addresses)
+        was_verified = self._state.verified == digest
+        self._state = replace(self._state, published=tuple(sorted({*self._state.published, *addresses})))
+        failure = self._correct_all(plan, addresses)
+        now_ms = self._now_ms()
+        if not failure:
+            self._state = replace(self._state, published=tuple(sorted(addresses)))
+        self._save(replace(self._state, verified="" if failure else digest, checked_ms=now_ms, failure=failure))
+        self._attempted = (digest, plan.credentials)
+        if failure:
+            logger.warning("DNS records are not up to date", {"why": failure})
+            self._due_ms = now_ms + self._retry_ms
+            self._retry_ms = min(2 * self._retry_ms, RETRY_MS_MAX)
+        else:
+            self._due_ms = now_ms + (AUDIT_MS if was_verified else FIRST_AUDIT_MS)
+            self._retry_ms = RETRY_FIRST_MS
+
+    def _correct_all(self, plan: DnsPlan, addresses: list[str]) -> str:
+        """Correct each set of records, and return the first failure, or "". One name that fails does not delay the others."""
+        by_kind = {
+            "A": frozenset(each for each in addresses if ":" not in each),
+            "AAAA": frozenset(each for each in addresses if ":" in each),
+        }
+        sets = [(name, kind, values) for kind, values in by_kind.items() for name in plan.settings.names]
+        failures: list[ZoneError] = []
+        try:
+            self._spend()
+            zone = self._open_zone(plan.settings, plan.credentials)
+        except ZoneError as error:
+            return str(error)
+        with closing(zone):
+            for name, kind, values in sets:
+                try:
+                    if values:
+                        self._correct(zone, name, kind, RecordSet(values, plan.settings.ttl_s))
+                    else:
+                        self._require_no_stranger(zone, name, kind, plan)
+                except ZoneError as error:
+                    failures.append(error)
+                    if error.is_general:
+                        break
+        return str(failures[0]) if failures else ""
+
+    def _require_no_stranger(self, zone: Zone, name: str, kind: str, plan: DnsPlan) -> None:
+        """Raise ZoneError if records that cannot be replaced lead elsewhere, for example to the site's former server."""
+        self._spend()
+        own = {address for each in plan.machines for address in each.addresses}
+        if strangers := sorted(zone.read(name, kind).values - own):
+            raise ZoneError(f"{name} has the {kind} record {strangers[0]}, and no machine has such an address: delete it")
+
+    def _correct(self, zone: Zone, name: str, kind: str, wanted: RecordSet) -> None:
+        self._spend()
+        found = zone.read(name, kind)
+        if found.values == wanted.values and found.ttl_s <= wanted.ttl_s:
+            return
+        self._spend(calls=2)
+        self._save(replace(self._state, verified=""))
+        zone.change(name, kind, found, wanted.values)
+        logger.info("DNS records sent", {"name": name, "addresses": " ".join(sorted(wanted.values))})
+        found = zone.read(name, kind)
+        if found.values != wanted.values:
+            have = ", ".join(sorted(found.values)) or "no address"
+            raise ZoneError(f"after a change to {', '.join(sorted(wanted.values))}, {name} has {have}")
+        if found.ttl_s > wanted.ttl_s:
+            advice = f"set it to {wanted.ttl_s} s at the provider"
+            raise ZoneError(f"the {kind} records of {name} keep their TTL of {found.ttl_s} s, which delays a fail-over: {advice}")
+
+    def _spend(self, calls: int = 1) -> None:
+        """Count calls against the allowance. The next write takes that to the log."""
+        now_ms = self._now_ms()
+        spent_until_ms = max(self._state.spent_until_ms, now_ms) + calls * CALL_MS
+        spent_until_ms = min(spent_until_ms, now_ms + 2 * ALLOWANCE_MS)  # RFC_2136 is never held back
+        self._state = replace(self._state, spent_until_ms=spent_until_ms)
+
+    def _save(self, state: DnsState) -> None:
+        self._version = self._store.write(state, self._version)
+        self._state = state

@@ -1,0 +1,96 @@
+"""The child process that calls a DNS provider through Lexicon.
+
+It reads a `Login` and then `Call`s, and answers each with a `Result`, all as lines of JSON.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import sys
+from collections.abc import Iterable
+from typing import Any, Final
+from urllib.parse import quote
+
+import msgspec
+
+from loggos.base.extras import require_extra
+from loggos.operations.dns.provider_calls import Call, Login, Result
+from loggos.operations.dns.provider_records import Session
+
+ERROR_CHARS_MAX: Final = 300
+SECRET_CHARS_MIN: Final = 6  # shorter options also occur in ordinary text
+_RATE_LIMITED: Final = 429
+_DEFAULT_OPTIONS: Final = {
+    "hetzner": {"retry_wait_time": "2000"},  # in ms: an action takes 3 to 5 s, and each poll counts against the rate limit
+    "route53": {"private_zone": "false"},  # a private zone may have the name of the public one
+}
+_OPTION: Final = re.compile(r"^\s*(export\s+)?[A-Za-z][\w-]*\s*=\s*[^=\s]", re.M)  # A token in Base64 ends with its "=".
+
+
+def parse_credentials(text: str) -> dict[str, str]:
+    """Return the provider's options, from a token alone or from lines such as `auth_token=…`."""
+    from dotenv import dotenv_values
+
+    text = text.removeprefix("\ufeff").strip()
+    if not _OPTION.search(text):
+        return {"auth_token": "".join(line.strip() for line in text.splitlines() if not line.startswith("#"))}
+    options = dotenv_values(stream=io.StringIO(text), interpolate=False)
+    return {name.lower().replace("-", "_"): value or "" for name, value in options.items()}
+
+
+def load_provider(login: Login) -> Any:
+    """Return Lexicon's provider, which has yet to authenticate. Raises whatever the provider raises."""
+    require_extra("it", "dns")
+    # Lexicon's `Client` guesses the zone from the Public Suffix List, which it downloads.
+    from lexicon._private.discovery import find_providers, load_provider_module
+    from lexicon.config import ConfigResolver
+
+    if login.provider not in find_providers():
+        raise LookupError('Lexicon has no such provider: write for example "cloudflare", "route53" or "hetzner"')
+    options = _DEFAULT_OPTIONS.get(login.provider, {}) | parse_credentials(login.credentials)
+    settings = {"provider_name": login.provider, "domain": login.zone, "ttl": login.ttl_s, login.provider: options}
+    config = ConfigResolver().with_dict(settings)  # type: ignore[no-untyped-call]
+    return load_provider_module(login.provider).Provider(config)
+
+
+def _failure(error: Exception, secrets: Iterable[str], *, is_general: bool) -> Result:
+    response = getattr(error, "response", None)
+    text = f"{error} {getattr(response, 'text', '')}".strip() or type(error).__name__
+    words = [word for secret in secrets for word in secret.split() if len(word) >= SECRET_CHARS_MIN]
+    for word in sorted(words, key=len, reverse=True):
+        for spelling in (word, quote(word, safe=""), repr(word)[1:-1]):
+            text = text.replace(spelling, "***")
+    is_unreachable = isinstance(error, OSError) and response is None
+    is_limited = getattr(response, "status_code", 0) == _RATE_LIMITED
+    return Result(error=" ".join(text.split())[:ERROR_CHARS_MAX], is_general=is_general or is_unreachable or is_limited)
+
+
+def main() -> None:
+    """Answer requests until the input ends."""
+    results = os.fdopen(os.dup(sys.stdout.fileno()), "wb", buffering=0)
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # some providers print
+    login = msgspec.json.decode(sys.stdin.buffer.readline(), type=Login)
+    secrets = parse_credentials(login.credentials).values()
+
+    def send(result: Result) -> None:
+        results.write(msgspec.json.encode(result) + b"\n")
+
+    try:
+        provider = load_provider(login)
+        provider.authenticate()
+        session = Session(login, provider)
+    except Exception as error:
+        send(_failure(error, secrets, is_general=True))
+        return
+    send(Result())
+    for line in sys.stdin.buffer:
+        try:
+            send(session.perform(msgspec.json.decode(line, type=Call)))
+        except Exception as error:
+            send(_failure(error, secrets, is_general=False))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,196 @@
+"""Reads and changes sets of records through one of Lexicon's providers.
+
+Lexicon changes one record at a time, and some of its clients report a failure as a success. So records are added first, and
+none is removed before a wanted one has been read back.
+
+Lexicon's common methods cannot take over existing records at Cloudflare, Hetzner and Route 53. Each of those has a class here,
+which sends its own requests through Lexicon's client.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from loggos.operations.dns.provider_calls import Call, Login, Result
+
+
+class Session:
+    """Makes calls to one of Lexicon's providers. Raises whatever the provider raises."""
+
+    def __init__(self, login: Login, provider: Any) -> None:
+        named = {"cloudflare": _CloudflareRecords, "hetzner": _HetznerRecords, "route53": _Route53Records}
+        self._records = named.get(login.provider, _Records)(login, provider)
+
+    def perform(self, call: Call) -> Result:
+        """Read or change the call's records. The result of a change is empty."""
+        try:
+            if call.added or call.removed or call.wanted:
+                self._records.change(call)
+                return Result()
+            records = self._records.read(call)
+        except _RecordsError as error:
+            return Result(error=str(error))
+        return Result(frozenset(each.value for each in records), max((each.ttl_s for each in records), default=0))
+
+
+class _RecordsError(Exception):
+    """The provider has responded, but a set of records cannot be used or was not changed."""
+
+
+class _Record(NamedTuple):
+    content: str  # in the provider's spelling
+    ttl_s: int
+    identifier: str = ""
+
+    @property
+    def value(self) -> str:
+        return _canonical(self.content)
+
+
+class _Records:
+    """The records at any provider."""
+
+    def __init__(self, login: Login, provider: Any) -> None:
+        self._login = login
+        self._provider = provider
+
+    def read(self, call: Call) -> list[_Record]:
+        return [_Record(each["content"], int(each.get("ttl") or 0)) for each in self._provider.list_records(call.kind, call.name)]
+
+    def change(self, call: Call) -> None:
+        for value in sorted(call.added):
+            self._provider.create_record(call.kind, call.name, value)
+        if call.removed:
+            for record in self._read_back(call):
+                if record.value in call.removed:
+                    self._provider.delete_record(rtype=call.kind, name=call.name, content=record.content)
+
+    def _read_back(self, call: Call) -> list[_Record]:
+        records = sorted(self.read(call))
+        if call.wanted and call.wanted.isdisjoint(each.value for each in records):
+            raise _RecordsError(f"it has not stored the records of {call.name}, so the former ones stay")
+        return records
+
+    def _is_too_long(self, call: Call, ttl_s: int) -> bool:
+        """Return whether a TTL is to be shortened. TXT records keep theirs, because they may belong to other programs."""
+        return call.kind != "TXT" and ttl_s > self._login.ttl_s
+
+
+class _CloudflareRecords(_Records):
+    """Lexicon does not show that a record is proxied, and would replace it with one that exposes the machine's address."""
+
+    _AUTOMATIC: Final = 1
+    _AUTOMATIC_TTL_S: Final = 300
+
+    def read(self, call: Call) -> list[_Record]:
+        found = self._provider._get(self._path(), {"type": call.kind, "name": call.name, "per_page": 100})["result"]
+        if any(each.get("proxied") for each in found):
+            raise _RecordsError(f'the {call.kind} records of {call.name} are proxied: set them to "DNS only"')
+        return [
+            _Record(each["content"], self._AUTOMATIC_TTL_S if each["ttl"] == self._AUTOMATIC else each["ttl"], each["id"])
+            for each in found
+        ]
+
+    def change(self, call: Call) -> None:
+        for value in sorted(call.added):
+            self._provider.create_record(call.kind, call.name, value)
+        for record in self._read_back(call):
+            if record.value in call.removed:
+                self._provider.delete_record(record.identifier)
+            elif self._is_too_long(call, record.ttl_s):
+                self._provider._patch(f"{self._path()}/{record.identifier}", {"ttl": self._login.ttl_s})
+
+    def _path(self) -> str:
+        return f"/zones/{self._provider.domain_id}/dns_records"
+
+
+class _HetznerRecords(_Records):
+    """A set has one TTL, and rejects an addition with another. Each action takes seconds, so it carries all of its records."""
+
+    def __init__(self, login: Login, provider: Any) -> None:
+        super().__init__(login, provider._hetzner_impl)
+
+    def read(self, call: Call) -> list[_Record]:
+        return self._records_in(self._find(call))
+
+    def change(self, call: Call) -> None:
+        found = self._find(call)
+        records = self._records_in(found)
+        added = call.added - {each.value for each in records}
+        kept = [each for each in records if each.value not in call.removed]
+        if call.wanted and not added and not kept:
+            raise _RecordsError(f"the records of {call.name} have changed since they were read, so the former ones stay")
+        if added:
+            contents = [{"value": _content(call.kind, each)} for each in sorted(added)]
+            self._act(call, "add_records", ttl=found["ttl"] if found else self._login.ttl_s, records=contents)
+        if removed := [{"value": each.content} for each in records if each not in kept]:
+            self._act(call, "remove_records", records=removed)
+        if records and (added or kept) and self._is_too_long(call, records[0].ttl_s):
+            self._act(call, "change_ttl", ttl=self._login.ttl_s)
+
+    def _label(self, call: Call) -> str:
+        return "@" if call.name == self._login.zone else call.name.removesuffix(f".{self._login.zone}")
+
+    def _find(self, call: Call) -> Any:
+        sets = self._provider._get(f"/{self._provider.domain_id}/rrsets", {"type": call.kind, "name": self._label(call)})
+        return next(iter(sets["rrsets"]), None)
+
+    def _records_in(self, found: Any) -> list[_Record]:
+        if not found:
+            return []
+        ttl_s = found["ttl"] or self._provider._get(f"/{self._provider.domain_id}")["zone"]["ttl"]
+        return [_Record(each["value"], ttl_s) for each in found["records"]]
+
+    def _act(self, call: Call, command: str, **body: object) -> None:
+        path = f"/{self._provider.domain_id}/rrsets/{self._label(call)}/{call.kind}/actions/{command}"
+        action = self._provider._post(path, body)["action"]
+        if not self._provider._wait_for_action(action):
+            raise _RecordsError(f"its action {action['id']}, {command} for {call.name}, has failed")
+
+
+class _Route53Records(_Records):
+    """Lexicon hides Route 53's errors. Here a set is replaced in one transaction, which fails if the set has changed."""
+
+    def read(self, call: Call) -> list[_Record]:
+        found = self._find(call)
+        if "AliasTarget" in found:
+            return [_Record(found["AliasTarget"]["DNSName"], 0)]
+        return [_Record(each["Value"], found["TTL"]) for each in found.get("ResourceRecords", ())]
+
+    def change(self, call: Call) -> None:
+        found = self._find(call)
+        kept = {_canonical(each["Value"]): each["Value"] for each in found.get("ResourceRecords", ())}
+        contents = {each: _content(call.kind, each) for each in call.added} | kept
+        records = [{"Value": contents[each]} for each in sorted(contents.keys() - call.removed)]
+        if call.wanted and not records:
+            raise _RecordsError(f"the records of {call.name} have changed since they were read, so the former ones stay")
+        changes = [{"Action": "DELETE", "ResourceRecordSet": found}] if found else []
+        if records:
+            ttl_s = self._login.ttl_s if "TTL" not in found or self._is_too_long(call, found["TTL"]) else found["TTL"]
+            created = {"Name": call.name, "Type": call.kind, "TTL": ttl_s, "ResourceRecords": records}
+            changes.append({"Action": "CREATE", "ResourceRecordSet": created})
+        if changes:
+            zone = self._provider.domain_id
+            self._provider.r53_client.change_resource_record_sets(HostedZoneId=zone, ChangeBatch={"Changes": changes})
+
+    def _find(self, call: Call) -> Any:
+        name = call.name.replace("*", r"\052") + "."
+        page = self._provider.r53_client.list_resource_record_sets(
+            HostedZoneId=self._provider.domain_id, StartRecordName=name, StartRecordType=call.kind, MaxItems="1"
+        )
+        found: Any = next((each for each in page["ResourceRecordSets"] if (each["Name"], each["Type"]) == (name, call.kind)), {})
+        if "SetIdentifier" in found:
+            raise _RecordsError(f"the {call.kind} records of {call.name} have a routing policy: replace them with simple ones")
+        return found
+
+
+def _content(kind: str, value: str) -> str:
+    return f'"{value}"' if kind == "TXT" else value
+
+
+def _canonical(content: str) -> str:
+    with suppress(ValueError):
+        return str(ipaddress.ip_address(content))
+    return content.strip('"')

@@ -1,0 +1,74 @@
+"""Opens a zone. One at a DNS provider is reached through a child process, which provider_process.py describes.
+
+Lexicon's requests have no timeout, and its providers import large libraries. A child can be killed, and returns its memory.
+"""
+
+from __future__ import annotations
+
+import select
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from loggos.fleet.specs.workloads import RFC_2136, ProxyDns
+from loggos.operations.dns.provider_calls import Call, Login, Result
+from loggos.operations.dns.rfc2136 import Rfc2136Zone
+from loggos.operations.dns.zone import RecordSet, Zone, ZoneError
+
+CALL_TIMEOUT_S: Final = 30.0  # of a read or a change, which takes several requests
+
+
+def open_zone(settings: ProxyDns, credentials: str) -> Zone:
+    """Return a session with the zone of [proxy.dns]. Raises ZoneError."""
+    if not credentials.strip():
+        advice = f"set it with `loggos secret set {settings.credentials}`"
+        raise ZoneError(f"the secret {settings.credentials} is empty, or cannot be decrypted: {advice}", is_general=True)
+    if settings.provider == RFC_2136:
+        return Rfc2136Zone(settings, credentials)
+    return ProviderZone(settings, credentials)
+
+
+class ProviderZone:
+    """The `Zone` at one of Lexicon's providers. Raises ZoneError."""
+
+    def __init__(self, settings: ProxyDns, credentials: str, timeout_s: float = CALL_TIMEOUT_S) -> None:
+        self._provider = settings.provider
+        self._timeout_s = timeout_s
+        command = [sys.executable, "-P", "-m", "loggos.operations.dns.provider_process"]
+        try:
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        except OSError as error:
+            raise ZoneError(f"cannot start the client of {self._provider}: {error.strerror}", is_general=True) from None
+        self._ask(Login(settings.provider, settings.zone, settings.ttl_s, credentials))
+
+    def read(self, name: str, kind: str) -> RecordSet:
+        result = self._ask(Call(name, kind))
+        return RecordSet(result.values, result.ttl_s)
+
+    def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
+        self._ask(Call(name, kind, added=values - before.values, removed=before.values - values, wanted=values))
+
+    def close(self) -> None:
+        self._process.kill()
+        with suppress(BrokenPipeError):
+            self._process.communicate()
+
+    def _ask(self, request: Login | Call) -> Result:
+        assert self._process.stdin is not None and self._process.stdout is not None
+        try:
+            self._process.stdin.write(msgspec.json.encode(request) + b"\n")
+            self._process.stdin.flush()
+            if select.select([self._process.stdout], [], [], self._timeout_s)[0]:
+                result = msgspec.json.decode(self._process.stdout.readline(), type=Result)
+            else:
+                result = Result(error=f"it has not responded within {self._timeout_s:g} s", is_general=True)
+        except (OSError, msgspec.DecodeError):
+            result = Result(error="its client has ended unexpectedly", is_general=True)
+        if result.is_general:
+            self.close()
+        if result.error:
+            raise ZoneError(f"cannot use the DNS provider {self._provider}: {result.error}", is_general=result.is_general)
+        return result

@@ -1,0 +1,34 @@
+"""The interface to a DNS zone, which rfc2136.py and providers.py implement."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Protocol
+
+
+class RecordSet(NamedTuple):
+    """The values of all records with one name and type, and their longest TTL. Addresses are in their canonical spelling."""
+
+    values: frozenset[str] = frozenset()
+    ttl_s: int = 0
+
+
+class ZoneError(Exception):
+    """A zone could not be read or changed. An error that `is_general` would hit every name. The message has no credentials."""
+
+    def __init__(self, reason: str, *, is_general: bool = False) -> None:
+        super().__init__(reason)
+        self.is_general = is_general
+
+
+class Zone(Protocol):
+    """A session with a zone. Names are complete, without the final dot. Calls block for a bounded time, and raise ZoneError."""
+
+    def read(self, name: str, kind: str) -> RecordSet:
+        """Return the records of the type `kind`, which is "A", "AAAA" or "TXT"."""
+        ...
+
+    def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
+        """Replace the records that were read as `before`. At no moment is the set empty, unless `values` is."""
+
+    def close(self) -> None:
+        """End the session."""

@@ -1,0 +1,99 @@
+"""What the cluster's DNS records should follow, and what the log holds about them. dns/ changes the records."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.proxy.origins import visitor_addresses
+from loggos.fleet.rules.serving_nodes import leaving_nodes, serving_nodes
+from loggos.fleet.specs.workloads import ProxyDns
+from loggos.operations.certificates.hosts import proxy_spec, secret_value
+from loggos.operations.settings import SettingRow
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.tables import FleetTables
+
+DNS: Final = "dns"  # the kind of the one setting with a `DnsState`
+RECORDS: Final = "records"  # its name
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """A node of the fleet, with the addresses at which visitors reach it. One that `is_leaving` stops serving by plan."""
+
+    node: int
+    addresses: tuple[str, ...]
+    is_serving: bool
+    is_leaving: bool = False
+
+
+class DnsPlan(msgspec.Struct, frozen=True):
+    """[proxy.dns] with the text of its secret, which is empty if that cannot be read, and the machines as they are."""
+
+    settings: ProxyDns
+    credentials: str
+    machines: tuple[Machine, ...] = ()
+
+    def __repr__(self) -> str:
+        return f"DnsPlan({self.settings}, {self.machines})"
+
+    def digest(self, addresses: Iterable[str]) -> str:
+        """Identify the records that result from these settings and addresses."""
+        return hashlib.sha256(msgspec.json.encode((self.settings, sorted(addresses)))).hexdigest()[:16]
+
+
+class Outages(msgspec.Struct, frozen=True):
+    """How often a machine has stopped serving without notice in close succession, and when it last did."""
+
+    count: int
+    last_ms: int
+
+
+class DnsState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a later leader needs to know. Times are on the wall clock.
+
+    - `nodes`: those that the records should name.
+    - `known`: those that were there from the start, or have been named since.
+    - `published`: the addresses that the records may have at present.
+    - `verified`: the digest of the records that were read back as correct at `checked_ms`, or "" while they are being changed.
+    - `failure`: why the last attempt failed, or "".
+    - `spent_until_ms`: when the allowance of calls to the provider will be whole again.
+    """
+
+    nodes: tuple[int, ...] = ()
+    known: tuple[int, ...] = ()
+    outages: dict[int, Outages] = {}
+    published: tuple[str, ...] = ()
+    verified: str = ""
+    checked_ms: int = 0
+    failure: str = ""
+    spent_until_ms: int = 0
+
+
+def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
+    """Return what the records should follow, or None without [proxy.dns] and in a rehearsal."""
+    proxy = proxy_spec(fleet)
+    if proxy is None or proxy.dns is None or fleet.is_rehearsal:
+        return None
+    serving = serving_nodes(fleet)
+    leaving = leaving_nodes(fleet)
+    running = {task.node: fleet.spec_of(task) for task in fleet.open_tasks_of(PROXY)}  # may be of an earlier revision
+    machines = []
+    for row in fleet.nodes:
+        addresses = visitor_addresses(running.get(row.node, proxy), row.offer)
+        machines.append(Machine(row.node, addresses, row.node in serving, row.node in leaving))
+    credentials = secret_value(fleet, proxy, proxy.dns.credentials, keys).decode(errors="replace")
+    return DnsPlan(proxy.dns, credentials, tuple(sorted(machines, key=lambda each: each.node)))
+
+
+def dns_state(rows: Iterable[SettingRow]) -> DnsState:
+    """Return the state in the settings of the kind DNS. One that an administrator has garbled counts as empty."""
+    for row in rows:
+        with suppress(msgspec.MsgspecError):
+            return msgspec.json.decode(row.value, type=DnsState)
+    return DnsState()

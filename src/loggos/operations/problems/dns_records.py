@@ -1,0 +1,25 @@
+"""The problems of the DNS records that the cluster keeps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from loggos.operations.dns_plan import DnsPlan, DnsState
+from loggos.operations.problems.kinds import problem
+from loggos.operations.problems.model import Problem
+from loggos.operations.problems.wording import node_link
+
+
+def dns_problems(plan: DnsPlan, state: DnsState) -> Iterator[Problem]:
+    """Yield a problem if the records could not be kept, and one for each machine that serves but has no address for them."""
+    if state.failure:
+        what = f"The DNS records in {plan.settings.zone} are not kept, so visitors may be sent to a machine that is down"
+        cause = state.failure[:1].upper() + state.failure[1:]
+        remedy = f"Check [proxy.dns], the secret {plan.settings.credentials}, and the provider's status. The cluster keeps trying"
+        yield problem("dns_failed", plan.settings.zone, what, cause, remedy)
+    for machine in plan.machines:
+        if machine.is_serving and not machine.addresses:
+            what = f"The DNS records cannot name node {machine.node}"
+            cause = "Its proxy listens on no address that is known to be public, as behind NAT"
+            remedy = "Set `public_addresses` in the [fleet] section of its configuration, and restart it"
+            yield problem("dns_address_unknown", machine.node, what, cause, remedy, node_link(machine.node))
