@@ -107,7 +107,7 @@ def main() -> int:
                 measure(site, names, given.nodes, given.rounds, samples)
     few, many = (f"{count} applications" for count in (given.few, given.many))
     result.facts["method"] = "each application has one replica; the lost node is the last, with its runner and its tasks"
-    result.tables.append(table_of("", samples, (few, many)))
+    result.tables.append(table_of("Few and many applications", samples, (few, many)))
     for figure in RELEASE, STATUS, LOSS:
         if median(samples[figure, many]) > RATIO_MAX * median(samples[figure, few]):
             result.problems.append(f"{figure}: more than {RATIO_MAX:g} times as long with {many}")
