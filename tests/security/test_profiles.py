@@ -116,3 +116,30 @@ def test_a_jobs_code_cannot_carry_a_secret_into_its_files():
     profile = PROFILE
     with pytest.raises(pickle.PicklingError, match="a Profile holds a secret"):
         pickle_by_value(lambda line: (profile.user, line))
+
+
+def test_the_key_ssh_is_written_only_if_it_has_destinations_and_may_be_one_string(path):
+    assert "ssh =" not in path.read_text()
+    path.write_text('ssh = "root@a"\n' + path.read_text())
+    assert load_profile(path).ssh == ("root@a",)
+    through_ssh = replace(PROFILE, ssh=("alias", "ssh://root@b:2222", "root@fd00::1", "me@example.com@c"))
+    through_ssh.save(path)
+    assert load_profile(path) == through_ssh
+
+
+@pytest.mark.parametrize(
+    ("destination", "cause"),
+    [
+        ("-v", "starts with '-'"),
+        ("root@-v", "starts with '-'"),
+        ("root@a -p 2222", "white space"),
+        ("a\n", "control character"),
+        ("", "names no host"),
+        ("root@a:2222", "write ssh://root@a:2222"),
+        ("[fd00::1]:2222", r"write ssh://\[fd00::1\]:2222"),
+    ],
+)
+def test_an_ssh_destination_that_ssh_would_misread_is_refused(path, destination, cause):
+    replace(PROFILE, ssh=(destination,)).save(path)
+    with pytest.raises(ConfigError, match=f"the key ssh in the profile .*{cause}"):
+        load_profile(path)

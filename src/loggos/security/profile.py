@@ -6,6 +6,7 @@ It is TOML:
     consoles = ["10.0.0.1:8080", "10.0.0.2:8080"]   # addresses of the admin API
     user = "alice"
     secret = "…"
+    ssh = ["root@a", "root@b"]                      # optional: connect through the first of these machines that answers
     ca = "-----BEGIN CERTIFICATE-----…"             # or the path of a PEM file, relative to the profile
 """
 
@@ -43,13 +44,17 @@ _CONTENTS: Final = re.compile(r"secret\s*=|-----BEGIN")  # a CI system may put a
 
 
 class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A client's settings for a secured cluster: the addresses, a user's name and secret, and the trusted CAs (`ca`) as PEM."""
+    """A client's settings for a secured cluster: the addresses, a user's name and secret, and the trusted CAs (`ca`) as PEM.
+
+    With `ssh`, the addresses are reached through one of those SSH destinations.
+    """
 
     cluster: tuple[str, ...]
     consoles: tuple[str, ...]
     user: str
     secret: str
     ca: str
+    ssh: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Profile(user={self.user!r}, cluster={self.cluster!r})"
@@ -71,7 +76,11 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def to_toml(self) -> str:
         """Return the text of the profile's file, which includes the secret."""
-        lines = [f"{key} = {json.dumps(value)}\n" for key, value in msgspec.structs.asdict(self).items() if key != "ca"]
+        values = msgspec.structs.asdict(self)
+        del values["ca"]
+        if not self.ssh:  # earlier releases reject the key
+            del values["ssh"]
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in values.items()]
         return "".join([*lines, f'ca = """\n{self.ca}"""\n'])
 
     def save(self, path: Path | str) -> None:
@@ -124,7 +133,7 @@ def read_profile(path: Path | str) -> Profile:
         raise ConfigError(f"{PROFILE_VARIABLE}, --profile and profile= take a path: save the profile's contents in a file")
     location = Path(os.path.expanduser(path))
     try:
-        profile = msgspec.convert(tomllib.loads(_read_text(location, f"the profile {path}")), Profile)
+        profile = _parse(_read_text(location, f"the profile {path}"))
         if _is_path(profile.ca):
             ca_file = location.parent / os.path.expanduser(profile.ca)
             profile = msgspec.structs.replace(profile, ca=_read_text(ca_file, f"the CA file of the profile {path}"))
@@ -137,10 +146,29 @@ def read_profile(path: Path | str) -> Profile:
         raise ConfigError(f"the key ca in the profile {path} holds no valid PEM certificate: {_HINT}") from None
     if not profile.cluster and not profile.consoles:  # the default address may belong to another cluster
         raise ConfigError(f"the profile {path} has no addresses: add those of any node to its keys cluster and consoles")
+    if profile.ssh:
+        _check_destinations(profile, path)
     with suppress(OSError):
         if location.stat().st_mode & stat.S_IROTH:
             _warn_once(f"every user of this machine can read the secret in {path}: run `chmod o= {path}`")
     return profile
+
+
+def _parse(text: str) -> Profile:
+    values = tomllib.loads(text)
+    if isinstance(values.get("ssh"), str):
+        values["ssh"] = [values["ssh"]]
+    return msgspec.convert(values, Profile)
+
+
+def _check_destinations(profile: Profile, path: Path | str) -> None:
+    from loggos.lib.ssh import check_destination
+
+    try:
+        for destination in profile.ssh:
+            check_destination(destination)
+    except ConfigError as error:
+        raise ConfigError(f"the key ssh in the profile {path} is not valid: {error}") from None
 
 
 def _is_path(ca: str) -> bool:
