@@ -206,6 +206,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-other-users": lambda: not runner_harness().may_change_users(),
     "no-landlock": lambda: not runner_harness().may_hide_files(),
     "no-guest": lambda: not (import_module("tests.guest.image").may_run_guests() and may_make_networks()),
+    "no-bare-container": lambda: not import_module("tests.guest.bare.site").may_run_containers(),
     "no-systemd": lambda: shutil.which("systemd-analyze") is None,
     "not-root": lambda: os.geteuid() != 0,
     "not-linux": lambda: sys.platform != "linux",

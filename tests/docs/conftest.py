@@ -1,6 +1,7 @@
 import pytest
 
 from tests.docs.procedures.deployment import open_site
+from tests.guest.bare.site import containers  # noqa: F401
 
 
 @pytest.fixture

@@ -31,7 +31,41 @@ def memory_advice(shm):
     )
 
 
-class Guest:
+def kernel_command(network, number, memory_mb, shared):
+    """Return the command that boots the file `disk` of the current folder, with the console on standard output."""
+    cores = sorted(os.sched_getaffinity(0))
+    core = cores[(WORKER + number) % len(cores)]
+    return [
+        *(*network.switch, "setpriv", "--pdeathsig=KILL"),
+        *("taskset", "-c", str(core)),  # each system call switches between two host processes
+        *("linux.uml", f"mem={memory_mb}M", "ubd0=disk", "root=/dev/ubda", "rw", "uml_dir=.", f"hostfs={shared}"),
+        *("con=null", "ssl=null", "con0=null,fd:1", f"ADDRESS={SUBNET}.{number}"),
+        f"vec0:transport=tap,ifname=port{number},mac=02:00:00:00:00:{number:02x}",
+    ]
+
+
+def add_port(network, number):
+    network.ip(network.switch, f"tuntap add port{number} mode tap", f"link set port{number} master br0 up")
+    network.ip(network.switch, f"link set port{number} gso_max_segs 1")  # the guest's card drops frames above the MTU
+
+
+class Shell:
+    """Shortcuts for a machine that has the method `run`."""
+
+    def json(self, command):
+        """Return what a command prints with --json."""
+        return json.loads(self.run(f"{command} --json").splitlines()[-1])
+
+    def until(self, script):
+        """Repeat a script until it succeeds, and return its output."""
+        again = f'[ $SECONDS -lt {PATIENCE_S // 2} ] || {{ echo "$out"; exit 1; }}; sleep 2'
+        return self.run(f'until out=$( ({script}) 2>&1); do {again}; done; echo "$out"')
+
+    def write(self, path, text):
+        self.run(f"mkdir -p \"$(dirname '{path}')\"; cat > '{path}' <<'END-OF-FILE'\n{text}\nEND-OF-FILE")
+
+
+class Guest(Shell):
     """A guest on its own copy of the disk, with the address SUBNET.`number` in a private network.
 
     `shared` is a folder that the guest sees as /srv/shared. Everything that the guest runs is printed, for a failing test.
@@ -47,8 +81,7 @@ class Guest:
         self._memory_mb = memory_mb
         self._process = None
         image.call("cp", "--sparse=always", "--reflink=auto", image.disk(suite), folder / "disk")
-        network.ip(network.switch, f"tuntap add port{number} mode tap", f"link set port{number} master br0 up")
-        network.ip(network.switch, f"link set port{number} gso_max_segs 1")  # the guest's card drops frames above the MTU
+        add_port(network, number)
 
     def close(self):
         self.cut_power()
@@ -62,33 +95,12 @@ class Guest:
         assert code in (None, exit_code), f"`{script}` exited with {exit_code}:\n{output}"
         return output.strip()
 
-    def json(self, command):
-        """Return what a command prints with --json."""
-        return json.loads(self.run(f"{command} --json").splitlines()[-1])
-
-    def until(self, script):
-        """Repeat a script until it succeeds, and return its output."""
-        again = f'[ $SECONDS -lt {PATIENCE_S // 2} ] || {{ echo "$out"; exit 1; }}; sleep 2'
-        return self.run(f'until out=$( ({script}) 2>&1); do {again}; done; echo "$out"')
-
-    def write(self, path, text):
-        self.run(f"mkdir -p \"$(dirname '{path}')\"; cat > '{path}' <<'END-OF-FILE'\n{text}\nEND-OF-FILE")
-
     def boot(self):
         """Start the guest, and return once it runs scripts. Its services may still be starting."""
         self._line, theirs = socket.socketpair()
         self._line.settimeout(PATIENCE_S)
         self._responses = self._line.makefile("rb")
-        cores = sorted(os.sched_getaffinity(0))
-        core = cores[(WORKER + self._number) % len(cores)]
-        command = [
-            *(*self._network.switch, "setpriv", "--pdeathsig=KILL"),
-            *("taskset", "-c", str(core)),  # each system call switches between two host processes
-            *("linux.uml", f"mem={self._memory_mb}M", "ubd0=disk", "root=/dev/ubda", "rw", "uml_dir=."),
-            f"hostfs={self.shared}",
-            *("con=null", "ssl=null", "con0=null,fd:1", f"ssl1=fd:{theirs.fileno()}", f"ADDRESS={self.host}"),
-            f"vec0:transport=tap,ifname=port{self._number},mac=02:00:00:00:00:{self._number:02x}",
-        ]
+        command = [*kernel_command(self._network, self._number, self._memory_mb, self.shared), f"ssl1=fd:{theirs.fileno()}"]
         with theirs, (self._folder / "console.log").open("ab") as console:
             streams = {"stdin": subprocess.DEVNULL, "stdout": console, "stderr": console, "pass_fds": [theirs.fileno()]}
             self._process = subprocess.Popen(command, cwd=self._folder, start_new_session=True, **streams)
