@@ -4,7 +4,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from tests.guest import image, kernel
-from tests.guest.bare.site import containers  # noqa: F401
+from tests.guest.bare.site import containers, guests  # noqa: F401
 from tests.guest.machine import MEMORY_MB, Guest
 from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks

@@ -8,7 +8,7 @@ BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 SANDBOX = "systemd-run --quiet --wait --pipe -p DynamicUser=yes -p PrivateNetwork=yes -p ProtectSystem=strict -p Delegate=yes"
 
 
-@pytest.mark.parametrize("kind", ["containers"])
+@pytest.mark.parametrize("kind", ["containers", "guests"])
 def test_a_bare_machine_installs_packages_and_survives_a_reboot_and_a_power_cut(kind, request):
     site = request.getfixturevalue(kind)
     (machine,) = site.add(1)

@@ -1,17 +1,20 @@
 """Bare machines of one kind and a laptop, on a private network."""
 
+import shutil
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from tests.guest import image, kernel
 from tests.guest.bare import root
 from tests.guest.bare.container import Container, own_cgroup
+from tests.guest.bare.guest import BareGuest
 from tests.guest.bare.laptop import Laptop
 from tests.guest.bare.machine import Keys
 from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks, may_mount
 
-JOURNAL = "journalctl --unit 'loggos*' --lines 100 --no-hostname"
+JOURNAL = "journalctl --unit 'loggos*' --lines 100 --no-hostname 2> /dev/null"
 
 
 def may_run_containers():
@@ -68,4 +71,15 @@ def containers(tmp_path):
     if not may_run_containers():
         pytest.skip("a bare container needs root on Linux, cgroup v2, mmdebstrap, ssh and nft")
     with open_site(tmp_path, Container) as site:
+        yield site
+
+
+@pytest.fixture
+def guests(tmp_path):
+    """Return a site whose machines are guests."""
+    if not (image.may_run_guests() and may_make_networks()):
+        pytest.skip("a guest needs root on x86-64 Linux, mmdebstrap, e2fsprogs and user-mode-linux")
+    if not all(map(shutil.which, kernel.TOOLS)):
+        pytest.skip(f"a kernel module for the guest needs {', '.join(kernel.TOOLS)}")
+    with open_site(tmp_path, BareGuest) as site:
         yield site
