@@ -49,7 +49,7 @@ WITHOUT_CLUSTER = lines("""
     up; down; init; join; restart; uninstall; node; zookeeper; runner; recover; help; import zookeeper; backup ls; secure init
     context show; context ls; context add; context use; context unset; context rm; job worker; hadoop install; hadoop version
     fleet init; fleet local; fleet whatif; fleet export; plan advise; plan observe; plan fit; plan forecast
-    doctor; firewall status; firewall on; firewall off; firewall allow; firewall revoke
+    setup; upgrade; doctor; firewall status; firewall on; firewall off; firewall allow; firewall revoke
 """)
 # These run in this order against a running cluster. A command that went to another address would exit with 3.
 SUCCEED = lines("""

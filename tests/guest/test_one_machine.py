@@ -42,7 +42,7 @@ def upgrade_from_the_root_release(guest, *, repeats_install):
     deploy_site(guest)
     assert steps.users_of(guest, "loggos") == {"root"}
     steps.copy_wheel(guest)
-    install, restart = steps.printed("docs/upgrades.md", "Upgrade the nodes")
+    install, restart = steps.printed("docs/upgrades.md", "Upgrade by hand")
     guest.run(install)
     guest.run("sudo loggos init --install" if repeats_install else restart)
     assert steps.users_of(guest, "loggos") == {"loggos"}

@@ -70,7 +70,7 @@ def install_the_root_release(operator, guests):
 
 
 def stop_a_failing_upgrade_and_downgrade(operator, first, second):
-    install, restart = steps.printed("docs/upgrades.md", "Upgrade the nodes")
+    install, restart = steps.printed("docs/upgrades.md", "Upgrade by hand")
     at_once(lambda guest: (steps.copy_wheel(guest), guest.run(install)), (first, second))
     first.write("/run/systemd/system/loggos-runner.service.d/fault.conf", "[Service]\nNoExecPaths=/var/lib/loggos-fleet")
     assert "trial task failed" in first.run(restart, code=1)
@@ -84,7 +84,7 @@ def stop_a_failing_upgrade_and_downgrade(operator, first, second):
 
 
 def upgrade_all_at_once(operator, guests):
-    install, restart = steps.printed("docs/upgrades.md", "Upgrade the nodes")
+    install, restart = steps.printed("docs/upgrades.md", "Upgrade by hand")
     at_once(lambda guest: (steps.copy_wheel(guest), guest.run(install)), guests)
     operator.load("start")
     outputs = at_once(lambda guest: guest.run(restart), guests)

@@ -29,7 +29,7 @@ def test_an_installed_machine_keeps_its_data_and_its_site(boot):
     deploy_site(guest)
     guest.run("systemctl restart loggos")  # so that the node has not imported its admin API when pip replaces it
     steps.copy_wheel(guest)
-    install, restart = steps.printed("docs/upgrades.md", "Upgrade the nodes")
+    install, restart = steps.printed("docs/upgrades.md", "Upgrade by hand")
     assert f"Successfully installed loggos-{__version__}" in guest.run(install)
     assert "`sudo loggos restart` first" in guest.run("sudo loggos firewall on", code=2)
     assert guest.json(restart)["version"] == __version__

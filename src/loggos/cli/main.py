@@ -59,6 +59,8 @@ COMMANDS: Final = (
     Command("console", _WATCH, "Serve the web console of a cluster.", "loggos.cli.console:console"),
     Command("alert", _WATCH, "Send problems to mail, chat or a webhook.", "loggos.cli.alert:alert_app"),
     Command("plan", _WATCH, "Size a cluster, forecast load and choose services.", "loggos.cli.plan:plan_app"),
+    Command("setup", _CLUSTER, "Make machines a cluster, or add them to one, through SSH.", "loggos.cli.machines:setup"),
+    Command("upgrade", _CLUSTER, "Upgrade a cluster's machines to this version, through SSH.", "loggos.cli.machines:upgrade"),
     Command("doctor", _CLUSTER, "Check this machine before or after installation.", "loggos.cli.doctor:doctor"),
     Command("init", _CLUSTER, "Start a secured cluster that other machines can join.", "loggos.cli.setup_commands:init"),
     Command("join", _CLUSTER, "Add this machine to a cluster.", "loggos.cli.setup_commands:join"),

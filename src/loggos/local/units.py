@@ -13,8 +13,7 @@ have 100. The OOM killer takes other programs before either, and each task sets 
 from __future__ import annotations
 
 import re
-import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +21,7 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.config import FleetConfig, fleet_section
 from loggos.local.ownership import NODE_USER
 from loggos.local.systemctl import NODE, PREPARE, RUNNER
+from loggos.local.versions import installed_python
 from loggos.node.config import NodeConfig
 from loggos.node.membership import saved_members
 from loggos.node.membership.saved_members_store import record_store
@@ -155,7 +155,7 @@ class Units:
     config_file: Path
     config: NodeConfig
     installer: int
-    python: str = sys.executable
+    python: str = field(default_factory=installed_python)
 
     @property
     def fleet(self) -> FleetConfig | None:
@@ -214,7 +214,7 @@ class Units:
 def firewall_text(config_file: Path) -> str:
     """Return the text of the firewall's unit."""
     text = _FIREWALL.format(
-        python=quoted(sys.executable), config=_argument(config_file), prepare=PREPARE, node=NODE, runner=RUNNER
+        python=quoted(installed_python()), config=_argument(config_file), prepare=PREPARE, node=NODE, runner=RUNNER
     )
     return _HEADER.format(unit="loggos-firewall") + text
 

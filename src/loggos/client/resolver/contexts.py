@@ -24,6 +24,11 @@ def _path() -> Path:
     return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "loggos", "contexts.json")
 
 
+def profiles_folder() -> Path:
+    """Return the folder of the profiles that `loggos setup` writes."""
+    return _path().with_name("profiles")
+
+
 def read_contexts() -> tuple[str, dict[str, Context]]:
     """Return the name of the current context or "", and all contexts by name. Raises ConfigError."""
     if not os.path.exists(_path()):

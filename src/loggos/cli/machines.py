@@ -1,0 +1,209 @@
+"""`loggos setup` and `loggos upgrade`, which work on other machines through SSH. The procedures are in local/remote/."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Annotated, Final
+
+from typer import Argument, Exit, Option
+
+from loggos.base.errors import ConfigError
+from loggos.base.extras import EXTRAS
+from loggos.base.plurals import counted
+from loggos.cli.escaping import escape_controls
+from loggos.cli.exit_codes import Situation, warn
+from loggos.cli.framework import PROFILE_VARIABLE, JsonOption, OptionGroup, YesOption
+from loggos.cli.options import confirm
+from loggos.cli.passphrase import PASSPHRASE_VARIABLE, PassphraseFileOption, read_passphrase
+from loggos.client.membership import voter_warnings
+from loggos.client.resolver.target import CLUSTER_VARIABLE, resolve
+from loggos.local.remote import laptop, setup_plan
+from loggos.local.remote import setup as setting_up
+from loggos.local.remote import upgrade as upgrading
+from loggos.local.remote.installing import inspect, list_members
+from loggos.local.remote.machine import RemoteMachine, connected, on_all
+from loggos.local.remote.setup_plan import Role, SetupRequest
+from loggos.local.remote.wheel import own_wheel
+
+_MACHINE_HELP: Final = "A machine as `ssh` takes it, such as root@a"
+# The beginnings of the variables that hold a store's credentials, by the scheme of its URL. Both stores need the extra `backup`.
+_STORE_VARIABLES: Final = {
+    "s3": (
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_ENDPOINT_URL",
+        "AWS_REGION",
+        "AWS_DEFAULT_REGION",
+    ),
+    "sftp": ("FSSPEC_SFTP_PASSWORD",),
+}
+
+
+@dataclass(frozen=True)
+class ClusterOptions(OptionGroup):
+    """What `loggos setup` makes of the machines."""
+
+    name: Annotated[str, Option("--name", metavar="NAME", help="Name of the cluster and its context [default: loggos]")] = ""
+    extra: Annotated[list[str] | None, Option(metavar="NAME", help="Also install this extra, such as dns; repeatable")] = None
+    advertise: Annotated[
+        str, Option(metavar="HOST", help="Host at which the others reach the first machine [default: detected]")
+    ] = ""
+    restore: Annotated[str, Option(metavar="URL", help="Begin with the newest backup at this URL, or folder of the machines")] = (
+        ""
+    )
+    passphrase_file: PassphraseFileOption = None
+    replace: Annotated[int | None, Option(metavar="NODE", min=1, help="The fresh machine takes this lost node's place")] = None
+    accept_loss: Annotated[bool, Option("--accept-loss", help="Give up the data of which that node has the last copy")] = False
+
+    def request(self) -> SetupRequest:
+        """Return the options with the secrets that a restore needs from this computer. Raises ConfigError."""
+        extras = {name.strip().lower() for each in self.extra or () for name in each.split(",")}
+        if unknown := sorted(extras - {*EXTRAS, "all"}):
+            raise ConfigError(f"{unknown[0]!r} is not an extra: choose from {', '.join(sorted(EXTRAS))} and all")
+        if "all" in extras:
+            extras = set(EXTRAS)
+        if self.passphrase_file and not self.restore:
+            raise ConfigError("--passphrase-file needs the place of the backups: add --restore URL")
+        if self.restore and "://" not in self.restore and not self.restore.startswith("/"):
+            raise ConfigError(f"--restore names a folder of the machines, so {self.restore!r} must be an absolute path or a URL")
+        prefixes = _STORE_VARIABLES.get(self.restore.partition("://")[0], ())
+        if prefixes:
+            extras.add("backup")
+        secrets = {name: value for name, value in os.environ.items() if name.startswith(prefixes) and name.isidentifier()}
+        if self.restore and (passphrase := read_passphrase(self.passphrase_file)):
+            secrets[PASSPHRASE_VARIABLE] = passphrase
+        return SetupRequest(
+            self.name, self.advertise, frozenset(extras), self.restore, self.replace or 0, self.accept_loss, secrets
+        )
+
+
+def setup(
+    options: ClusterOptions,
+    destinations: Annotated[list[str], Argument(metavar="MACHINE", help=_MACHINE_HELP)],
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Make machines a cluster, or add them to one, through SSH.
+
+    This installs the packages and this version of Loggos, runs `doctor`, `init` and `join`, and gives this computer a profile.
+    It shows its plan first. Repeat it after an interruption, or with a further machine to add that one.
+
+    Example: loggos setup root@a root@b root@c
+    """
+    request = options.request()
+    wheel = own_wheel()
+    with connected(destinations, _show) as machines:
+        facts = inspect(machines)
+        plans = dict(zip(machines, setup_plan.plan_setup(facts, request, wheel.version), strict=True))
+        if not any(each.node for each in facts) and not request.restore:
+            laptop.check_name_is_free(request.name or "loggos")
+        lines = setup_plan.describe(list(plans.values()), request, wheel.version)
+        is_done = all(plan.role is Role.KEEP and not plan.extras for plan in plans.values())
+        _confirm([*lines, "This computer gets a profile of the cluster, which becomes its current context."], yes or is_done)
+        with _repeatable():
+            setting_up.install(plans, wheel)
+            setting_up.start_nodes(plans, request)
+            _finish_setup(machines, as_json=as_json)
+
+
+def _finish_setup(machines: Sequence[RemoteMachine], *, as_json: bool) -> None:
+    nodes = {machine: each.node for machine, each in zip(machines, inspect(machines), strict=True) if each.node}
+    members = setting_up.await_members(nodes)
+    first = nodes[machines[0]]
+    context, profile = laptop.connect_laptop(machines, first, members)
+    findings = dict(zip(machines, on_all(machines, setting_up.examine), strict=True))
+    for machine in machines:
+        setting_up.show_findings(machine, findings[machine])
+    warnings = voter_warnings(members)
+    for variable in filter(os.environ.get, (CLUSTER_VARIABLE, PROFILE_VARIABLE)):
+        warnings.append(f"${variable} takes precedence over the context in this shell: run `unset {variable}`")
+    for warning in warnings:
+        warn(warning)
+    if as_json:
+        described = [
+            {"machine": each.destination, "node": nodes[each].id, "findings": [asdict(found) for found in findings[each]]}
+            for each in machines
+        ]
+        result = {"cluster": first.cluster, "context": context, "profile": str(profile), "machines": described}
+        print(json.dumps({**result, "warnings": warnings}))
+    else:
+        up = sum(each["is_connected"] for each in members)
+        print(f"Cluster {first.cluster!r} has {counted(len(members), 'node')}, of which {up} {'is' if up == 1 else 'are'} up.")
+        print(f"Commands on this computer use it, as the context {context}. Keep a copy of its profile: {_short(profile)}")
+    if unfit := [each.destination for each in machines if any(found.verdict == "failed" for found in findings[each])]:
+        warn(f"`loggos doctor` has failed on {', '.join(unfit)}: correct what it reports above, and run this command again")
+        raise Exit(Situation.NEGATIVE_RESULT.exit_code)
+
+
+def upgrade(
+    destinations: Annotated[
+        list[str] | None, Argument(metavar="MACHINE", help=f"{_MACHINE_HELP} [default: those in the profile's key ssh]")
+    ] = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Upgrade a cluster's machines to this version of Loggos, through SSH.
+
+    This installs the version beside the running one, and restarts one machine at a time. A machine on which it fails goes back,
+    and the rest are left alone. It shows its plan first. Repeat it after an interruption.
+
+    Example: loggos upgrade root@a root@b root@c
+    """
+    wheel = own_wheel()
+    with connected(destinations or _machines_of_profile(), _show) as machines:
+        facts = inspect(machines)
+        outdated = upgrading.outdated(facts, wheel)
+        by_destination = {machine.destination: machine for machine in machines}
+        if outdated:
+            _confirm(upgrading.describe(outdated, wheel), yes)
+            with _repeatable():
+                upgrading.upgrade({by_destination[each.destination]: each for each in outdated}, wheel)
+        named = {each.node.id for each in facts if each.node}
+        others = [each["node"] for each in list_members(machines[0]) if each["node"] not in named]
+    for node in others:
+        warn(f"the machine of node {node} was not named. The feature level rises only once that node is upgraded too")
+    if as_json:
+        print(json.dumps({"version": wheel.version, "upgraded": [each.destination for each in outdated], "other_nodes": others}))
+    elif outdated:
+        print(f"Upgraded {counted(len(outdated), 'machine')} to Loggos {wheel.version}.")
+    else:
+        print(f"Nothing to upgrade: each of these machines has this build of Loggos {wheel.version}.")
+
+
+def _machines_of_profile() -> Sequence[str]:
+    profile = resolve(None, None, may_imply=True).profile
+    if profile is None or not profile.ssh:
+        raise ConfigError("no profile in use lists machines under `ssh`: name them, as in `loggos upgrade root@a root@b root@c`")
+    return profile.ssh
+
+
+@contextmanager
+def _repeatable() -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        warn("interrupted. A step that has begun runs to its end on its machine. Run the same command again to continue")
+        raise
+
+
+def _show(line: str) -> None:
+    sys.stderr.write(f"{escape_controls(line)}\n")  # in one call, because the machines report from threads
+    sys.stderr.flush()
+
+
+def _confirm(lines: Sequence[str], yes: bool) -> None:
+    """Show a plan, also if nobody is asked."""
+    for line in lines:
+        _show(line)
+    confirm(yes=yes)
+
+
+def _short(path: Path) -> Path:
+    return "~" / path.relative_to(Path.home()) if path.is_relative_to(Path.home()) else path

@@ -1,0 +1,178 @@
+"""What the step `inspect` has found on a machine, and what follows from that alone. This module does no I/O."""
+
+from __future__ import annotations
+
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from loggos.base.errors import ConfigError
+from loggos.base.extras import EXTRAS
+from loggos.local.versions import CURRENT
+from loggos.security.tls_contexts import PEM_CERTIFICATE
+
+# The first release of each distribution whose own Python, PostgreSQL and Redis suit Loggos.
+_APT_RELEASES: Final = {"debian": (12,), "ubuntu": (24, 4)}
+_APT_PACKAGES: Final = {"nft": "nftables", "postgres": "postgresql", "redis-server": "redis-server"}
+_INSTALLERS: Final = frozenset({"pip", "setuptools", "wheel"})
+_RESERVE_MIB: Final = 1024  # below which a node stops writing records and blocks
+_BASE_INSTALLATION_MIB: Final = 400
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """The node that `init` or `join` has set up on a machine. `authorities` are the certificates of its cluster's CAs."""
+
+    id: int
+    cluster: str
+    authorities: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """One machine. `version` is that of the Loggos in /opt/loggos or "", and `build` is the name of the folder behind that link.
+
+    `unit` is the line that starts the node in its systemd unit, or "". `unfinished` is the command, "init" or "join", that
+    `loggos setup` has begun there without success. `additions` are the packages that the owner has installed beside Loggos.
+    """
+
+    destination: str
+    system: str = ""
+    identity: str = ""
+    has_python: bool = False
+    programs: frozenset[str] = frozenset()
+    free_mib: int = 0
+    used_mib: int = 0
+    version: str = ""
+    build: str = ""
+    extras: frozenset[str] = frozenset()
+    additions: frozenset[str] = frozenset()
+    is_switching: bool = False
+    unit: str = ""
+    node: Node | None = None
+    unfinished: str = ""
+    is_restored: bool = False
+
+    @property
+    def has_apt(self) -> bool:
+        """Whether the distribution's own packages are all that Loggos needs. Debian's testing branch has no number."""
+        name, _, release = self.system.partition(" ")
+        if name not in _APT_RELEASES:
+            return False
+        numbers = tuple(int(part) for part in release.split(".") if part.isdigit())
+        return not numbers or numbers >= _APT_RELEASES[name]
+
+    @property
+    def missing_packages(self) -> list[str]:
+        """The Debian packages of the installation guide whose programs the machine lacks."""
+        missing = [] if self.has_python else ["python3-venv"]
+        return missing + [package for program, package in _APT_PACKAGES.items() if program not in self.programs]
+
+    def check_manageable(self) -> None:
+        """Raise ConfigError unless the machine has systemd, and any node on it is installed as the guide says."""
+        if "systemd" not in self.programs:
+            raise ConfigError(f"systemd does not run on {self.destination}: start its node yourself, as docs/operations.md says")
+        is_in_place = self.unit.startswith(f'ExecStart="{CURRENT}/bin/') and self.version and self.node
+        if self.unit and not is_in_place:
+            advice = "use `loggos join` and `loggos restart` on the machines instead"
+            raise ConfigError(f"the node on {self.destination} was not installed in {CURRENT} with --install: {advice}")
+
+    def check_installable(self) -> None:
+        """Raise ConfigError if a further version would fill the disk, or the owner has to install packages first."""
+        needed_mib = max(self.used_mib, _BASE_INSTALLATION_MIB) + _RESERVE_MIB
+        if self.free_mib < needed_mib:
+            lack = f"{self.destination} has {self.free_mib} MiB free in {CURRENT.parent}"
+            raise ConfigError(f"{lack}, and Loggos needs {needed_mib} MiB, with the node's reserve: free some space")
+        is_python_to_come = self.has_apt and not self.unit
+        if not self.has_python and not is_python_to_come:
+            raise ConfigError(
+                f"{self.destination} runs {self.system}, where you have to install the packages: Python 3.11 or later with its "
+                "modules venv and ensurepip, nftables, and for databases PostgreSQL 14 and Redis 6.2 or later. "
+                "docs/reference/nodes.md has the commands for Ubuntu 22.04 and RHEL. Then run this command again"
+            )
+
+
+def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
+    """Return the facts in the output of the step `inspect`. Other lines, such as a greeting, are ignored. Raises ConfigError."""
+    values: dict[str, list[str]] = defaultdict(list)
+    for line in lines:
+        if line.startswith("fact "):
+            key, _, value = line.removeprefix("fact ").partition(" ")
+            values[key].append(value)
+    single = defaultdict(str, {key: each[0] for key, each in values.items()})
+    packages = dict(map(_name_and_version, values["package"]))
+    requirements = [Requirement(text) for text in values["requires"]]
+    requested = {_name_and_version(each)[0] for each in values["requested"]}
+    own = {canonicalize_name(each.name) for each in requirements if _needs(each, "") or _needs(each, "all")}
+    return Facts(
+        destination=destination,
+        system=single["system"].strip(),
+        identity=single["identity"],
+        has_python=bool(single["python"]),
+        programs=frozenset(values["program"]),
+        free_mib=int(single["free_mib"] or 0),
+        used_mib=int(single["used_mib"] or 0),
+        version=packages.get("loggos", ""),
+        build=single["build"],
+        extras=frozenset(extra for extra in EXTRAS if _is_installed(extra, requirements, packages)),
+        additions=frozenset(requested - own - _INSTALLERS - {"loggos"}),
+        is_switching=bool(single["is_switching"]),
+        unit=single["unit"],
+        node=_parse_node(destination, values["config"], values["ca"]),
+        unfinished=single["unfinished"],
+        is_restored=bool(single["is_restored"]),
+    )
+
+
+def _name_and_version(folder: str) -> tuple[str, str]:
+    name, _, version = folder.removesuffix(".dist-info").rpartition("-")
+    return canonicalize_name(name), version
+
+
+def _needs(requirement: Requirement, extra: str) -> bool:
+    """Return whether a requirement belongs to an extra, or with "" to the base. The laptop's platform must not matter."""
+    marker = str(requirement.marker or "")
+    return f'extra == "{extra}"' in marker if extra else "extra ==" not in marker
+
+
+def _is_installed(extra: str, requirements: Sequence[Requirement], packages: dict[str, str]) -> bool:
+    """pip does not record extras, so one counts as installed if all of its packages are."""
+    names = [canonicalize_name(each.name) for each in requirements if _needs(each, extra)]
+    return bool(names) and all(name in packages for name in names)
+
+
+def _parse_node(destination: str, config: Sequence[str], ca: Sequence[str]) -> Node | None:
+    if not config:
+        return None
+    try:
+        table = tomllib.loads("\n".join(config).removeprefix("\ufeff"))
+        return Node(int(table["id"]), str(table.get("cluster", "loggos")), certificates_in("\n".join(ca)))
+    except (KeyError, TypeError, ValueError) as error:
+        raise ConfigError(f"cannot read node.toml on {destination}: {error!r}: correct that file") from None
+
+
+def certificates_in(pem: str) -> frozenset[str]:
+    """Return the certificates in a text, in a form that can be compared."""
+    return frozenset("".join(each.split()) for each in PEM_CERTIFICATE.findall(pem))
+
+
+def check_one_cluster(machines: Sequence[Facts]) -> None:
+    """Raise ConfigError if a machine is named twice, or two machines belong to different clusters."""
+    for position, machine in enumerate(machines):
+        machine.check_manageable()
+        for other in machines[:position]:
+            both = f"{other.destination} and {machine.destination}"
+            if other.identity == machine.identity:
+                raise ConfigError(f"{both} are the same machine: name it once")
+            if machine.node is None or other.node is None:
+                continue
+            if machine.node.authorities.isdisjoint(other.node.authorities):
+                advice = "leave one out, or delete its node with `loggos uninstall --purge` there"
+                raise ConfigError(f"{both} belong to different clusters: {advice}")
+            if machine.node.id == other.node.id:
+                raise ConfigError(f"{both} are both node {machine.node.id}: leave out the one that was replaced")

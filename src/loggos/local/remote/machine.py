@@ -1,0 +1,156 @@
+"""Runs the steps of steps.sh on another machine, through the user's own `ssh` with its configuration and host keys."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from importlib.resources import files
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from loggos.base.errors import ConfigError, OperationError
+from loggos.lib.ssh import check_destination, common_options
+
+Report = Callable[[str], None]
+_Result = TypeVar("_Result")
+
+_SSH_FAILED: Final = 255
+_NOTE: Final = "loggos: "
+_EXIT_CODE: Final = "loggos-exit-code "
+_LINES_SHOWN: Final = 15  # of a step that has failed; the cause is near the end of apt's and pip's output
+_PERSIST_S: Final = 600  # a shared connection outlasts the steps on the other machines, so that the user signs in only once
+_CLOSE_S: Final = 5.0
+_ALIVE_S: Final = 30  # a small machine responds slowly while it installs packages
+_AS_ROOT: Final = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi'
+
+
+class RemoteError(OperationError):
+    """A machine cannot be reached, or a step has failed on it."""
+
+
+class RemoteMachine:
+    """The machine that `ssh` reaches as `destination`. `control` is the path of the socket of its shared connection."""
+
+    def __init__(self, destination: str, control: Path, report: Report) -> None:
+        self.destination = destination
+        self._report = report
+        self._last_note = ""
+        options = ["ControlMaster=auto", f"ControlPath={control}", f"ControlPersist={_PERSIST_S}", "ClearAllForwardings=yes"]
+        self._ssh = ["ssh", *common_options(alive_interval_s=_ALIVE_S), *(f"-o{option}" for option in options)]
+
+    def note(self, text: str) -> None:
+        """Show a line about this machine, unless it repeats the last one."""
+        if text != self._last_note:
+            self._report(f"{self.destination}: {text}")
+        self._last_note = text
+
+    def run(self, what: str, step: str, *arguments: str, secrets: Mapping[str, str] | None = None) -> list[str]:
+        """Run a step, and return the lines of its output. Raises RemoteError, which says that the machine cannot do `what`.
+
+        `secrets` become environment variables. A step that has begun runs to its end, even if this process does not.
+        """
+        script = files(__package__).joinpath("steps.sh").read_text("utf-8")
+        script += "".join(f"export {name}={shlex.quote(value)}\n" for name, value in (secrets or {}).items())
+        script += f"{{ run_step {shlex.join([step, *arguments])}; }}\n"  # the braces keep half a call from running
+        ssh_code, lines = self._exchange(["sh", "-s"], script.encode())
+        codes = [line.removeprefix(_EXIT_CODE) for line in lines if line.startswith(_EXIT_CODE)]
+        lines = [line for line in lines if not line.startswith(_EXIT_CODE)]
+        if not codes:
+            raise self._not_run(what, ssh_code, lines)
+        if codes != ["0"]:
+            raise self._failed(what, lines)
+        return lines
+
+    def result(self, what: str, step: str, *arguments: str) -> dict[str, Any]:
+        """Like `run`, but return the JSON object that the step prints."""
+        lines = self.run(what, step, *arguments)
+        for line in reversed(lines):
+            with suppress(ValueError):
+                if isinstance(found := json.loads(line), dict):
+                    return found
+        raise self._failed(what, lines)
+
+    def upload(self, path: Path, content: bytes) -> None:
+        """Write a file that all users may read. Raises RemoteError."""
+        script = 'umask 022 && mkdir -p "$1" && cat > "$2"'
+        code, lines = self._exchange(["sh", "-c", script, "upload", str(path.parent), str(path)], content)
+        if code:
+            raise self._not_run(f"write {path}", code, lines)
+
+    def close(self) -> None:
+        """End the shared connection."""
+        with suppress(subprocess.TimeoutExpired):
+            command = [*self._ssh, "-O", "exit", "--", self.destination]
+            subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_CLOSE_S, check=False)
+
+    def _exchange(self, words: Sequence[str], content: bytes) -> tuple[int, list[str]]:
+        """Run a program as root with this input, and return the exit code of `ssh` and all output. Notes are shown at once."""
+        command = [*self._ssh, "--", self.destination, shlex.join(["sh", "-c", _AS_ROOT, "as-root", *words])]
+        lines = []
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as ssh:
+            assert ssh.stdin is not None and ssh.stdout is not None
+            try:
+                with suppress(BrokenPipeError), ssh.stdin:  # the output says why `ssh` has ended
+                    ssh.stdin.write(content)
+                for data in ssh.stdout:
+                    lines.append(data.decode(errors="replace").rstrip())
+                    if lines[-1].startswith(_NOTE):
+                        self.note(lines[-1].removeprefix(_NOTE))
+            except BaseException:
+                ssh.terminate()
+                raise
+        return ssh.returncode, [line for line in lines if line]
+
+    def _show_end(self, lines: Sequence[str]) -> None:
+        for line in lines[-_LINES_SHOWN:]:
+            if not line.startswith((_NOTE, "{")):  # a note has been shown, and a result may hold a token
+                self.note(f"| {line}")
+
+    def _failed(self, what: str, lines: Sequence[str]) -> RemoteError:
+        self._show_end(lines)
+        return RemoteError(f"cannot {what} on {self.destination}: correct the cause above, and run this command again")
+
+    def _not_run(self, what: str, code: int, lines: Sequence[str]) -> RemoteError:
+        self._show_end(lines)
+        if code == _SSH_FAILED:
+            advice = f"check that `ssh {self.destination}` works, and run this command again"
+            return RemoteError(f"cannot {what} on {self.destination}, because `ssh` has failed: {advice}")
+        if any("sudo" in line for line in lines):
+            advice = "sign in as root, or as a user who may run sudo without a password"
+            return RemoteError(f"cannot become root on {self.destination}: {advice}")
+        return RemoteError(f"cannot {what} on {self.destination}: correct the cause above, and run this command again")
+
+
+@contextmanager
+def connected(destinations: Sequence[str], report: Report) -> Iterator[list[RemoteMachine]]:
+    """Yield a machine for each destination, and end their connections afterwards. Raises ConfigError."""
+    for destination in destinations:
+        check_destination(destination)
+    if shutil.which("ssh") is None:
+        raise ConfigError("this command needs the program `ssh`: install OpenSSH's client")
+    # The temporary directory of macOS is too long for the path of a socket.
+    with tempfile.TemporaryDirectory(prefix="loggos-ssh-", dir="/tmp") as folder:
+        machines = [RemoteMachine(each, Path(folder, str(number)), report) for number, each in enumerate(destinations)]
+        try:
+            yield machines
+        finally:
+            for machine in machines:
+                machine.close()
+
+
+def on_all(machines: Sequence[RemoteMachine], action: Callable[[RemoteMachine], _Result]) -> list[_Result]:
+    """Run an action on all machines at once. Once all have ended, return their results or raise the first one's error."""
+    pool = ThreadPoolExecutor(max(len(machines), 1))
+    try:
+        futures = [pool.submit(action, machine) for machine in machines]
+        for future in futures:
+            future.exception()
+        return [future.result() for future in futures]
+    finally:
+        pool.shutdown(wait=False)  # after Ctrl-C, the threads end with their connections

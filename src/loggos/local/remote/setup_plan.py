@@ -1,0 +1,137 @@
+"""Decides what `loggos setup` does on each machine, from the machines' facts alone. This module does no I/O.
+
+The laptop remembers nothing between two runs. A run that follows an interrupted one therefore plans only what is left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from loggos.base.errors import ConfigError
+from loggos.local.remote.facts import Facts
+from loggos.local.remote.installing import with_extras
+from loggos.operations.backup.store import without_credentials
+
+
+@dataclass(frozen=True, slots=True)
+class SetupRequest:
+    """The options of `loggos setup`. `secrets` are the environment variables that a restore needs."""
+
+    name: str = ""
+    advertise: str = ""
+    extras: frozenset[str] = frozenset()
+    restore: str = ""
+    replaces: int = 0
+    accepts_loss: bool = False
+    secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+
+class Role(Enum):
+    """How a machine gets a running node."""
+
+    FOUND = "runs `loggos init`"
+    JOIN = "runs `loggos join` with a token"
+    START = "has joined, but its node is not installed yet"
+    KEEP = "has an installed node"
+
+
+@dataclass(frozen=True, slots=True)
+class MachinePlan:
+    """What happens on one machine. `extras` and `additions` are the Python packages that it gets beside Loggos's base."""
+
+    facts: Facts
+    role: Role
+    extras: frozenset[str]
+    additions: frozenset[str]
+
+    @property
+    def installs(self) -> bool:
+        """Whether the machine gets its packages and Loggos. One that has a node keeps its installation."""
+        return self.facts.node is None or not self.facts.version
+
+
+def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -> list[MachinePlan]:
+    """Return a plan for each machine, so that all end as nodes of one cluster with Loggos `version`. Raises ConfigError."""
+    members = [each for each in machines if each.node is not None]
+    _check_request(request, members, len(machines) - len(members))
+    for member in members:
+        if member.version not in ("", version):
+            advice = "run `loggos upgrade` first, or install that version on this computer"
+            raise ConfigError(f"{member.destination} has Loggos {member.version}, and this is {version}: {advice}")
+    extras = request.extras.union(*(each.extras for each in members))
+    additions = frozenset[str]().union(*(each.additions for each in members))
+    plans = []
+    for machine in machines:
+        role = _role(machine, is_first=not members and machine is machines[0])
+        plan = MachinePlan(machine, role, extras, additions)
+        if plan.installs:
+            machine.check_installable()
+        else:
+            plan = MachinePlan(machine, role, request.extras - machine.extras, frozenset())
+        plans.append(plan)
+    return plans
+
+
+def _role(machine: Facts, *, is_first: bool) -> Role:
+    if machine.node is None:
+        return Role.FOUND if is_first else Role.JOIN
+    if machine.unfinished == "init":
+        return Role.FOUND
+    return Role.KEEP if machine.unit and not machine.unfinished else Role.START
+
+
+def _check_request(request: SetupRequest, members: Sequence[Facts], fresh: int) -> None:
+    if request.accepts_loss and not request.replaces:
+        raise ConfigError("--accept-loss applies only to --replace")
+    if request.replaces and (request.restore or not members or fresh > 1):
+        raise ConfigError("--replace needs the cluster's remaining machines and one fresh machine, and no --restore")
+    if not members:
+        return
+    first = members[0]
+    assert first.node is not None
+    if request.name not in ("", first.node.cluster):
+        raise ConfigError(f"{first.destination} belongs to the cluster {first.node.cluster!r}: omit --name")
+    if request.restore and not any(each.is_restored or each.unfinished == "init" for each in members):
+        advice = "name only fresh machines, or omit --restore"
+        raise ConfigError(f"nothing is restored, because {first.destination} has a node with data of its own: {advice}")
+    if request.replaces and fresh and any(each.node and each.node.id == request.replaces for each in members):
+        raise ConfigError(f"the machine of node {request.replaces} is among those named: leave it out, or omit --replace")
+
+
+def describe(plans: Sequence[MachinePlan], request: SetupRequest, version: str) -> list[str]:
+    """Return the plans as lines for the owner to confirm."""
+    lines = []
+    for plan in plans:
+        lines.append(f"{plan.facts.destination} ({plan.facts.system})")
+        lines += [f"  {action}" for action in _actions(plan, request, version)]
+    if len({plan.facts.system for plan in plans}) > 1:
+        lines.append("The machines run different systems. Databases need the same PostgreSQL and Redis on all of them.")
+    return lines
+
+
+def _actions(plan: MachinePlan, request: SetupRequest, version: str) -> list[str]:
+    facts = plan.facts
+    actions = []
+    if plan.installs and facts.has_apt and facts.missing_packages:
+        actions.append(f"install the packages {', '.join(facts.missing_packages)}")
+    if plan.installs:
+        loggos = f"{with_extras('loggos', plan.extras)} {version}"
+        actions.append(f"install {', '.join([loggos, *sorted(plan.additions)])}")
+    elif plan.extras:
+        actions.append(f"install {with_extras('loggos', plan.extras)}")
+    return [*actions, _node_action(plan, request)]
+
+
+def _node_action(plan: MachinePlan, request: SetupRequest) -> str:
+    if plan.role is Role.FOUND and request.restore:
+        given = f", with {', '.join(sorted(request.secrets))}" if request.secrets else ""
+        return f"start a cluster from the newest backup in {without_credentials(request.restore)}{given}"
+    if plan.role is Role.FOUND:
+        return "start a cluster"
+    if plan.role is Role.JOIN:
+        return f"join the cluster in place of node {request.replaces}" if request.replaces else "join the cluster"
+    assert plan.facts.node is not None
+    node = f"node {plan.facts.node.id} of the cluster {plan.facts.node.cluster!r}"
+    return f"start {node}" if plan.role is Role.START else f"keep {node}"

@@ -1,0 +1,273 @@
+# The steps that `loggos setup` and `loggos upgrade` run on a machine, as root. They need only a POSIX shell and util-linux,
+# because the machine may have no Python yet, and because going back must not depend on a version of Loggos that has failed.
+#
+# machine.py sends this text and one call of `run_step` to the standard input of `sh`. Arguments are therefore in no process's
+# command line unless a step passes them on, and secrets are passed on only in the environment. Every step can be repeated.
+# A line that begins with "loggos: " is shown to the user, and one that begins with "{" is the step's result.
+
+CURRENT=/opt/loggos # versions.py describes this layout
+VERSIONS=/opt/loggos-versions
+FORMER=$VERSIONS/former
+UNFINISHED=$VERSIONS/unfinished # names the command, init or join, that has yet to succeed
+UNIT=/etc/systemd/system/loggos.service
+EXIT_NO_TURN=75
+
+# Runs one step at a time, and to its end, also if the connection is lost: the second `cat` then takes the output.
+run_step() {
+    export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8
+    unset LOGGOS_PROFILE LOGGOS_CLUSTER PYTHONPATH
+    umask 022
+    cd /
+    {
+        exec 9>/run/loggos-setup.lock
+        flock -n 9 || { note "waiting for a step of an earlier command" && flock 9; }
+        (
+            set -eu
+            "$@"
+        ) 9>&-
+        printf '\nloggos-exit-code %s\n' "$?"
+    } </dev/null 2>&1 | {
+        cat
+        cat >/dev/null
+    }
+}
+
+note() { echo "loggos: $*"; }
+has() { command -v "$1" >/dev/null; }
+loggos() { "$CURRENT/bin/python" -P -m loggos "$@"; }
+
+config_directory() {
+    found=$(sed -n 's|^ExecStart=.* -m loggos node --config "\(.*\)/node.toml"$|\1|p' "$UNIT" 2>/dev/null) || true
+    echo "${found:-/etc/loggos}"
+}
+
+# Prints an interpreter that can make an environment for Loggos. A machine keeps the one that it has been using.
+find_python() {
+    is_suitable='import ensurepip, sys; sys.exit(sys.version_info < (3, 11) or sys.version_info.releaselevel != "final")'
+    in_use=$(sed -n 's/^executable = //p' "$CURRENT/pyvenv.cfg" 2>/dev/null) || true
+    for python in "$in_use" python3 python3.15 python3.14 python3.13 python3.12 python3.11; do
+        if "$python" -c "$is_suitable" 2>/dev/null; then
+            command -v "$python"
+            return
+        fi
+    done
+}
+
+# --- reading ---------------------------------------------------------------------------------------------------------------------
+
+# Prints the lines that facts.py reads.
+inspect() {
+    set +eu
+    exec 2>/dev/null
+    . /etc/os-release
+    fact system "$ID $VERSION_ID"
+    fact identity "$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
+    fact python "$(find_python)"
+    fact free_mib "$(df -Pm /opt | awk 'NR == 2 { print $4 }')"
+    test -d /run/systemd/system && fact program systemd
+    has nft && fact program nft
+    has redis-server && fact program redis-server
+    { has postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null; } && fact program postgres
+    inspect_installation
+    inspect_node
+    return 0
+}
+
+inspect_installation() {
+    fact build "$(basename "$(readlink "$CURRENT")")"
+    fact used_mib "$(du -sm "$CURRENT/" | cut -f1)"
+    test -L "$FORMER" && fact is_switching yes
+    for metadata in "$CURRENT"/lib/python*/site-packages/*.dist-info; do
+        test -d "$metadata" && fact package "${metadata##*/}"
+        test -e "$metadata/REQUESTED" && fact requested "${metadata##*/}"
+    done
+    sed -n 's/^Requires-Dist: /fact requires /p' "$CURRENT"/lib/python*/site-packages/loggos-*.dist-info/METADATA
+}
+
+inspect_node() {
+    directory=$(config_directory)
+    fact unit "$(grep -m 1 '^ExecStart=' "$UNIT")"
+    fact unfinished "$(cat "$UNFINISHED")"
+    test -e "$directory/restore.done" && fact is_restored yes
+    sed 's/^/fact config /' "$directory/node.toml"
+    sed 's/^/fact ca /' "$directory/secrets/ca.pem"
+}
+
+fact() { printf 'fact %s %s\n' "$1" "$2"; }
+
+# A failed check is a result, and no failure of this step.
+doctor() { loggos doctor --json || test $? = 1; }
+members() { loggos members "$@" --config-dir "$(config_directory)" --json; }
+admin_profile() { sed 's/^/profile /' "$(config_directory)/admin.profile" 2>/dev/null || true; }
+
+# --- installing ------------------------------------------------------------------------------------------------------------------
+
+# A machine that was just rented often still runs its first updates.
+when_unlocked() {
+    for _ in $(seq 60); do
+        output=$("$@" 2>&1) && return
+        case $output in
+        *"Could not get lock"* | *"lock was locked"*) note "waiting for another package manager" && sleep 10 ;;
+        *) break ;;
+        esac
+    done
+    echo "$output"
+    return 1
+}
+
+# Loggos starts the databases itself. A server that the machine had before is not in the arguments, and so keeps running.
+install_packages() {
+    export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+    when_unlocked dpkg --configure -a
+    test $# = 0 && return
+    when_unlocked apt-get -q update
+    when_unlocked apt-get -q -y install "$@"
+    for package; do
+        case $package in
+        postgresql | redis-server) systemctl disable --now "$package" ;;
+        esac
+    done
+}
+
+# Arguments: the name of the version, the wheel's path and SHA-256, and pip's requirements.
+install_version() {
+    version=$VERSIONS/$1
+    wheel=$2
+    echo "$3  $wheel" | sha256sum --check --quiet
+    shift 3
+    if ! test -e "$version/complete"; then
+        rm -rf "$version"
+        "$(find_python)" -m venv "$version"
+        if test -e "$CURRENT/pip.conf"; then cp "$CURRENT/pip.conf" "$version"; fi
+    fi
+    if ! pip_install "$version" "$@"; then
+        test -e "$version/complete" || rm -rf "$version"
+        return 1
+    fi
+    rm "$wheel"
+    sync -f "$version"
+    touch "$version/complete"
+}
+
+pip_install() {
+    python=$1/bin/python
+    shift
+    nice "$python" -m pip install --quiet --no-input --no-cache-dir --disable-pip-version-check --prefer-binary "$@"
+}
+
+add_requirements() { pip_install "$CURRENT" "$@"; }
+
+link_current() {
+    ln -sfn "$1" "$VERSIONS/link"
+    mv -T "$VERSIONS/link" "$CURRENT"
+    sync -f "$VERSIONS"
+}
+
+# For a machine without a node.
+activate() {
+    if test -d "$CURRENT" && ! test -L "$CURRENT"; then
+        mv -T "$CURRENT" "$VERSIONS/by-hand-$(stat -c %i "$CURRENT")"
+    fi
+    link_current "$VERSIONS/$1"
+    ln -sfn "$CURRENT/bin/loggos" /usr/local/bin/loggos
+}
+
+# Arguments: init or join, and that command's own. Its output would show join tokens.
+start_node() {
+    mkdir -p "$VERSIONS"
+    echo "$1" >"$UNFINISHED"
+    sync -f "$VERSIONS"
+    loggos "$@" --config-dir "$(config_directory)" --install --json >/dev/null
+    rm "$UNFINISHED"
+}
+
+# On a machine that is a member, `init` only starts the node.
+start_member() {
+    loggos init --config-dir "$(config_directory)" --install --json >/dev/null
+    rm -f "$UNFINISHED"
+}
+
+# --- upgrading -------------------------------------------------------------------------------------------------------------------
+
+# Serves one request from a temporary cluster of that version, which sees neither the machine's network nor the node's files.
+try_version() {
+    output=$(trial_script | systemd-run --quiet --wait --pipe --collect --setenv=PATH="$VERSIONS/$1/bin:$PATH" \
+        -p User=nobody -p PrivateNetwork=yes -p PrivateTmp=yes -p ProtectSystem=strict -p InaccessiblePaths=-/etc/loggos \
+        -p OOMScoreAdjust=1000 -p RuntimeMaxSec=600 sh -es 2>&1) && return
+    echo "$output"
+    discard "$1"
+    return 1
+}
+
+trial_script() {
+    cat <<'END'
+{
+export HOME=/var/tmp TMPDIR=/var/tmp
+cd
+mkdir site
+cat >site/fleet.toml <<'FILE'
+[service.trial]
+command = "python -m http.server --bind 127.0.0.1 $PORT"
+route = "trial.localhost"
+FILE
+loggos up --detach --nodes 1 --no-console
+loggos fleet apply site
+python - <<'FILE'
+from urllib.request import Request, urlopen
+urlopen(Request("http://127.0.0.1:8000", headers={"Host": "trial.localhost"}), timeout=60)
+FILE
+loggos down
+} </dev/null
+END
+}
+
+outcome() { echo "{\"outcome\": \"$1\"}"; }
+
+switch() {
+    code=0
+    "$VERSIONS/$1/bin/python" -P -m loggos.local.switch || code=$?
+    if test $code = 0; then
+        finish_switch
+        outcome switched
+    elif test $code = $EXIT_NO_TURN; then
+        outcome no_turn
+    elif ! test -L "$FORMER"; then
+        outcome unchanged
+    elif go_back; then
+        rm "$FORMER"
+        discard "$1"
+        outcome went_back
+    else
+        restart_as "$VERSIONS/$1" || true
+        outcome stuck
+    fi
+}
+
+# Keeps the current version and the one before it.
+finish_switch() {
+    former=$(readlink "$FORMER")
+    rm "$FORMER"
+    for version in "$VERSIONS"/*/; do
+        test "${version%/}" = "$former" || discard "$(basename "$version")"
+    done
+}
+
+discard() {
+    test "$VERSIONS/$1" = "$(readlink "$CURRENT")" || test "$VERSIONS/$1" = "$(readlink "$FORMER")" || {
+        rm -f "$VERSIONS/$1/complete"
+        rm -rf "${VERSIONS:?}/$1"
+    }
+}
+
+# A version that is too old for the cluster's feature level refuses to run and changes nothing, so trying it is the test.
+go_back() {
+    note "going back to the former version"
+    restart_as "$(readlink "$FORMER")"
+    members ls | grep -q '"is_leader": true'
+}
+
+restart_as() {
+    for unit in loggos-runner loggos loggos-runner; do systemctl stop "$unit" 2>/dev/null; done
+    link_current "$1"
+    loggos restart --force
+}

@@ -1,0 +1,89 @@
+"""Plans and carries out `loggos upgrade`.
+
+1. Every machine installs the version beside its current one. A failure here has changed no node.
+2. The first machine serves a request from a temporary cluster of that version. The last node to switch raises the feature
+   level and cannot go back, and a cluster of one machine has no other, so a broken version must show before that.
+3. One machine after the other switches (switch.py). The first failure ends the upgrade.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from packaging.version import Version
+
+from loggos.base.errors import ConfigError, OperationError
+from loggos.local.remote.facts import Facts
+from loggos.local.remote.installing import install_version, with_extras
+from loggos.local.remote.machine import RemoteMachine, on_all
+from loggos.local.remote.wheel import Wheel
+
+_OLDEST: Final = Version("0.15.0")  # going back needs the former version's `loggos restart`
+_TURN_S: Final = 30 * 60  # as `loggos restart`
+_FAILURES: Final = {
+    "no_turn": "the cluster could not spare the node of {machine} for 30 minutes",
+    "unchanged": "the switch failed on {machine} before it had stopped anything",
+    "went_back": "Loggos {version} failed on {machine}, which went back to its former version",
+    "stuck": (
+        "Loggos {version} failed on {machine}, and so did its former version, as it does once the cluster's feature level has "
+        "risen. The machine keeps {version}; see `journalctl -u 'loggos*'` there"
+    ),
+}
+
+
+def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
+    """Return the machines that have to switch, beginning with any whose switch is unfinished. Raises ConfigError."""
+    for machine in machines:
+        if not machine.unit:
+            raise ConfigError(f"{machine.destination} has no installed node: leave it out, or add it with `loggos setup`")
+        has = f"{machine.destination} has Loggos {machine.version}"
+        if Version(machine.version) > Version(wheel.version):
+            raise ConfigError(f"{has}, which is later than this {wheel.version}: upgrade Loggos on this computer")
+        if Version(machine.version) < _OLDEST:
+            raise ConfigError(f"{has}, to which it could not go back: upgrade it by hand, as docs/upgrades.md says")
+    found = [each for each in machines if each.is_switching or (each.build, each.version) != (wheel.build, wheel.version)]
+    for machine in found:
+        machine.check_installable()
+    return sorted(found, key=lambda each: not each.is_switching)
+
+
+def describe(machines: Sequence[Facts], wheel: Wheel) -> list[str]:
+    """Return the plan as lines for the owner to confirm."""
+    lines = []
+    for machine in machines:
+        former = f"another build of {wheel.version}" if machine.version == wheel.version else machine.version
+        packages = ", ".join([f"{with_extras('loggos', machine.extras)} {wheel.version}", *sorted(machine.additions)])
+        action = "finish the interrupted switch to" if machine.is_switching else f"go from {former} to"
+        lines.append(f"{machine.destination}: {action} {packages}")
+    return [*lines, "The nodes restart one at a time, each once the cluster can spare it."]
+
+
+def upgrade(facts: Mapping[RemoteMachine, Facts], wheel: Wheel) -> None:
+    """Switch the machines to the wheel, in this order. Raises OperationError, which says what each machine is left with."""
+    machines = list(facts)
+    try:
+        on_all(machines, lambda each: install_version(each, wheel, facts[each].extras, facts[each].additions))
+        machines[0].note(f"trying Loggos {wheel.version} in a temporary cluster")
+        machines[0].run(f"serve a request with Loggos {wheel.version}", "try_version", wheel.build)
+    except OperationError as error:
+        raise OperationError(f"no node was restarted: {error}") from None
+    for position, machine in enumerate(machines):
+        machine.note("switching")
+        outcome = _switch(machine, wheel)
+        if outcome != "switched":
+            failure = _FAILURES[outcome].format(machine=machine.destination, version=wheel.version)
+            done = ", ".join(each.destination for each in machines[:position]) or "none"
+            left = ", ".join(each.destination for each in machines[position + 1 :]) or "none"
+            advice = "Correct the cause above, and run this command again"
+            raise OperationError(f"{failure}. Upgraded: {done}. Not tried: {left}. {advice}")
+        machine.note(f"runs Loggos {wheel.version}")
+
+
+def _switch(machine: RemoteMachine, wheel: Wheel) -> str:
+    deadline = time.monotonic() + _TURN_S
+    while True:
+        outcome: str = machine.result("switch the version", "switch", wheel.build)["outcome"]
+        if outcome != "no_turn" or time.monotonic() > deadline:
+            return outcome
