@@ -202,7 +202,7 @@ try_version() {
 trial_script() {
     cat <<'END'
 {
-export HOME=/var/tmp TMPDIR=/var/tmp
+export HOME=/var/tmp TMPDIR=/var/tmp LOGGOS_CLUSTER=127.0.0.1:2181
 cd
 mkdir site
 cat >site/fleet.toml <<'FILE'
@@ -210,7 +210,7 @@ cat >site/fleet.toml <<'FILE'
 command = "python -m http.server --bind 127.0.0.1 $PORT"
 route = "trial.localhost"
 FILE
-loggos up --detach --nodes 1 --no-console
+loggos up --detach --nodes 1 --no-console >/dev/null
 loggos fleet apply site
 python - <<'FILE'
 from urllib.request import Request, urlopen
