@@ -1,0 +1,120 @@
+"""`loggos upgrade` on machines that were installed by hand with 0.23.0, while visitors use their site."""
+
+import json
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from loggos import __version__
+from tests.chaos.releases import require_history
+from tests.docs.procedures.pages import printed
+from tests.guest import steps
+from tests.guest.bare import counter
+from tests.guest.image import ROOT, build_wheel
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
+
+RELEASE = "a7fb2078"
+# A text and the module to which it is appended.
+NO_PROXY = ("balance/proxy/__init__.py", "import sys\nif 'proxy' in sys.argv:\n    sys.exit('the proxy is broken')")
+NO_INSTALLED_NODE = ("__init__.py", "import os\nif os.environ.get('LOGGOS_INSTALLED'):\n    raise SystemExit('the node is broken')")
+NO_INSTALLED_RUNNER = ("__init__.py", "import sys\nif '--node-user' in sys.argv:\n    raise SystemExit('the runner is broken')")
+
+
+def install_by_hand(site, *numbers):
+    require_history()
+    machines = site.add(*numbers)
+    build_wheel(site.mnt / "dist", RELEASE)
+
+    def install(machine):
+        machine.run("apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qqy install python3-venv nftables postgresql >log")
+        machine.run("systemctl disable --now postgresql; cp -r /mnt/dist .")
+        for command in steps.printed("docs/operations.md", "Installation"):
+            machine.run(f"{command} >log")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(install, machines))
+    first, *others = machines
+    for machine, command in zip(others, first.json("loggos init --install")["join"], strict=False):
+        machine.run(f"{command} --install")
+    first.until(f"test $(loggos members ls | grep -cE ' (leader|voter) +up') = {len(machines)}")
+    return machines
+
+
+def with_fault(laptop, fault):
+    """Return the prefix of a command line with which the laptop runs a broken copy of Loggos."""
+    module, text = fault
+    copy = laptop.home / "broken"
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(ROOT / "src/loggos", copy / "loggos", ignore=shutil.ignore_patterns("__pycache__"))
+    with (copy / "loggos" / module).open("a") as file:
+        file.write(f"\n{text}\n")
+    return f"PYTHONPATH={copy}"
+
+
+def versions(machines):
+    """Return the version that each machine's node reports."""
+    return [machine.json("loggos status --only")["nodes"][0]["version"] for machine in machines]
+
+
+def pids(machines):
+    return [steps.unit(machine, "loggos loggos-runner", "MainPID") for machine in machines]
+
+
+def environments(machine):
+    return set(machine.run("find /var/lib/loggos-fleet -name pyvenv.cfg").split())
+
+
+@pytest.mark.parametrize("kind", ["containers", "guests"])
+def test_visitors_notice_neither_broken_versions_nor_the_upgrade(kind, request):
+    site = request.getfixturevalue(kind)
+    laptop = site.laptop
+    machines = install_by_hand(site, 1, 2, 3)
+    first = machines[0]
+    first.run("/opt/loggos/bin/pip install --quiet 'loggos[backup]' sqlparse")
+    counter.deploy(first)
+    built = environments(first)
+    upgrade = printed("loggos upgrade root@a root@b root@c")
+    visitors = counter.Visitors(machines)
+    with visitors.visiting(laptop):
+        before = pids(machines)
+        output = laptop.run(f"{with_fault(laptop, NO_INSTALLED_NODE)} {upgrade}", code=1)
+        assert "the node is broken" in output
+        assert "failed on root@a, which went back to its former version. Upgraded: none. Not tried: root@b, root@c" in output
+        assert versions(machines) == ["0.23.0"] * 3
+        assert pids(machines)[1:] == before[1:]
+
+        interrupted = laptop.launch(upgrade)
+        interrupted.wait_for("root@b: switching")
+        interrupted.kill()
+        assert "Upgraded" in laptop.run(upgrade)
+        first.until("loggos db show counter.db | grep 'counter.db: ready'")
+    assert versions(machines) == [__version__] * 3
+    assert set(visitors.outcomes["/"]) == {200}
+    assert set(visitors.outcomes["/database"]) <= {200, 500}  # a transaction that is open during a hand-over fails
+    visitors.check_nothing_is_lost(first)
+    assert first.json("loggos status --only")["nodes"][0]["level"] == 8
+    assert built <= environments(first) and len(environments(first)) <= 2
+    first.run("/opt/loggos/bin/python -c 'import s3fs, sqlparse'")
+    assert len(first.run("ls /opt/loggos-versions").split()) == 2
+    assert json.loads(laptop.run(f"{upgrade} --json"))["upgraded"] == []
+
+
+def test_a_single_machine_is_not_restarted_for_a_version_that_cannot_serve(containers):
+    laptop = containers.laptop
+    (machine,) = install_by_hand(containers, 1)
+    before = pids([machine])
+    output = laptop.run(f"{with_fault(laptop, NO_PROXY)} loggos upgrade admin@a", code=1)
+    assert "no node was restarted: cannot serve a request" in output
+    assert pids([machine]) == before
+    assert machine.run("ls /opt/loggos-versions") == ""
+
+    # This node runs, and so raises the feature level before its runner fails.
+    output = laptop.run(f"{with_fault(laptop, NO_INSTALLED_RUNNER)} loggos upgrade admin@a", code=1)
+    assert f"The machine keeps {__version__}" in output
+    machine.until("loggos members ls")
+    assert "finish the interrupted switch" in laptop.run("loggos upgrade admin@a")
+    assert machine.run("loggos run -- echo served").endswith("served")
+    machine.reboot()
+    machine.until("loggos status")
