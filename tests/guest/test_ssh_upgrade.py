@@ -18,7 +18,10 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 RELEASE = "a7fb2078"
 # A text and the module to which it is appended.
 NO_PROXY = ("balance/proxy/__init__.py", "import sys\nif 'proxy' in sys.argv:\n    sys.exit('the proxy is broken')")
-NO_INSTALLED_NODE = ("__init__.py", "import os\nif os.environ.get('LOGGOS_INSTALLED'):\n    raise SystemExit('the node is broken')")
+NO_INSTALLED_NODE = (
+    "__init__.py",
+    "import os\nif os.environ.get('LOGGOS_INSTALLED'):\n    raise SystemExit('the node is broken')",
+)
 NO_INSTALLED_RUNNER = ("__init__.py", "import sys\nif '--node-user' in sys.argv:\n    raise SystemExit('the runner is broken')")
 
 
@@ -28,7 +31,9 @@ def install_by_hand(site, *numbers):
     build_wheel(site.mnt / "dist", RELEASE)
 
     def install(machine):
-        machine.run("apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qqy install python3-venv nftables postgresql >log")
+        machine.run(
+            "apt-get -qq update; DEBIAN_FRONTEND=noninteractive apt-get -qqy install python3-venv nftables postgresql >log"
+        )
         machine.run("systemctl disable --now postgresql; cp -r /mnt/dist .")
         for command in steps.printed("docs/operations.md", "Installation"):
             machine.run(f"{command} >log")
@@ -55,7 +60,7 @@ def with_fault(laptop, fault):
 
 def versions(machines):
     """Return the version that each machine's node reports."""
-    return [machine.json("loggos status --only")["nodes"][0]["version"] for machine in machines]
+    return [machine.json("loggos status --only")["nodes"][0]["version"].partition(",")[0] for machine in machines]
 
 
 def pids(machines):

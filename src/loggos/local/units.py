@@ -57,6 +57,8 @@ ProtectSystem=strict
 ProtectHome=read-only
 ProtectKernelModules=yes
 {temporary}"""
+# A shared folder for backups is mounted below /mnt, /media or /srv, and any node may have to write to it. File permissions still
+# limit the node to the folder that `loggos backup schedule` has given to its user.
 _NODE: Final = """\
 [Unit]
 Description=Loggos node
@@ -72,6 +74,7 @@ Environment=LOGGOS_INSTALLED=1
 User={user}
 {server}
 ReadWritePaths={writable}
+ReadWritePaths=-/mnt -/media -/srv
 RestartSec=2
 TimeoutSec=90
 CPUWeight=1000
