@@ -24,7 +24,7 @@ from loggos.client.resolver.probe import node_configuration, parse_cluster
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.errors import Code
 from loggos.security.denials import with_names
-from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.kafka_settings import librdkafka_settings, missing_route
 
 if TYPE_CHECKING:
     from loggos.client.streams.topic import Topic
@@ -99,6 +99,13 @@ class BrokerOptions(OptionGroup):
             raise ConfigError("--kafka-config is for other brokers than the cluster's: name them with --kafka")
         return brokers_of(self.cluster.at(self.cluster.hosts or self.cluster.target.hosts))
 
+    @cached_property
+    def direct_servers(self) -> str:
+        """The brokers' addresses, for a client that cannot use SSH. Raises CommandError if none can be reached without."""
+        if reason := missing_route(self.cluster.profile, self.servers):
+            raise CommandError(Situation.NO_SSH, reason)
+        return self.servers
+
     @property
     def settings(self) -> dict[str, str]:
         """The librdkafka settings with which to connect."""
@@ -128,5 +135,5 @@ class BrokerOptions(OptionGroup):
             with self.admin() as kafka:
                 kafka.brokers()
         fencing = {} if self.kafka or self.kafka_config else task_kafka_settings(self.cluster.hosts or task_cluster())
-        with closing(BrokerAccess(self.servers, lambda: "", self.settings | fencing)) as access:
+        with closing(BrokerAccess(self.direct_servers, lambda: "", self.settings | fencing)) as access:
             yield Topic(access, name, bytes, partitioner)

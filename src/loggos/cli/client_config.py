@@ -83,7 +83,7 @@ class Target:
     def distrust(self, address: str, name: str) -> str:
         """Return why the certificate at `address` is not valid for the host `name`, or "" if it is, or the node is down."""
         try:
-            with socket.create_connection(split_address(address), _TIMEOUT_S) as plain:
+            with self.profile.connect(split_address(address), _TIMEOUT_S) as plain:
                 self.profile.ssl_context().wrap_socket(plain, server_hostname=name).close()
         except OSError as error:
             return error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""
@@ -321,6 +321,8 @@ def client_config(
     settings = CLIENTS[name](target) if name in CLIENTS else S3_CLIENTS[name](_secured_s3(target, admin))
     if host := location_beside(profile).inner_host:
         warn(f"this node is behind NAT, so the settings name it as {host}: for a client elsewhere, run the command there")
+    if loaded.ssh:
+        warn("this client does not use the profile's ssh: outside the nodes' network, it needs a VPN")
     print(settings)
     with suppress(OSError):
         mode = os.fstat(sys.stdout.fileno()).st_mode

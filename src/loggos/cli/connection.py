@@ -11,7 +11,7 @@ import typer
 from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, SshError
 from loggos.cli.cluster_choice import ClusterChoice, node_credentials
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import ADDRESSES, DEFAULT_CHOICE, ClusterOption, OptionGroup, ProfileOption
@@ -103,6 +103,8 @@ def admin_addresses(cluster: ClusterChoice, profile: Profile | None) -> list[str
         try:
             if admin_port := read_settings(host, port, profile).get("consolePort"):
                 addresses.append(join_address(host, int(admin_port)))
+        except SshError as error:
+            raise Situation.NO_SSH.error(address=cluster.hosts, reason=str(error)) from None
         except OSError as error:
             errors.append(error)
     if len(errors) == len(nodes):

@@ -10,7 +10,8 @@ from typing import Annotated, Final
 
 from typer import Option
 
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, SshError
+from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import listen_option
 from loggos.cli.probe import require_cluster
@@ -18,6 +19,7 @@ from loggos.client.resolver.probe import parse_cluster
 from loggos.host.signals import stop_signals
 from loggos.local.ports import listen_for_console
 from loggos.node.config import is_host, is_loopback
+from loggos.security.profile import Profile
 from loggos.ui.settings import Settings
 
 DEFAULT_PORT: Final = 8090
@@ -34,7 +36,7 @@ def console(
 ) -> None:
     """Serve the web console of a cluster.
 
-    A profile supplies only the cluster's addresses and CA. Each user signs in in the browser.
+    A profile supplies only the cluster's addresses, its CA and the SSH destinations. Each user signs in in the browser.
 
     Example: loggos console --cluster 127.0.0.1:2181 --port 8091
     """
@@ -55,6 +57,8 @@ def console(
     with listen_for_console(host, port) as listener:
         from loggos.ui.server import serve
 
+        if loaded is not None and loaded.ssh:
+            _start_ssh(loaded, settings.hosts)
         if not settings.consoles:
             require_cluster(settings.hosts, cluster.profile)
         stop = threading.Event()
@@ -63,6 +67,14 @@ def console(
         url = settings.url(host, listener.getsockname()[1])
         line = json.dumps({"ui": url}) if as_json else f"Open the console at {url} (Ctrl-C stops it)"
         serve(settings, listener, stop, lambda: print(line, flush=True))
+
+
+def _start_ssh(profile: Profile, hosts: str) -> None:
+    """Start the profile's `ssh` while the user still watches the terminal for a prompt. Raises CommandError if it fails."""
+    try:
+        profile.tunnel().open()
+    except SshError as error:
+        raise Situation.NO_SSH.error(address=hosts, reason=str(error)) from None
 
 
 def _check_exposure(host: str, *, has_users: bool, has_certificate: bool) -> None:

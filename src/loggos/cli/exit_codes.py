@@ -58,6 +58,11 @@ class Situation(Enum):
         "The cluster is secured, and the profile is missing, belongs to another cluster, or has a wrong secret.",
         "cannot connect to {address}: {reason}",
     )
+    NO_SSH = (
+        ExitCode.UNREACHABLE,
+        "The profile's SSH connection fails, or the command cannot use SSH and has no other route to the cluster.",
+        "cannot connect to {address}: {reason}",
+    )
     NO_LEADER = (
         ExitCode.UNREACHABLE,
         "The nodes respond, but the cluster has no leader.",

@@ -25,7 +25,11 @@ from loggos.security.node_directory import SYSTEM_DIRECTORY
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
-_SITUATIONS: Final = {Cause.NOT_ADMITTED: Situation.NOT_ADMITTED, Cause.WRONG_PORT: Situation.WRONG_PORT}  # by precedence
+_SITUATIONS: Final = {  # by precedence
+    Cause.NOT_ADMITTED: Situation.NOT_ADMITTED,
+    Cause.WRONG_PORT: Situation.WRONG_PORT,
+    Cause.NO_SSH: Situation.NO_SSH,
+}
 _SERVICES: Final = {"kafka": ("Kafka", "streams"), "webhdfs": ("WebHDFS", "files")}  # protocol, and configuration section
 
 

@@ -157,9 +157,12 @@ def _topic_schema(client: Cluster, topic: str, options: SchemaOptions) -> TopicS
     from loggos.analytics.decoding.schema import TopicSchema
     from loggos.analytics.decoding.schema_store import load_schema
     from loggos.protocols.kafka.client import KafkaFailure
+    from loggos.security.kafka_settings import missing_route
 
     servers = client._session.kafka_address()
     try:
+        if not options.schemas and (reason := missing_route(client._session.profile, servers)):
+            raise KafkaFailure(reason)
         if servers or options.schemas:
             return load_schema(topic, servers, client._shared_brokers().settings, options)
     except KafkaFailure as error:

@@ -140,7 +140,10 @@ def _check(name: str, schema: TopicSchema, brokers: BrokerOptions, registry: str
         return 0, [missing_extra("the schema is not checked against records, which", "sql")]
     from loggos.analytics.decoding.formats import FormatError, RegistrySettings
     from loggos.analytics.decoding.schema_check import check_schema
+    from loggos.security.kafka_settings import missing_route
 
+    if reason := missing_route(brokers.cluster.profile, brokers.servers):
+        return 0, [f"the schema is not checked against records: {reason}"]
     try:
         return check_schema(name, schema, brokers.servers, brokers.settings, RegistrySettings.for_option(registry))
     except (FormatError, TopicError) as error:

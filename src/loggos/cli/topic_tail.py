@@ -55,7 +55,7 @@ def tail(
     try:
         decoder = None
         if decode:
-            topic_schema = load_schema(name, brokers.servers, brokers.settings, options)
+            topic_schema = load_schema(name, brokers.direct_servers, brokers.settings, options)
             decoder = RecordDecoder(name, topic_schema, RegistrySettings.for_option(registry))
         with located.topic(name) as topic, closing(topic._reader(group, start)) as reader:
             while (record := reader.next(timeout_s)) is not None:

@@ -47,6 +47,8 @@ def add(admin: AdminOptions, name: UserName, roles: Roles = None, output: Output
     blank = _blank_profile(api, name, path)
     replace(blank, secret=api.call("users/add", name=name, roles=roles or [])["secret"]).save(path.resolve())
     _report(name, path, as_json)
+    if api.profile is not None and api.profile.ssh:
+        warn(f'{path} lacks your key ssh: outside the private network, its user adds a line such as ssh = "USER@MACHINE"')
 
 
 @user_app.command()

@@ -77,7 +77,8 @@ def mirror(
     require_cluster(cluster.hosts, cluster.profile)
     if profile := cluster.profile:
         digests = (f"{profile.user}:{profile.secret}", *own.digests)
-        own = replace(own, digests=digests, tls=profile.ssl_context(), server_name=CLUSTER_SERVER_NAME)
+        tunnel = profile.tunnel() if profile.ssh else None
+        own = replace(own, digests=digests, tls=profile.ssl_context(), server_name=CLUSTER_SERVER_NAME, tunnel=tunnel)
     ends = (remote, own) if source else (own, remote)
     report = asyncio.run(_run(Mirror(*ends, policy, warn), rescan if follow else None))
     print(json.dumps(asdict(report)) if as_json else _describe(report, has_copied=not check))

@@ -90,6 +90,8 @@ async def _open(
 ) -> AsyncCluster:
     cluster = AsyncCluster(session, identifier, kafka, webhdfs, kafka_settings)
     try:
+        if session.profile is not None and session.profile.ssh:
+            await asyncio.to_thread(session.start_ssh)
         session.client.start_async()
         began_s = now_s()
         for at_s in check_times(seconds):

@@ -75,7 +75,8 @@ class BaseCluster(ABC):
         self._session.check_admitted()
         with self._brokers_lock:
             if self._brokers is None:
-                self._brokers = BrokerAccess(self._kafka, self._session.kafka_address, self._kafka_settings)
+                find = self._session.kafka_address
+                self._brokers = BrokerAccess(self._kafka, find, self._kafka_settings, profile=self._session.profile)
                 if self._session.closed:  # nothing would stop a producer that starts after `close`
                     self._brokers.close()
             return self._brokers

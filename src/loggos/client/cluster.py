@@ -10,7 +10,7 @@ import os
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from functools import cached_property, partial
+from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
 
@@ -44,7 +44,7 @@ from loggos.client.timeouts import accepts_timeout_s, is_number
 from loggos.client.watches.config import Config, open_config
 from loggos.client.watches.members import Members, open_members
 from loggos.client.znode_creation import create_znode
-from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+from loggos.security.kazoo_tls import kazoo_client
 
 if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
     import pyarrow
@@ -140,22 +140,21 @@ def make_session(
         target.check_other_server()
     chosen = target.profile
     digests = [credential for scheme, credential in auth if scheme == "digest"] if kazoo_options.get("use_ssl") else []
-    start_tls = None
     if chosen is not None:
         if conflicting := sorted({"handler", "use_ssl"} & kazoo_options.keys()):
             raise ClientError(f"a profile sets up TLS by itself: leave out {conflicting[0]}, or pass profile=False")
         auth = [("digest", f"{chosen.user}:{chosen.secret}"), *auth]
-        start_tls = partial(chosen.ssl_context().wrap_socket, server_hostname=CLUSTER_SERVER_NAME)
     hosts = normalize_hosts(hosts if target.source is Source.DEFAULT else target.hosts)
     auth = [*auth, *task_auth(hosts)]
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"invalid session timeout {timeout!r}: use a number of seconds above 0")
     logger = SessionLogger("loggos.client.kazoo")
     logger.servers = hosts
-    kazoo_options.setdefault("handler", FailoverHandler(timeout, start_tls))
+    kazoo_options.setdefault("handler", FailoverHandler(timeout, chosen))
     try:
-        client = KazooClient(
-            hosts=hosts,
+        client = kazoo_client(
+            hosts,
+            chosen,
             timeout=timeout,
             auth_data=list(auth) or None,
             connection_retry=_RECONNECT,

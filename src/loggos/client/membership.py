@@ -165,8 +165,12 @@ def workloads_notice(removal: Mapping[str, Any] | None) -> str:
 
 
 def blank_profile(own: Profile, user: str, settings: Mapping[str, Any]) -> Profile:
-    """Return a profile for `user` without its secret, from the result of the call `security/client-settings`."""
-    return with_addresses(replace(own, user=user, secret="", ca=settings["ca"]), settings["nodes"], is_forced=True)
+    """Return a profile for `user` without its secret, from the result of the call `security/client-settings`.
+
+    Another user does not inherit the SSH destinations, which name the caller's own accounts.
+    """
+    blank = replace(own, user=user, secret="", ca=settings["ca"], ssh=own.ssh if user == own.user else ())
+    return with_addresses(blank, settings["nodes"], is_forced=True)
 
 
 def call_repeatable(api: AdminClient, route: str, **arguments: Any) -> Any:

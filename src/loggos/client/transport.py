@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from loggos.base.addresses import split_address
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, SshError
 from loggos.client.errors import OutcomeUnknown
 from loggos.client.idle_connections import IdleConnections
 from loggos.security.basic_auth import format_basic
@@ -38,7 +38,7 @@ Greeting = Callable[[HTTPConnection], str]  # runs on a fresh connection, and re
 
 
 class Unreachable(str):
-    """A failure to connect, as opposed to one of TLS or of a request."""
+    """A failure to connect, as opposed to one of SSH, of TLS or of a request."""
 
 
 class Reply(NamedTuple):
@@ -81,7 +81,7 @@ class Transport:
                 connection = idle.take(address) or self._connect(address, greet)
             except (OSError, OutcomeUnknown) as error:
                 reason = describe_connect_error(error)
-                failures[address] = reason if isinstance(error, ssl.SSLError) else Unreachable(reason)
+                failures[address] = reason if isinstance(error, ssl.SSLError | SshError) else Unreachable(reason)
                 continue
             authorization = self._greeted.get(address, self.authorization)
             try:
@@ -123,7 +123,7 @@ class Transport:
     def _connect(self, address: str, greet: Greeting | None, timeout_s: float = CONNECT_TIMEOUT_S) -> HTTPConnection:
         if self._context is None and self.profile is not None:
             self._context = self.profile.ssl_context()
-        connection = open_connection(address, self._context, timeout_s)
+        connection = open_connection(address, self._context, timeout_s, self.profile)
         try:
             if greet is not None:
                 self._greeted[address] = greet(connection)
@@ -133,15 +133,20 @@ class Transport:
         return connection
 
 
-def open_connection(address: str, context: ssl.SSLContext | None, timeout_s: float = CONNECT_TIMEOUT_S) -> HTTPConnection:
-    """Connect to an API of a node, with TLS if there is a `context`. Raises OSError."""
+def open_connection(
+    address: str, context: ssl.SSLContext | None, timeout_s: float = CONNECT_TIMEOUT_S, profile: Profile | None = None
+) -> HTTPConnection:
+    """Connect to an API of a node, with TLS if there is a `context`, and by the route of `profile`. Raises OSError."""
     try:
         host, port = split_address(address)
     except ValueError:
         raise ConfigError(f"the admin address {address!r} is not host:port: write for example 127.0.0.1:8080") from None
     connection = HTTPConnection(host, port)
-    connection.sock = socket.create_connection((host, port), timeout_s)
-    connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if profile is not None:
+        connection.sock = profile.connect((host, port), timeout_s)
+    else:
+        connection.sock = socket.create_connection((host, port), timeout_s)
+        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if context is not None:
         from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 

@@ -18,13 +18,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from kazoo.client import KazooClient
-from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.protocol.serialization import GetData
 from kazoo.protocol.states import KazooState
 
 from loggos.base.addresses import join_address, split_address
 from loggos.protocols.node_list import CLUSTER_ID_WORD, NODES, NodeList
-from loggos.security.kazoo_tls import TlsHandler
+from loggos.security.kazoo_tls import RoutedHandler, TlsHandler, kazoo_client
 
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
@@ -37,7 +36,7 @@ _CHECK_S: Final = 1.0
 Address = tuple[str, int]
 
 
-class DiscoveringHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo has no types
+class DiscoveringHandler(RoutedHandler):
     """kazoo's threading handler, which keeps its client's addresses current once `discover` has been called."""
 
     def __init__(self, *args: Any) -> None:
@@ -159,7 +158,7 @@ class _DiscoveringTlsHandler(DiscoveringHandler, TlsHandler):
 
 def discovering_client(hosts: str, profile: Profile | None, **options: Any) -> KazooClient:
     """Return a plain kazoo client that learns the other nodes. It replaces the handler in `options`, with the profile's TLS."""
-    handler = DiscoveringHandler() if profile is None else _DiscoveringTlsHandler(profile.ssl_context())
-    client = KazooClient(hosts, **options | {"handler": handler})
+    handler = DiscoveringHandler() if profile is None else _DiscoveringTlsHandler(profile)
+    client = kazoo_client(hosts, profile, **options | {"handler": handler})
     handler.discover(client)
     return client

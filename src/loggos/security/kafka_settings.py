@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
+from loggos.base.addresses import split_address
 from loggos.base.task_identity import rejection_in_task
 from loggos.security.node_location import LOCAL_CLIENT_ID
 from loggos.security.profile import InnerProfile, Profile
 
 _WRONG_SECRET: Final = "the user name or the secret is wrong"  # how a Loggos broker's rejection begins
 _FOREIGN_CERTIFICATE: Final = "certificate verify failed"  # OpenSSL's words
+_ROUTE_TIMEOUT_S: Final = 2.0  # enough for one lost SYN packet
 
 
 def librdkafka_settings(profile: Profile | None) -> dict[str, str]:
@@ -19,6 +23,24 @@ def librdkafka_settings(profile: Profile | None) -> dict[str, str]:
         return {}
     local = {"client.id": LOCAL_CLIENT_ID} if isinstance(profile, InnerProfile) else {}
     return {"ssl.ca.pem": profile.ca, **local, **_sasl_settings(profile.user, profile.secret)}
+
+
+def missing_route(profile: Profile | None, servers: str) -> str:
+    """Return why librdkafka cannot reach the brokers "host:port,…" although a profile with `ssh` may, or else "".
+
+    librdkafka has no setting for a proxy, and would only report a timeout much later.
+    """
+    if profile is None or not profile.ssh:
+        return ""
+    for server in servers.split(","):
+        try:
+            address = split_address(server.strip().rpartition("://")[2])
+        except ValueError:  # librdkafka accepts more forms
+            return ""
+        with suppress(OSError), socket.create_connection(address, _ROUTE_TIMEOUT_S):
+            return ""
+    advice = "connect to the nodes' network with a VPN, or run this on a node"
+    return f"no broker at {servers} is reachable directly, and the client for records does not use the profile's ssh: {advice}"
 
 
 def settings_like_kazoo(ca_file: str | None, digests: Sequence[str]) -> dict[str, str]:

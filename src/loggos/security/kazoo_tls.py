@@ -5,6 +5,7 @@ kazoo's own TLS options are not used: they need the CA in a file, trust the syst
 
 from __future__ import annotations
 
+import random
 import socket
 import ssl
 from collections.abc import Iterator
@@ -13,7 +14,9 @@ from typing import Any, Final
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.handlers.utils import create_tcp_connection
+from kazoo.protocol.connection import ConnectionHandler
 
+from loggos.base.errors import SshError
 from loggos.security.profile import Profile
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_tls_failure
@@ -24,15 +27,71 @@ _FIRST_CHECK_S: Final = 0.5
 _KAZOO_TLS_OPTIONS: Final = ("use_ssl", "ca", "certfile", "keyfile", "keyfile_password", "verify_certs", "check_hostname")
 
 
-class TlsHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo is untyped
+class RoutedHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo is untyped
+    """kazoo's threading handler, which connects through SSH if `profile` says so."""
+
+    def __init__(self, profile: Profile | None = None) -> None:
+        super().__init__()
+        self._tunnel = profile.tunnel() if profile is not None and profile.ssh else None
+        self._server = ("", 0)  # the address of the session's latest connection
+
+    def create_connection(self, *args: Any, **options: Any) -> Any:
+        """Open a socket for kazoo. For a four-letter word, kazoo names the session's peer, which would be the tunnel."""
+        if self._tunnel is None:
+            return super().create_connection(*args, **options)
+        self._server = options.get("address", self._server)
+        return self._tunnel.connect(self._server, options.get("timeout"))
+
+    def server_of(self, connection: socket.socket) -> tuple[str, int]:
+        """Return the address of the server at the other end of the session's connection. Raises OSError."""
+        return self._server if self._tunnel is not None else connection.getpeername()[:2]
+
+
+class _UnresolvingConnection(ConnectionHandler):  # type: ignore[misc]  # kazoo is untyped
+    """kazoo's connection, which passes host names on instead of resolving them."""
+
+    def _expand_client_hosts(self) -> list[tuple[str, str, int]]:
+        hosts = [(host, host, port) for host, port in self.client.hosts]
+        return random.sample(hosts, len(hosts)) if self.client.randomize_hosts else hosts
+
+
+class _TunnelledClient(KazooClient):  # type: ignore[misc]  # kazoo is untyped
+    """A kazoo client for hosts whose names perhaps only the SSH server can resolve."""
+
+    def __init__(self, hosts: str, **options: Any) -> None:
+        super().__init__(hosts, **options)
+        self._connection = _UnresolvingConnection(self, self._conn_retry.copy(), self.logger, self._connection.sasl_options)
+
+
+def kazoo_client(hosts: str, profile: Profile | None, **options: Any) -> KazooClient:
+    """Return a `KazooClient` for a `RoutedHandler` of the same profile, which is among the `options`."""
+    return _TunnelledClient(hosts, **options) if profile is not None and profile.ssh else KazooClient(hosts, **options)
+
+
+def ssh_failure(profile: Profile | None) -> str:
+    """Start the profile's `ssh`, if it has one, and return why that has failed, or "".
+
+    Call this before a kazoo client starts. kazoo would hide the reason, and a prompt would use up the time for connecting.
+    """
+    try:
+        if profile is not None and profile.ssh:
+            profile.tunnel().open()
+    except SshError as error:
+        return str(error)
+    return ""
+
+
+class TlsHandler(RoutedHandler):
     """kazoo's threading handler, with TLS on every connection."""
 
-    def __init__(self, context: ssl.SSLContext) -> None:
-        super().__init__()
-        self._context = context
+    def __init__(self, profile: Profile) -> None:
+        super().__init__(profile)
+        self._context = profile.ssl_context()
 
-    def create_connection(self, address: tuple[str, int], timeout: float | None = None, **options: Any) -> ssl.SSLSocket:
-        plain = super().create_connection(address, timeout=timeout)
+    def create_connection(self, *args: Any, **options: Any) -> ssl.SSLSocket:
+        timeout = options.get("timeout")
+        address = {"address": options["address"]} if "address" in options else {}
+        plain = super().create_connection(*args, **address, timeout=timeout)
         plain.settimeout(timeout)
         return self._context.wrap_socket(plain, server_hostname=CLUSTER_SERVER_NAME)
 
@@ -45,7 +104,7 @@ class TlsHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazoo is 
 
 def kazoo_options(profile: Profile) -> dict[str, Any]:
     """Return the arguments with which a `KazooClient` uses TLS and signs in as the profile's user."""
-    return {"handler": TlsHandler(profile.ssl_context()), "auth_data": [("digest", f"{profile.user}:{profile.secret}")]}
+    return {"handler": TlsHandler(profile), "auth_data": [("digest", f"{profile.user}:{profile.secret}")]}
 
 
 def check_times(timeout_s: float | None) -> Iterator[float]:
@@ -86,14 +145,16 @@ class AdmissionCheck:
     def _probe(self, address: tuple[str, int]) -> str | None:
         """Return why one server refuses this client's TLS settings, "" if it accepts them, or None if it does not respond."""
         if self._profile is None and not self._client.use_ssl:
-            reply = _plain_reply(address)
+            reply = _plain_reply(address, None)
             return NEEDS_PROFILE if reply == TLS_ALERT else "" if reply else None
         try:
             self._shake_hands(address)
+        except SshError as error:
+            return str(error)
         except ssl.SSLCertVerificationError as error:
             return describe_tls_failure(error)
         except (ssl.SSLError, ConnectionError) as error:  # A node that is stopping, or at its connection limit, hangs up too.
-            return None if _plain_reply(address) in (b"", TLS_ALERT) else describe_tls_failure(error)
+            return None if _plain_reply(address, self._profile) in (b"", TLS_ALERT) else describe_tls_failure(error)
         except OSError:
             return None
         return ""
@@ -104,14 +165,15 @@ class AdmissionCheck:
             options |= {"hostname": address[0]} if "check_hostname" in options else {}  # both were added in kazoo 2.11
             create_tcp_connection(socket, address, timeout=_PROBE_TIMEOUT_S, **options).close()
             return
-        with socket.create_connection(address, _PROBE_TIMEOUT_S) as plain:
+        with self._profile.connect(address, _PROBE_TIMEOUT_S) as plain:
             self._profile.ssl_context().wrap_socket(plain, server_hostname=CLUSTER_SERVER_NAME).close()
 
 
-def _plain_reply(address: tuple[str, int]) -> bytes:
+def _plain_reply(address: tuple[str, int], profile: Profile | None) -> bytes:
     """Return the first bytes of a port's response to the four-letter word `ruok` without TLS, or b"" if there is none."""
+    connect = profile.connect if profile else socket.create_connection
     try:
-        with socket.create_connection(address, _PROBE_TIMEOUT_S) as connection:
+        with connect(address, _PROBE_TIMEOUT_S) as connection:
             connection.sendall(b"ruok")
             return connection.recv(len(TLS_ALERT))
     except OSError:

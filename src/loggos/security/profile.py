@@ -16,6 +16,7 @@ import json
 import logging
 import os
 import re
+import socket
 import ssl
 import stat
 import tomllib
@@ -35,6 +36,7 @@ from loggos.security.private_files import write_private
 from loggos.security.tls_contexts import PEM_CERTIFICATE, client_context
 
 if TYPE_CHECKING:
+    from loggos.lib.ssh_tunnel import Tunnel
     from loggos.security.secrets_directory import SecretsDirectory
 
 PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
@@ -62,6 +64,20 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def ssl_context(self) -> ssl.SSLContext:
         """Return a client context that trusts only the profile's CAs, and checks host names."""
         return client_context(self.ca)
+
+    def tunnel(self) -> Tunnel:
+        """Return this process's tunnel through the destinations in `ssh`."""
+        from loggos.lib.ssh_tunnel import shared_tunnel
+
+        return shared_tunnel(self.ssh)
+
+    def connect(self, address: tuple[str, int], timeout_s: float | None) -> socket.socket:
+        """Return a connection to a port of a node, without TLS. With `ssh`, it is a Unix socket. Raises OSError."""
+        if self.ssh:
+            return self.tunnel().connect(address, timeout_s)
+        connection = socket.create_connection(address, timeout_s)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return connection
 
     def shares_authority(self, other: Profile) -> bool:
         """Return whether both profiles trust a common CA, which suggests that they are for the same cluster."""

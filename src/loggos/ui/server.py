@@ -138,7 +138,8 @@ def serve(settings: Settings, listener: socket.socket, stop: threading.Event, an
     heartbeats = heartbeat_descriptor(os.environ)
     for name in [name for name in os.environ if name.startswith("LOGGOS_") and not name.startswith(REGISTRY_VARIABLE)]:
         del os.environ[name]  # No client may fall back to this process's profile, cluster or task (S10).
-    sessions = Sessions(settings.hosts, settings.consoles, _ca_source(settings))
+    ssh = load_profile(settings.profile).ssh if settings.profile else ()
+    sessions = Sessions(settings.hosts, settings.consoles, _ca_source(settings), ssh=ssh)
     server = http_server(_with_port_query(Console(sessions, settings.names).application(), settings), tls_context(settings))
     server.heartbeats = heartbeats
 

@@ -68,12 +68,19 @@ class Session:
 class Sessions:
     """The sessions of one console, for any thread. Its methods may wait for the cluster.
 
-    `ca` holds or returns the certificates of a secured cluster, and is empty for one without users.
+    `ca` holds or returns the certificates of a secured cluster, and is empty for one without users. All sessions reach the
+    cluster through the SSH destinations `ssh`, if there are any.
     """
 
     def __init__(
-        self, hosts: str, consoles: tuple[str, ...], ca: str | Callable[[], str] = "", clock: Callable[[], float] = time.monotonic
+        self,
+        hosts: str,
+        consoles: tuple[str, ...],
+        ca: str | Callable[[], str] = "",
+        clock: Callable[[], float] = time.monotonic,
+        ssh: tuple[str, ...] = (),
     ) -> None:
+        self._ssh = ssh
         self.has_users = bool(ca)
         self._directory = Directory(hosts, consoles)
         self._ca = ca if callable(ca) else lambda: ca
@@ -155,7 +162,7 @@ class Sessions:
     def _admit(self, user: str, secret: str) -> Session:
         if not user or not secret or ":" in user:  # In Basic authentication, a colon ends the name.
             raise InputError("enter a user and its secret, or choose a profile")
-        session = self._create(Profile((), (), user, secret, self._ca()))
+        session = self._create(Profile((), (), user, secret, self._ca(), self._ssh))
         if not self._sign_ins.acquire(blocking=False):
             raise OverloadedError("too many users are signing in: try again in a moment")
         try:

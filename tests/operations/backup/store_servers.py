@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.reserved_ports import free_ports
+from tests.sshd import sshd_command
 
 HOST = "127.0.0.1"
 DEADLINE_S = 180
@@ -135,13 +136,7 @@ class SftpServer:
             f"AuthorizedKeysFile {folder}/authorized\nStrictModes no\nAuthenticationMethods publickey\n"
             "Subsystem sftp internal-sftp\n"
         )
-        command = ["/usr/sbin/sshd", "-D", "-e", "-f", f"{folder}/config"]
-        if os.geteuid() == 0 and not os.path.isdir("/run/sshd"):  # its service would create that empty directory
-            script = 'mount -t tmpfs none /run && mkdir -m 755 /run/sshd && exec "$@"'
-            command = ["unshare", "-m", "sh", "-c", script, "-", *command]
-        unpenalized = [*command, "-o", "PerSourcePenalties=no"]  # from 9.8 on, sshd blocks a client after failed connections
-        if subprocess.run([*unpenalized, "-t"], capture_output=True, check=False).returncode == 0:
-            command = unpenalized
+        command = sshd_command(folder / "config")
         with _serving(command, folder, lambda: socket.create_connection((HOST, self.port)).close()):
             yield self
 

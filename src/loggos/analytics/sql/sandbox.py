@@ -54,6 +54,7 @@ class Query(msgspec.Struct, frozen=True):
     limits: Limits = Limits()
     allow_misfits: bool = False
     registry: RegistrySettings = msgspec.field(default_factory=lambda: RegistrySettings.from_environment(follow_stored=False))
+    ssh_socket: str = ""  # that of the parent's `ssh`, because the child has no SSH agent and must not prompt
 
 
 class TextResult(msgspec.Struct, frozen=True):
@@ -95,6 +96,8 @@ class Sandbox:
 
 
 def _run_child(query: Query, cancelled: threading.Event) -> bytes:
+    if query.profile is not None and query.profile.ssh:
+        query = msgspec.structs.replace(query, ssh_socket=query.profile.tunnel().open())
     request = msgspec.msgpack.encode(query)
     command = [sys.executable, "-P", "-m", "loggos.analytics.sql.sandbox_child"]
     environment = {"PYTHONPATH": os.pathsep.join(filter(os.path.isabs, sys.path)), "OPENBLAS_NUM_THREADS": "1"}

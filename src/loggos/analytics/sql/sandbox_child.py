@@ -40,6 +40,8 @@ def _limit_process(limits: Limits) -> None:
 
 def _respond(query: Query) -> TextResult | str:
     warnings: list[str] = []
+    if query.profile is not None and query.ssh_socket:
+        query.profile.tunnel().borrow(query.ssh_socket)
     sources = Sources(query.cluster, query.profile)
     duckdb_bytes = query.limits.memory_bytes // 2  # The rest is for libraries, consumers and the result.
     try:

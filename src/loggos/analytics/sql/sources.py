@@ -15,7 +15,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.client.resolver.listeners import read_settings, split_cluster
 from loggos.client.transport import describe_connect_error, describe_failures
 from loggos.protocols.kafka.client import Kafka
-from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.kafka_settings import librdkafka_settings, missing_route
 
 if TYPE_CHECKING:
     from loggos.client.base_cluster import BaseCluster
@@ -54,6 +54,13 @@ class Sources:
         """Close the ZooKeeper session, if this object opened one."""
         self._opened.close()
 
+    def direct_brokers(self) -> str:
+        """Return the brokers' addresses for librdkafka. Raises SqlError if they are reachable only through SSH."""
+        servers = self.brokers()
+        if reason := missing_route(self._profile, servers):
+            raise SqlError(reason)
+        return servers
+
     def kafka(self) -> Kafka:
         """Return a new Kafka admin client with the consumers' TLS and user, for a `with` block."""
         if self._profile is not None and librdkafka_settings(self._profile).items() <= self.kafka_settings.items():
@@ -62,7 +69,7 @@ class Sources:
 
     def schema(self, topic: str) -> TopicSchema:
         """Return the schema with which to read a topic. Each call asks a broker, unless `schema_options` has the schema."""
-        return load_schema(topic, self.brokers(), self.kafka_settings, self.schema_options)
+        return load_schema(topic, self.direct_brokers(), self.kafka_settings, self.schema_options)
 
     def fleet(self) -> FleetClient:
         """Return a new client of the fleet, for a `with` block."""

@@ -61,7 +61,7 @@ class TopicOrigin(Origin):
         super().__init__(context, table)
         sources = context.sources
         self._since_ms = context.since_ms if table.schema == "topics" else None  # An old record can be its key's latest.
-        self._new_reader = partial(BatchReader, sources.brokers(), sources.kafka_settings, cancelled=context.cancelled)
+        self._new_reader = partial(BatchReader, sources.direct_brokers(), sources.kafka_settings, cancelled=context.cancelled)
         with self._new_reader() as reader:
             self._ranges = reader.ranges(table.name, self._since_ms)
         schema = sources.schema(table.name)

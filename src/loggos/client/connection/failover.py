@@ -27,6 +27,8 @@ from typing import Any, Final, TypeVar
 from loggos.client.timeouts import now_s
 from loggos.protocols.node_discovery import DiscoveringHandler
 from loggos.security.kazoo_tls import REJECTION_S
+from loggos.security.profile import Profile
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 CONNECT_TRIES_SHORT: Final = 8  # quick connection attempts before backing off: twice the nodes of most clusters
 PROBE_SHARE = 1 / 12  # of the session timeout: the wait before a `srvr` probe, and also the probe's timeout
@@ -51,9 +53,9 @@ def inline_watcher(watcher: F) -> F:
 class FailoverHandler(DiscoveringHandler):
     """kazoo's threading handler, with shorter connection timeouts and a record of when the server last sent data."""
 
-    def __init__(self, timeout_s: float, start_tls: Callable[[socket.socket], socket.socket] | None = None) -> None:
-        super().__init__()
-        self._start_tls = start_tls
+    def __init__(self, timeout_s: float, profile: Profile | None = None) -> None:
+        super().__init__(profile)
+        self._context = profile.ssl_context() if profile else None
         self._hostname: str | None = None  # of the server that was last connected to
         self.timeout_s = timeout_s  # the session timeout
         self.resuming = False  # whether there is a session to resume
@@ -86,7 +88,7 @@ class FailoverHandler(DiscoveringHandler):
         """Shut down the socket to the current server, for example because it hangs. kazoo skips it once when it reconnects."""
         connection = self._socket
         try:
-            self._hung_address = connection.getpeername()[:2]
+            self._hung_address = self.server_of(connection)
             socket.socket.shutdown(connection, socket.SHUT_RDWR)  # wakes kazoo's thread from `select`
         except (OSError, AttributeError):
             pass  # already disconnected
@@ -114,10 +116,10 @@ class FailoverHandler(DiscoveringHandler):
 
     def _secured(self, connection: socket.socket, timeout_s: float | None) -> socket.socket:
         """Return the socket `connection` after a TLS handshake if the cluster is secured, and otherwise unchanged."""
-        if self._start_tls is None:
+        if self._context is None:
             return connection
         connection.settimeout(timeout_s)
-        return self._start_tls(connection)
+        return self._context.wrap_socket(connection, server_hostname=CLUSTER_SERVER_NAME)
 
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
         """Wait for kazoo's sockets, and record when the server last sent data.
@@ -130,7 +132,7 @@ class FailoverHandler(DiscoveringHandler):
             self._failures = 0
         elif self._socket is not self._established and self.resuming:
             timeout = self._connect_timeout_s(timeout)
-            if self._start_tls is not None and (self._established is None or self._failures > CONNECT_TRIES_SHORT):
+            if self._context is not None and (self._established is None or self._failures > CONNECT_TRIES_SHORT):
                 timeout = max(timeout, REJECTION_S)  # or a wrong secret would look like a server that hangs
         ready = super().select(readers, writers, others, self._cap_timeout(timeout))
         if self._socket in ready[0]:

@@ -40,7 +40,7 @@ from loggos.client.connection.sign_in import read_listeners_znode, rejected_erro
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.resolver.target import Source, Target
 from loggos.client.timeouts import now_s as now_s
-from loggos.security.kazoo_tls import REJECTION_S, AdmissionCheck, check_times
+from loggos.security.kazoo_tls import REJECTION_S, AdmissionCheck, check_times, ssh_failure
 
 CLOSE_S: Final = 3.0  # wait for the reply to closing a session; a slow disk takes a second
 T = TypeVar("T")
@@ -119,8 +119,9 @@ class ClientSession:
 
     def start(self, timeout_s: float | None) -> None:
         """Connect to a server. Raises ConnectError, and closes the session, if none admits this client within `timeout_s`."""
-        began_s = now_s()
         try:
+            self.start_ssh()
+            began_s = now_s()
             self.client.start_async()
             for at_s in check_times(timeout_s):
                 if self.wait_connected(began_s + at_s):
@@ -131,6 +132,11 @@ class ClientSession:
             self.explain(error)
             self.close()
             raise
+
+    def start_ssh(self) -> None:
+        """Start the profile's `ssh`, if it has one. Raises ConnectError. It may block."""
+        if reason := ssh_failure(self.profile):
+            raise ConnectError(f"cannot connect to {self._logger.servers}: {reason}")
 
     def explain(self, error: BaseException) -> None:
         """Add to a ConnectError which cluster was tried and why, unless the caller has passed its address."""

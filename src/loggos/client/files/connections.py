@@ -72,6 +72,7 @@ class ConnectionPool:
     """
 
     def __init__(self, profile: Profile | None = None) -> None:
+        self._profile = profile
         self._context = profile.ssl_context() if profile else None
         self._authorization = format_basic(profile.user, profile.secret) if profile else ""
         self._idle = IdleConnections(IDLE_S, IDLE_CONNECTIONS_MAX)
@@ -82,7 +83,7 @@ class ConnectionPool:
         `target` is the path and query. Raises RetriableError if the request was not sent, and OutcomeUnknown if the response was
         lost.
         """
-        connection = self._idle.take(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S), self._context)
+        connection = self._idle.take(origin) or _connect(origin, min(timeout_s, CONNECT_TIMEOUT_S), self._profile, self._context)
         try:
             connection.sock.settimeout(timeout_s)
             _enable_keepalive(connection.sock, is_long=body is not None and body.size > BUFFERED_BYTES)
@@ -104,15 +105,17 @@ class ConnectionPool:
         return Response(origin, response, connection, self._idle)
 
 
-def _connect(origin: str, timeout_s: float, cluster_context: ssl.SSLContext | None) -> HTTPConnection:
+def _connect(origin: str, timeout_s: float, profile: Profile | None, cluster_context: ssl.SSLContext | None) -> HTTPConnection:
     scheme, _, address = origin.partition("://")
     is_public_tls = scheme == "https" and cluster_context is None
     connection = (HTTPSConnection if is_public_tls else HTTPConnection)(address, timeout=timeout_s)
     try:
-        connection.connect()
-        if cluster_context is not None:
+        if profile is None or cluster_context is None:
+            connection.connect()
+        else:
             from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
+            connection.sock = profile.connect((connection.host, connection.port), timeout_s)
             connection.sock = cluster_context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
     except OSError as error:
         connection.close()
@@ -135,6 +138,8 @@ def _enable_keepalive(sock: socket.socket, is_long: bool) -> None:
     TCP_USER_TIMEOUT is set too, unless the request body `is_long`: that timeout also expires when the server is alive but not
     reading the body. See tcp(7).
     """
+    if sock.family == socket.AF_UNIX:  # it leads to `ssh`, which checks its own server
+        return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     half_s = TCP_TIMEOUT_S // 2
     unconfirmed_ms = 0 if is_long else 1000 * TCP_TIMEOUT_S

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
-from loggos.base.errors import ClientError
+from loggos.base.errors import ClientError, SshError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.files.connections import ConnectionPool, RequestBody, Response, describe_failure
 from loggos.client.files.errors import PROFILE_HINT, RetriableError, UnencodableName, error_from_response
@@ -156,6 +156,11 @@ class NodeSelector:
                 address = _webhdfs_address(member, connect_s, self._profile)
             except WrongSecretError:
                 raise
+            except SshError as error:
+                if not self._has_answered:
+                    raise ConnectError(f"cannot connect to {self._name}: {error}") from None
+                errors[member] = str(error)
+                return
             except OSError as error:
                 if isinstance(error, TimeoutError) and connect_s < CONNECT_TIMEOUT_S:
                     tries.append((member, CONNECT_TIMEOUT_S))

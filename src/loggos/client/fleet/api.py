@@ -122,7 +122,7 @@ class FleetClient:
 
     def _greet(self, connection: http.client.HTTPConnection) -> str:
         """Ask an agent for the other agents, and return the credentials for it. Raises OSError, OutcomeUnknown or AdminError."""
-        peer = join_address(*connection.sock.getpeername()[:2])
+        peer = "" if self.profile else join_address(*connection.sock.getpeername()[:2])  # only a token needs it
         status, hello = exchange(connection, API_PATH + "hello", b"{}", self._transport.authorization, 2 * CONNECT_TIMEOUT_S)
         if status == NOT_READY:
             raise OSError(hello)

@@ -17,7 +17,7 @@ from loggos.base.errors import ConfigError
 from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import BrokerConnection, Kafka, KafkaFailure, raise_for_error
 from loggos.protocols.kafka.errors import Code
-from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.kafka_settings import librdkafka_settings, missing_route
 from loggos.security.profile import Profile
 
 R = TypeVar("R")
@@ -82,6 +82,8 @@ class MirrorCluster:
         profile: Profile | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
+        if reason := missing_route(profile, servers):
+            raise ConfigError(reason)
         self.servers = servers
         self.settings = {**(settings or librdkafka_settings(profile)), "bootstrap.servers": servers}
         self._clock = clock

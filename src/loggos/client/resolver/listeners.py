@@ -118,7 +118,7 @@ def serves_zookeeper(address: str) -> bool:
 
 def connect(host: str, port: int, profile: Profile | None, connect_s: float, timeout_s: float) -> socket.socket:
     """Connect to a port of a node, with TLS if there is a profile. Raises OSError."""
-    connection = socket.create_connection((host, port), connect_s)
+    connection = profile.connect((host, port), connect_s) if profile else socket.create_connection((host, port), connect_s)
     connection.settimeout(timeout_s)
     if profile is None:
         return connection

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from loggos.base.addresses import join_address
-from loggos.base.errors import ConfigError, LoggosError
+from loggos.base.errors import ConfigError, LoggosError, SshError
 from loggos.client.resolver.listeners import (
     ZOOKEEPER_PORT,
     WrongSecretError,
@@ -63,6 +63,7 @@ class Cause(Enum):
     NO_RESPONSE = auto()
     WRONG_PORT = auto()
     NOT_ADMITTED = auto()
+    NO_SSH = auto()
 
 
 class Failure(NamedTuple):
@@ -117,6 +118,8 @@ def probe(address: str, profile: Profile | None, protocol: Protocol, timeout_s: 
         failure = Failure(f"no response within {timeout_s:g} s", is_timeout=True)
     except (ssl.SSLError, ConnectionResetError, BrokenPipeError) as error:  # a port without TLS may hang up on the handshake
         return Failure(describe_tls_failure(error), Cause.NOT_ADMITTED)
+    except SshError as error:
+        return Failure(str(error), Cause.NO_SSH)
     except OSError as error:
         return Failure(describe_connect_error(error))
     actual = _identify(endpoint, profile, protocol, min(timeout_s, QUICK_TIMEOUT_S))

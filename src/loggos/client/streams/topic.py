@@ -19,6 +19,8 @@ from loggos.client.streams.records import NotSent, Record, Sent, TopicError
 from loggos.client.streams.sender import FLUSH_S, RecordSender, TopicRoute
 from loggos.client.timeouts import accepts_timeout_s, parse_timeout
 from loggos.client.value_codec import ValueCodec
+from loggos.security.kafka_settings import missing_route
+from loggos.security.profile import Profile
 
 TOPIC_IN_FLIGHT_MAX: Final = 100_000  # unacknowledged records of one send_all: as many as librdkafka queues
 T = TypeVar("T")
@@ -36,7 +38,16 @@ class BrokerAccess:
     If `servers` is empty, `find()` is called to discover them when they are needed.
     """
 
-    def __init__(self, servers: str, find: Callable[[], str], settings: Mapping[str, Any], sender: Any = RecordSender) -> None:
+    def __init__(
+        self,
+        servers: str,
+        find: Callable[[], str],
+        settings: Mapping[str, Any],
+        sender: Any = RecordSender,
+        profile: Profile | None = None,
+    ) -> None:
+        self._profile = profile
+        self._has_route = False
         self.settings = dict(settings)
         self._given = servers
         self._find = find
@@ -50,10 +61,15 @@ class BrokerAccess:
         """Return the Kafka bootstrap servers: the configured ones, or else all that were discovered so far.
 
         Discovery blocks. It asks the connected ZooKeeper server on every call, because a broker that was found earlier may be
-        down.
+        down. Raises TopicError if the brokers are reachable only through the profile's SSH destinations.
         """
-        if self._given:
-            return self._given
+        servers = self._given or self._discover()
+        if not self._has_route and (reason := missing_route(self._profile, servers)):
+            raise TopicError(reason)
+        self._has_route = True
+        return servers
+
+    def _discover(self) -> str:
         try:
             found = self._find()
         except LoggosError:

@@ -33,7 +33,7 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
         import confluent_kafka as kafka
     except ImportError:
         raise JobError(missing_extra("reading a topic", "streams")) from None
-    from loggos.security.kafka_settings import SignInErrors, librdkafka_settings
+    from loggos.security.kafka_settings import SignInErrors, librdkafka_settings, missing_route
     from loggos.security.profile import find_profile
 
     servers = urlsplit(url).netloc or _own_broker()
@@ -48,6 +48,8 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
 
     if profile := find_profile():
         settings |= {**librdkafka_settings(profile), "error_cb": on_error}
+    if reason := missing_route(profile, servers):
+        raise InputError(f"{url} cannot be read: {reason}")
     try:
         with closing(kafka.Consumer(settings)) as consumer:
             yield consumer, kafka

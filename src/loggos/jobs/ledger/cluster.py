@@ -26,7 +26,7 @@ from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
 from loggos.protocols.node_discovery import discovering_client
 from loggos.security.denials import ask_for_grant
-from loggos.security.kazoo_tls import AdmissionCheck, check_times, kazoo_options
+from loggos.security.kazoo_tls import AdmissionCheck, check_times, kazoo_options, ssh_failure
 from loggos.security.profile import Profile, find_profile
 
 ROOT: Final = "/loggos/jobs"
@@ -217,6 +217,8 @@ class ClusterBackend(SessionBackend):
 
     def _connect(self, timeout_s: float) -> None:
         """Wait for the first connection. Raises JobError after `timeout_s`, or as soon as the cluster refuses this client."""
+        if reason := ssh_failure(self._profile):
+            raise JobError(f"cannot connect to {self.cluster}: {reason}")
         admission = AdmissionCheck(self._client, self._profile)
         began_s = time.monotonic()
         connected = self._client.start_async()

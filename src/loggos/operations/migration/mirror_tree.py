@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from loggos.base.addresses import join_address
 from loggos.base.errors import LoggosError
@@ -21,6 +21,7 @@ from loggos.base.timeouts import with_timeout
 from loggos.coordination.acl import OPEN_ACL, AclList, read_acl
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_acl, encode_buffer
+from loggos.lib.ssh_tunnel import Tunnel
 from loggos.operations.migration.mirror_connection import Body, Connection, Disconnected, WatchCallback
 
 CONNECT_TIMEOUT_S: Final = 10.0  # for one server; a secured node delays the rejection of a sign-in by up to 3 s
@@ -65,6 +66,7 @@ class Endpoint:
     digests: tuple[str, ...] = field(default=(), repr=False)
     tls: ssl.SSLContext | None = None
     server_name: str | None = None  # the name in the servers' certificates, if it is not their host
+    tunnel: Tunnel | None = None  # through which the servers are reached
 
 
 class Znode(NamedTuple):
@@ -134,8 +136,11 @@ class RemoteTree:
 
     async def _open(self, host: str, port: int) -> Connection:
         endpoint = self._endpoint
+        route: dict[str, Any] = {"host": host, "port": port}
+        if endpoint.tunnel is not None:
+            route = {"sock": await asyncio.to_thread(endpoint.tunnel.connect, (host, port), CONNECT_TIMEOUT_S)}
         _, connection = await asyncio.get_running_loop().create_connection(
-            lambda: Connection(self._notify), host, port, ssl=endpoint.tls, server_hostname=endpoint.server_name
+            lambda: Connection(self._notify), **route, ssl=endpoint.tls, server_hostname=endpoint.server_name
         )
         is_ready = False
         try:

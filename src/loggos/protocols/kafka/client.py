@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from loggos.base.addresses import address_parts
-from loggos.base.errors import ClientError
+from loggos.base.errors import ClientError, SshError
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
 from loggos.protocols.kafka.codec import Buffer, after_tags, reader, writer
 from loggos.protocols.kafka.errors import Code
@@ -66,13 +66,18 @@ def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
 
 
 class BrokerConnection:
-    """A connection to one broker, which is encrypted and signed in as `security` says.
+    """A connection to one broker, which is encrypted and signed in as `security` says, and takes the route of `profile`.
 
     Raises KafkaFailure if the broker is unreachable or does not respond in time, and KafkaSignInFailure if it rejects the client.
     """
 
     def __init__(
-        self, address: tuple[str, int], timeout_s: float, security: ClientSecurity | None = None, client_id: bytes = CLIENT
+        self,
+        address: tuple[str, int],
+        timeout_s: float,
+        security: ClientSecurity | None = None,
+        client_id: bytes = CLIENT,
+        profile: Profile | None = None,
     ) -> None:
         self._client_id = client_id
         self._where = f"{address[0]}:{address[1]}"
@@ -80,7 +85,9 @@ class BrokerConnection:
         self._hint = ""  # the likely remedy if the broker closes the connection at the next request
         self._awaits_response = False
         try:
-            self._socket = socket.create_connection(address, timeout_s)
+            self._socket = profile.connect(address, timeout_s) if profile else socket.create_connection(address, timeout_s)
+        except SshError as error:
+            raise KafkaFailure(f"cannot connect to Kafka at {self._where}: {error}") from None
         except OSError as error:
             raise KafkaFailure(f"cannot connect to Kafka at {self._where}: {error.strerror or error}: is it running?") from None
         self._versions: dict[int, range] = {}
@@ -198,8 +205,8 @@ class BrokerConnection:
 class Kafka:
     """Connections to the brokers of a cluster. `servers` lists the bootstrap servers as "host:port,…".
 
-    A secured cluster needs a `profile`, of which the CA, the user and the secret are used. Without one, librdkafka's
-    `settings` can select TLS and SASL.
+    A secured cluster needs a `profile`, of which all but the addresses is used. Without one, librdkafka's `settings`
+    can select TLS and SASL.
     """
 
     def __init__(
@@ -271,7 +278,7 @@ class Kafka:
 
     def _connect(self, address: tuple[str, int]) -> BrokerConnection:
         if address not in self._connections:
-            self._connections[address] = BrokerConnection(address, self._timeout_s, self._security, self._client_id)
+            self._connections[address] = BrokerConnection(address, self._timeout_s, self._security, self._client_id, self.profile)
         return self._connections[address]
 
     def brokers(self) -> dict[int, tuple[str, int]]:
