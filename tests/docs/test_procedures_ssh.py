@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import time
 import tomllib
 
 import psutil
@@ -118,10 +117,8 @@ class Story:
 
     def lose_the_first_machine(self):
         self.site.nodes[0].destroy()
-        began_s = time.monotonic()
         self.laptop.until("loggos znode create /later", "using SSH to ssh://root@10.0.0.2:22")
         self.laptop.until(f"{CONSOLE}/znodes -H 'Loggos-Token: {self._token}' | grep -o '>later<'", "later")
-        print(f"The console has recovered after {time.monotonic() - began_s:.0f} s.")
         self._await_pages()
         assert "10.0.0.1" in self.laptop.run("loggos status", code=1)
 

@@ -60,7 +60,7 @@ class _TunnelledClient(KazooClient):  # type: ignore[misc]  # kazoo is untyped
 
     def __init__(self, hosts: str, **options: Any) -> None:
         super().__init__(hosts, **options)
-        self._connection = _UnresolvingConnection(self, self._conn_retry.copy(), self.logger, self._connection.sasl_options)
+        self._connection = _UnresolvingConnection(self, self._conn_retry.copy(), self.logger, options.get("sasl_options"))
 
 
 def kazoo_client(hosts: str, profile: Profile | None, **options: Any) -> KazooClient:
