@@ -24,7 +24,7 @@ from tests.reserved_ports import free_ports
 from tests.sshd import Keys, needs_sshd, sshd_command
 from tests.waiting import DEADLINE_S, wait_for
 
-pytestmark = needs_sshd
+pytestmark = [pytest.mark.process, needs_sshd]
 HOST = "127.0.0.1"
 # Sends each line of its input through one connection, and catches Ctrl-C.
 COMMAND = """
