@@ -1,0 +1,147 @@
+"""What `loggos setup` and `loggos upgrade` make of the machines' facts. tests/guest/test_ssh_*.py carry the plans out."""
+
+from dataclasses import replace
+
+import pytest
+
+from loggos.base.errors import ConfigError
+from loggos.cli.machines import ClusterOptions
+from loggos.local.remote import upgrade
+from loggos.local.remote.facts import Facts, Node, check_one_cluster, parse_facts
+from loggos.local.remote.setup_plan import Role, SetupRequest, describe, plan_setup
+from loggos.local.remote.wheel import Wheel
+
+WHEEL = Wheel("0.24.0", b"")
+UNIT = 'ExecStart="/opt/loggos/bin/python" -P -m loggos node --config "/etc/loggos/node.toml"'
+
+
+def fresh(name, **facts):
+    return replace(Facts(name, "debian 13", name, programs=frozenset({"systemd"}), free_mib=20_000), **facts)
+
+
+def member(name, node, ca="ours", **facts):
+    installed = {"has_python": True, "version": "0.24.0", "unit": UNIT, "node": Node(node, "loggos", frozenset({ca}))}
+    return fresh(name, **installed | facts)
+
+
+def roles(*machines, **request):
+    return [plan.role for plan in plan_setup(machines, SetupRequest(**request), "0.24.0")]
+
+
+def test_only_machines_without_a_cluster_start_one():
+    assert roles(fresh("a"), fresh("b")) == [Role.FOUND, Role.JOIN]
+    assert roles(fresh("a"), member("b", 1)) == [Role.JOIN, Role.KEEP]
+    assert roles(fresh("a"), member("b", 1, unfinished="init", unit="")) == [Role.JOIN, Role.FOUND]
+    assert roles(member("a", 1, unit=""), member("b", 2, unfinished="join")) == [Role.START, Role.START]
+
+
+def test_a_restore_or_a_replacement_can_be_repeated():
+    assert roles(member("a", 1, is_restored=True), fresh("b"), restore="/mnt/b") == [Role.KEEP, Role.JOIN]
+    assert roles(member("a", 1), member("d", 3), replaces=3) == [Role.KEEP, Role.KEEP]
+
+
+@pytest.mark.parametrize(
+    ("machines", "options", "message"),
+    [
+        ([member("a", 1)], {"restore": "/mnt/b"}, "nothing is restored"),
+        ([member("a", 1)], {"name": "other"}, "omit --name"),
+        ([member("a", 1, version="0.23.0"), fresh("b")], {}, "run `loggos upgrade` first"),
+        ([fresh("d")], {"replaces": 3}, "remaining machines"),
+        ([member("a", 1), fresh("d"), fresh("e")], {"replaces": 3}, "one fresh machine"),
+        ([member("a", 1), fresh("d")], {"replaces": 1}, "is among those named"),
+        ([fresh("a", free_mib=900)], {}, "900 MiB free"),
+        ([fresh("a", system="ubuntu 22.04")], {}, "Python 3.11 or later"),
+        ([fresh("a", system="rocky 9.4")], {}, "Python 3.11 or later"),
+    ],
+)
+def test_a_setup_that_cannot_work_is_refused_before_any_change(machines, options, message):
+    with pytest.raises(ConfigError, match=message):
+        roles(*machines, **options)
+
+
+@pytest.mark.parametrize(
+    ("machines", "message"),
+    [
+        ([fresh("a"), fresh("b", identity="a")], "the same machine"),
+        ([member("a", 1), member("b", 2, ca="theirs")], "different clusters"),
+        ([member("c", 3), member("d", 3)], "both node 3"),
+        ([fresh("a", programs=frozenset())], "systemd does not run"),
+        ([member("a", 1, unit="ExecStart=/usr/local/bin/loggos node")], "was not installed in /opt/loggos"),
+    ],
+)
+def test_machines_that_do_not_belong_together_are_refused(machines, message):
+    with pytest.raises(ConfigError, match=message):
+        check_one_cluster(machines)
+
+
+def test_the_plan_names_what_each_machine_gets_and_no_secret():
+    machines = [
+        member("a", 1, extras=frozenset({"backup"}), additions=frozenset({"gcsfs"}), is_restored=True),
+        fresh("b", programs=frozenset({"systemd", "postgres"})),
+        fresh("c", system="rocky 9.4", has_python=True),
+    ]
+    request = SetupRequest(extras=frozenset({"dns"}))
+    assert describe(plan_setup(machines, request, "0.24.0"), request, "0.24.0") == [
+        "a (debian 13)",
+        "  install loggos[dns]",
+        "  keep node 1 of the cluster 'loggos'",
+        "b (debian 13)",
+        "  install the packages python3-venv, nftables, redis-server",
+        "  install loggos[backup,dns] 0.24.0, gcsfs",
+        "  join the cluster",
+        "c (rocky 9.4)",
+        "  install loggos[backup,dns] 0.24.0, gcsfs",
+        "  join the cluster",
+        "The machines run different systems. Databases need the same PostgreSQL and Redis on all of them.",
+    ]
+    request = SetupRequest(restore="sftp://me:swordfish@host/b", secrets={"LOGGOS_BACKUP_PASSPHRASE": "swordfish"})
+    assert "swordfish" not in repr(describe(plan_setup([fresh("a")], request, "0.24.0"), request, "0.24.0"))
+
+
+def test_a_restore_from_s3_brings_its_extra_and_only_its_own_variables(monkeypatch):
+    for name in ("AWS_SECRET_ACCESS_KEY", "AWS_CA_BUNDLE", "FSSPEC_SFTP_PASSWORD", "LOGGOS_BACKUP_PASSPHRASE"):
+        monkeypatch.setenv(name, "value")
+    request = ClusterOptions(restore="s3://bucket/site").request()
+    assert request.extras == {"backup"}
+    assert {"AWS_SECRET_ACCESS_KEY", "LOGGOS_BACKUP_PASSPHRASE"} <= request.secrets.keys()
+    assert not {"AWS_CA_BUNDLE", "FSSPEC_SFTP_PASSWORD"} & request.secrets.keys()
+    assert ClusterOptions().request().secrets == {}
+
+
+def test_extras_are_recognised_by_the_metadata_of_the_machines_own_version():
+    lines = [
+        "Welcome to this machine",
+        *(f"fact package {each}.dist-info" for each in ("loggos-0.23.0", "s3fs-1", "numpy-2", "gcsfs-1", "PyYAML-6", "pip-25")),
+        *(f"fact requested {each}.dist-info" for each in ("loggos-0.23.0", "gcsfs-1", "PyYAML-6", "pip-25")),
+        "fact requires pyyaml>=6",
+        'fact requires s3fs>=1; extra == "backup"',
+        'fact requires numpy>=1; extra == "plan"',
+        'fact requires scipy>=1; extra == "plan"',
+    ]
+    facts = parse_facts("a", lines)
+    assert (facts.version, facts.extras, facts.additions, facts.node) == ("0.23.0", {"backup"}, {"gcsfs"}, None)
+
+
+def test_an_upgrade_skips_current_machines_and_begins_with_an_unfinished_one():
+    machines = [
+        member("a", 1, build=WHEEL.build),
+        member("b", 2, version="0.23.0"),
+        member("c", 3, build=WHEEL.build, is_switching=True),
+        member("d", 4, build="0.24.0-another"),
+    ]
+    assert [each.destination for each in upgrade.outdated(machines, WHEEL)] == ["c", "b", "d"]
+
+
+@pytest.mark.parametrize(
+    ("machine", "message"),
+    [
+        (fresh("a"), "no installed node"),
+        (member("a", 1, version="0.25.0"), "upgrade Loggos on this computer"),
+        (member("a", 1, version="0.7.0"), "by hand"),
+        (member("a", 1, used_mib=2_000, free_mib=2_500), "needs 3024 MiB"),
+        (member("a", 1, has_python=False), "Python 3.11 or later"),
+    ],
+)
+def test_an_upgrade_that_cannot_work_is_refused_before_any_change(machine, message):
+    with pytest.raises(ConfigError, match=message):
+        upgrade.outdated([machine], WHEEL)
