@@ -102,7 +102,7 @@ def test_visitors_notice_neither_broken_versions_nor_the_upgrade(kind, request):
     assert first.json("loggos status --only")["nodes"][0]["level"] == 8
     assert built <= environments(first) and len(environments(first)) <= 2
     first.run("/opt/loggos/bin/python -c 'import s3fs, sqlparse'")
-    assert len(first.run("ls /opt/loggos-versions").split()) == 2
+    assert len(first.run("ls -d /opt/loggos-versions/*/").split()) == 2
     assert json.loads(laptop.run(f"{upgrade} --json"))["upgraded"] == []
 
 

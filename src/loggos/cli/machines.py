@@ -19,9 +19,10 @@ from loggos.base.plurals import counted
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation, warn
 from loggos.cli.framework import PROFILE_VARIABLE, JsonOption, OptionGroup, YesOption
+from loggos.cli.members_client import find_member
 from loggos.cli.options import confirm
 from loggos.cli.passphrase import PASSPHRASE_VARIABLE, PassphraseFileOption, read_passphrase
-from loggos.client.membership import voter_warnings
+from loggos.client.membership import describe_loss, voter_warnings
 from loggos.client.resolver.target import CLUSTER_VARIABLE, resolve
 from loggos.local.remote import laptop, setup_plan
 from loggos.local.remote import setup as setting_up
@@ -104,20 +105,28 @@ def setup(
         plans = dict(zip(machines, setup_plan.plan_setup(facts, request, wheel.version), strict=True))
         if not any(each.node for each in facts) and not request.restore:
             laptop.check_name_is_free(request.name or "loggos")
-        lines = setup_plan.describe(list(plans.values()), request, wheel.version)
+        lines = setup_plan.describe(list(plans.values()), request, wheel)
+        if request.accepts_loss:
+            lines += _describe_loss(next(each for each in machines if plans[each].facts.node), request.replaces)
         is_done = all(plan.role is Role.KEEP and not plan.extras for plan in plans.values())
         _confirm([*lines, "This computer gets a profile of the cluster, which becomes its current context."], yes or is_done)
         with _repeatable():
             setting_up.install(plans, wheel)
             setting_up.start_nodes(plans, request)
-            _finish_setup(machines, as_json=as_json)
+            _finish_setup(machines, request, as_json=as_json)
 
 
-def _finish_setup(machines: Sequence[RemoteMachine], *, as_json: bool) -> None:
+def _describe_loss(machine: RemoteMachine, node: int) -> list[str]:
+    data = find_member(list_members(machine), node)["data"]
+    loss = describe_loss(data) if data else ""
+    return [f"Node {node} has the last copy of {loss}, which will be lost permanently."] if loss else []
+
+
+def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, as_json: bool) -> None:
     nodes = {machine: each.node for machine, each in zip(machines, inspect(machines), strict=True) if each.node}
     members = setting_up.await_members(nodes)
     first = nodes[machines[0]]
-    context, profile = laptop.connect_laptop(machines, first, members)
+    context, profile = laptop.connect_laptop(machines, first, members, is_restored=bool(request.restore))
     findings = dict(zip(machines, on_all(machines, setting_up.examine), strict=True))
     for machine in machines:
         setting_up.show_findings(machine, findings[machine])

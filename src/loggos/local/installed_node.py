@@ -49,24 +49,35 @@ def restart(
 
     Raises OperationError if the node gets no turn within `timeout_ms`, or does not start.
     """
-    installation.check_installable(files.config, files.data, directory, starts=True)
-    config = installation.configure_for_systemd(files, validated(read(files.config), files), is_system_wide=True)
+    config = check_restart(files, directory)
     units = Units(files.config, config, os.geteuid())
-    installation.check_startable(units)
     if keep_tasks and installation.is_runner_outdated(units, directory):
         raise ConfigError("the runner's unit has changed, so its tasks must restart too: omit --keep-tasks")
     is_up = show(NODE, "ActiveState") == "active"
     turn = RestartTurn(_own_api(files, config), config.id, warn)
     try:
         with turn.held(timeout_ms / 1000) if is_up and not force else nullcontext():
-            _set_up_firewall(files, directory, starts=True)
-            has_run_trial = _restart(units, directory, warn, keeps_tasks=keep_tasks)
+            has_run_trial = restart_in_turn(files, units, directory, warn, keep_tasks=keep_tasks)
     except NoTurnError as error:
         message = f"nothing was restarted, because the cluster cannot spare this node: {error}. Fix that, or add --force"
         raise OperationError(message) from None
     if has_run_trial and (force or not is_up):
         turn.release()  # of an earlier restart that has failed
     return config, has_run_trial
+
+
+def check_restart(files: NodeFiles, directory: Path) -> NodeConfig:
+    """Return the configuration with which the node would restart. Raises ConfigError if it would not come back."""
+    installation.check_installable(files.config, files.data, directory, starts=True)
+    config = installation.configure_for_systemd(files, validated(read(files.config), files), is_system_wide=True)
+    installation.check_startable(Units(files.config, config, os.geteuid()))
+    return config
+
+
+def restart_in_turn(files: NodeFiles, units: Units, directory: Path, warn: Callable[[str], None], *, keep_tasks: bool) -> bool:
+    """Restart a node whose turn the caller holds, and return whether a trial task has run. Raises OperationError."""
+    _set_up_firewall(files, directory, starts=True)
+    return _restart(units, directory, warn, keeps_tasks=keep_tasks)
 
 
 def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_firewall: bool = False) -> None:

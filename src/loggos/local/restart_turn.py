@@ -55,6 +55,14 @@ class RestartTurn:
                     self._lock.close()
         self.release()
 
+    def is_granted(self, timeout_s: float) -> bool:
+        """Return whether the cluster can spare the node within this time. The node then has the turn."""
+        try:
+            self._wait(time.monotonic() + timeout_s)
+        except NoTurnError:
+            return False
+        return True
+
     def release(self) -> None:
         """End the node's turn, if it has the turn."""
         try:

@@ -7,7 +7,6 @@ failure is left to remote/steps.sh, because it must not depend on the version th
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import time
 from contextlib import nullcontext
@@ -19,44 +18,81 @@ import msgspec
 from loggos.base.errors import ConfigError, ExitCode, LoggosError, OperationError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Listing, Status
-from loggos.local import installation, versions
+from loggos.local import installation, installed_node, versions
 from loggos.local.node_files import NodeFiles
-from loggos.local.node_settings import as_seen_locally, validated
+from loggos.local.node_settings import as_seen_locally
 from loggos.local.own_node import OwnNode
 from loggos.local.restart_turn import NoTurnError, RestartTurn
 from loggos.local.systemctl import NODE, RUNNER, show, stop
 from loggos.local.units import Units
-from loggos.node.config import read
 
-EXIT_NO_TURN: Final = 75  # EX_TEMPFAIL of sysexits.h
+# The exit codes after which steps.sh does not go back.
+_EXIT_NO_TURN: Final = 75
+_EXIT_UNCHANGED: Final = 76
+_EXIT_NEEDED: Final = 77
 # The laptop asks again and again, so that a node does not restart long after its owner has interrupted the upgrade.
 _TURN_S: Final = 20.0
+_SECOND_TURN_S: Final = 120.0
 _LISTING_S: Final = 60.0
 _SERVICES_S: Final = 600.0  # enough for a standby to catch up, and for a slow application to start
 _POLL_S: Final = 2.0
 _FAULTY_STATES: Final = ("degraded", "unknown", "failed")
 
 
-def switch() -> None:
-    """Restart the node with this version, and wait for the services that were ready. Raises NoTurnError or another error."""
-    installed = installation.find_installed()
-    if installed is None:
-        raise ConfigError("no node is installed on this machine")
-    files = NodeFiles.locate(None, installed[1].parent)
-    config = validated(read(files.config), files)
-    installation.check_startable(Units(files.config, config, os.geteuid()))
-    node = OwnNode(as_seen_locally(config))
-    is_up = show(NODE, "ActiveState") == "active"
-    with RestartTurn(node.api, config.id, _report).held(_TURN_S) if is_up else nullcontext():
-        ready = {each.name for each in _services(node) if each.state == "ready"} if is_up else set()
+class Switch:
+    """The switch of this machine's installed node. Creating it raises ConfigError if the node could not restart."""
+
+    def __init__(self) -> None:
+        installed = installation.find_installed()
+        if installed is None:
+            raise ConfigError("no node is installed on this machine")
+        self._directory, config_file = installed
+        self._files = NodeFiles.locate(None, config_file.parent)
+        self._config = installed_node.check_restart(self._files, self._directory)
+        self._node = OwnNode(as_seen_locally(self._config))
+        self._turn = RestartTurn(self._node.api, self._config.id, _report)
+        self._has_stopped = False
+
+    def run(self) -> int:
+        """Restart the node with this version, wait for the services that were ready, and return the exit code."""
+        is_up = show(NODE, "ActiveState") == "active"
+        try:
+            with self._turn.held(_TURN_S) if is_up else nullcontext():
+                self._restart(is_up=is_up)
+        except NoTurnError:  # the turn has reported its reasons
+            return _EXIT_NO_TURN
+        except (LoggosError, OSError) as error:
+            _report(str(error))
+            return self._failure_code()
+        if not is_up:
+            self._turn.release()  # of an earlier switch that has failed
+        return ExitCode.OK
+
+    def _restart(self, *, is_up: bool) -> None:
+        if not versions.FORMER.is_symlink():  # otherwise the version that runs may have broken some services
+            ready = [each.name for each in _services(self._node) if each.state == "ready"] if is_up else []
+            installation.write_public(versions.READY_SERVICES, "\n".join(ready))
         versions.remember_former()
+        self._has_stopped = True
         stop(RUNNER, NODE, RUNNER)  # a node in a crash loop starts its runner again
         versions.activate(Path(sys.prefix))
-        if subprocess.call([versions.installed_python(), "-P", "-m", "loggos", "restart", "--force"]):
-            raise OperationError("`loggos restart` has failed")
-        if is_up and node.member() is None:
-            raise OperationError("the node has started, but finds no leader")
-        _await_services(node, ready)
+        units = Units(self._files.config, self._config, os.geteuid())  # only after `activate`, to name Python by the link
+        installed_node.restart_in_turn(self._files, units, self._directory, _report, keep_tasks=False)
+        if self._node.member() is None:
+            if is_up:
+                raise OperationError("the node has started, but finds no leader")
+            return  # the cluster may need the other machines' switches for its quorum
+        _await_services(self._node, set(versions.READY_SERVICES.read_text().split()))
+
+    def _failure_code(self) -> int:
+        """Going back stops the node again, and another node may have failed since the turn was granted."""
+        if not self._has_stopped:
+            self._turn.release()
+            return _EXIT_UNCHANGED
+        is_serving = self._node.member() is not None
+        if is_serving and not self._turn.is_granted(_SECOND_TURN_S):
+            return _EXIT_NEEDED
+        return ExitCode.FAILED
 
 
 def _services(node: OwnNode) -> list[Status]:
@@ -88,13 +124,11 @@ def _report(message: str) -> None:
 def main() -> int:
     """Run the switch, and return the exit code."""
     try:
-        switch()
-    except NoTurnError:  # the turn has reported its reasons
-        return EXIT_NO_TURN
-    except (LoggosError, OSError) as error:
+        switch = Switch()
+    except LoggosError as error:
         _report(str(error))
-        return ExitCode.FAILED
-    return ExitCode.OK
+        return _EXIT_UNCHANGED
+    return switch.run()
 
 
 if __name__ == "__main__":

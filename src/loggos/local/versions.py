@@ -3,6 +3,7 @@
     /opt/loggos                  a link to the version that the node runs, or a virtual environment that was made by hand
     /opt/loggos-versions/NAME/   a virtual environment for each version
     /opt/loggos-versions/former  a link to the version to go back to; it exists only while a switch is unfinished
+    /opt/loggos-versions/ready   the services that were ready before that switch
 
 The units and the tasks' environments name only /opt/loggos, so a switch rebuilds no environment.
 """
@@ -18,7 +19,7 @@ from typing import Final
 CURRENT: Final = Path("/opt/loggos")
 VERSIONS: Final = Path("/opt/loggos-versions")
 FORMER: Final = VERSIONS / "former"
-_BY_HAND: Final = VERSIONS / "by-hand"
+READY_SERVICES: Final = VERSIONS / "ready"
 _AT_FDCWD: Final = -100
 _RENAME_EXCHANGE: Final = 2
 
@@ -57,7 +58,7 @@ def _link(path: Path, target: Path) -> None:
 
 def _move_behind_link() -> None:
     """Exchange a hand-made environment with a link to its next place, so that neither its node nor a crash finds it missing."""
-    kept = _BY_HAND.with_name(f"{_BY_HAND.name}-{CURRENT.stat().st_ino}")
+    kept = VERSIONS / f"by-hand-{CURRENT.stat().st_ino}"
     kept.unlink(missing_ok=True)
     kept.symlink_to(kept)
     libc = ctypes.CDLL(None, use_errno=True)

@@ -20,7 +20,13 @@ def fresh(name, **facts):
 
 
 def member(name, node, ca="ours", **facts):
-    installed = {"has_python": True, "version": "0.24.0", "unit": UNIT, "node": Node(node, "loggos", frozenset({ca}))}
+    installed = {
+        "has_python": True,
+        "version": "0.24.0",
+        "is_running": True,
+        "unit": UNIT,
+        "node": Node(node, "loggos", frozenset({ca})),
+    }
     return fresh(name, **installed | facts)
 
 
@@ -36,7 +42,7 @@ def test_only_machines_without_a_cluster_start_one():
 
 
 def test_a_restore_or_a_replacement_can_be_repeated():
-    assert roles(member("a", 1, is_restored=True), fresh("b"), restore="/mnt/b") == [Role.KEEP, Role.JOIN]
+    assert roles(member("a", 1, restored="B"), fresh("b"), restore="/mnt/b") == [Role.KEEP, Role.JOIN]
     assert roles(member("a", 1), member("d", 3), replaces=3) == [Role.KEEP, Role.KEEP]
 
 
@@ -76,12 +82,12 @@ def test_machines_that_do_not_belong_together_are_refused(machines, message):
 
 def test_the_plan_names_what_each_machine_gets_and_no_secret():
     machines = [
-        member("a", 1, extras=frozenset({"backup"}), additions=frozenset({"gcsfs"}), is_restored=True),
+        member("a", 1, extras=frozenset({"backup"}), additions=frozenset({"gcsfs"}), build=WHEEL.build),
         fresh("b", programs=frozenset({"systemd", "postgres"})),
         fresh("c", system="rocky 9.4", has_python=True),
     ]
     request = SetupRequest(extras=frozenset({"dns"}))
-    assert describe(plan_setup(machines, request, "0.24.0"), request, "0.24.0") == [
+    assert describe(plan_setup(machines, request, "0.24.0"), request, WHEEL) == [
         "a (debian 13)",
         "  install loggos[dns]",
         "  keep node 1 of the cluster 'loggos'",
@@ -95,7 +101,7 @@ def test_the_plan_names_what_each_machine_gets_and_no_secret():
         "The machines run different systems. Databases need the same PostgreSQL and Redis on all of them.",
     ]
     request = SetupRequest(restore="sftp://me:swordfish@host/b", secrets={"LOGGOS_BACKUP_PASSPHRASE": "swordfish"})
-    assert "swordfish" not in repr(describe(plan_setup([fresh("a")], request, "0.24.0"), request, "0.24.0"))
+    assert "swordfish" not in repr(describe(plan_setup([fresh("a")], request, "0.24.0"), request, WHEEL))
 
 
 def test_a_restore_from_s3_brings_its_extra_and_only_its_own_variables(monkeypatch):
@@ -112,24 +118,28 @@ def test_extras_are_recognised_by_the_metadata_of_the_machines_own_version():
     lines = [
         "Welcome to this machine",
         *(f"fact package {each}.dist-info" for each in ("loggos-0.23.0", "s3fs-1", "numpy-2", "gcsfs-1", "PyYAML-6", "pip-25")),
-        *(f"fact requested {each}.dist-info" for each in ("loggos-0.23.0", "gcsfs-1", "PyYAML-6", "pip-25")),
+        *(f"fact requested {each}.dist-info" for each in ("loggos-0.23.0", "numpy-2", "gcsfs-1", "ours-1", "PyYAML-6", "pip-25")),
+        *(f"fact unindexed {each}.dist-info" for each in ("loggos-0.23.0", "ours-1")),
+        *(f"fact entry {each}" for each in ("bin", "pyvenv.cfg", "data")),
         "fact requires pyyaml>=6",
+        'fact requires numpy>=1; extra == "all"',
         'fact requires s3fs>=1; extra == "backup"',
         'fact requires numpy>=1; extra == "plan"',
         'fact requires scipy>=1; extra == "plan"',
     ]
     facts = parse_facts("a", lines)
-    assert (facts.version, facts.extras, facts.additions, facts.node) == ("0.23.0", {"backup"}, {"gcsfs"}, None)
+    assert (facts.version, facts.extras, facts.additions, facts.node) == ("0.23.0", {"backup"}, {"gcsfs", "numpy"}, None)
+    assert (facts.unindexed, facts.own_files) == ({"ours"}, {"data"})
 
 
-def test_an_upgrade_skips_current_machines_and_begins_with_an_unfinished_one():
+def test_an_upgrade_skips_current_machines_and_begins_with_unfinished_and_stopped_ones():
     machines = [
         member("a", 1, build=WHEEL.build),
         member("b", 2, version="0.23.0"),
         member("c", 3, build=WHEEL.build, is_switching=True),
-        member("d", 4, build="0.24.0-another"),
+        member("d", 4, build="0.24.0-another", is_running=False),
     ]
-    assert [each.destination for each in upgrade.outdated(machines, WHEEL)] == ["c", "b", "d"]
+    assert [each.destination for each in upgrade.outdated(machines, WHEEL)] == ["c", "d", "b"]
 
 
 @pytest.mark.parametrize(
@@ -139,6 +149,8 @@ def test_an_upgrade_skips_current_machines_and_begins_with_an_unfinished_one():
         (member("a", 1, version="0.25.0"), "upgrade Loggos on this computer"),
         (member("a", 1, version="0.7.0"), "by hand"),
         (member("a", 1, used_mib=2_000, free_mib=2_500), "needs 3024 MiB"),
+        (member("a", 1, own_files=frozenset({"data"})), "holds data, and this command would replace"),
+        (member("a", 1, unindexed=frozenset({"ours"})), "come from no index"),
         (member("a", 1, has_python=False), "Python 3.11 or later"),
     ],
 )

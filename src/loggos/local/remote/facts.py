@@ -20,6 +20,9 @@ from loggos.security.tls_contexts import PEM_CERTIFICATE
 _APT_RELEASES: Final = {"debian": (12,), "ubuntu": (24, 4)}
 _APT_PACKAGES: Final = {"nft": "nftables", "postgres": "postgresql", "redis-server": "redis-server"}
 _INSTALLERS: Final = frozenset({"pip", "setuptools", "wheel"})
+_ENVIRONMENT_ENTRIES: Final = frozenset(
+    {"bin", "include", "lib", "lib64", "share", "pyvenv.cfg", "pip.conf", "complete", ".gitignore", ".lock", "CACHEDIR.TAG"}
+)
 _RESERVE_MIB: Final = 1024  # below which a node stops writing records and blocks
 _BASE_INSTALLATION_MIB: Final = 400
 
@@ -38,7 +41,10 @@ class Facts:
     """One machine. `version` is that of the Loggos in /opt/loggos or "", and `build` is the name of the folder behind that link.
 
     `unit` is the line that starts the node in its systemd unit, or "". `unfinished` is the command, "init" or "join", that
-    `loggos setup` has begun there without success. `additions` are the packages that the owner has installed beside Loggos.
+    `loggos setup` has begun there without success. `restored` names the backup from which the node has started, if any.
+
+    `additions` are the packages that the owner has installed beside Loggos from an index, and `unindexed` those from a file or
+    a URL. `own_files` are the entries of /opt/loggos that are no part of a virtual environment.
     """
 
     destination: str
@@ -52,11 +58,14 @@ class Facts:
     build: str = ""
     extras: frozenset[str] = frozenset()
     additions: frozenset[str] = frozenset()
+    unindexed: frozenset[str] = frozenset()
+    own_files: frozenset[str] = frozenset()
     is_switching: bool = False
+    is_running: bool = False
     unit: str = ""
     node: Node | None = None
     unfinished: str = ""
-    is_restored: bool = False
+    restored: str = ""
 
     @property
     def has_apt(self) -> bool:
@@ -83,7 +92,10 @@ class Facts:
             raise ConfigError(f"the node on {self.destination} was not installed in {CURRENT} with --install: {advice}")
 
     def check_installable(self) -> None:
-        """Raise ConfigError if a further version would fill the disk, or the owner has to install packages first."""
+        """Raise ConfigError if a further version would fill the disk or displace the owner's files, or lacks its Python."""
+        if self.own_files:
+            has = f"{CURRENT} on {self.destination} holds {', '.join(sorted(self.own_files))}"
+            raise ConfigError(f"{has}, and this command would replace that folder: move what is yours elsewhere")
         needed_mib = max(self.used_mib, _BASE_INSTALLATION_MIB) + _RESERVE_MIB
         if self.free_mib < needed_mib:
             lack = f"{self.destination} has {self.free_mib} MiB free in {CURRENT.parent}"
@@ -108,7 +120,9 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
     packages = dict(map(_name_and_version, values["package"]))
     requirements = [Requirement(text) for text in values["requires"]]
     requested = {_name_and_version(each)[0] for each in values["requested"]}
-    own = {canonicalize_name(each.name) for each in requirements if _needs(each, "") or _needs(each, "all")}
+    unindexed = {_name_and_version(each)[0] for each in values["unindexed"]} - {"loggos"}
+    extras = frozenset(extra for extra in EXTRAS if _is_installed(extra, requirements, packages))
+    implied = {canonicalize_name(each.name) for each in requirements if any(_needs(each, extra) for extra in ("", *extras))}
     return Facts(
         destination=destination,
         system=single["system"].strip(),
@@ -119,13 +133,16 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
         used_mib=int(single["used_mib"] or 0),
         version=packages.get("loggos", ""),
         build=single["build"],
-        extras=frozenset(extra for extra in EXTRAS if _is_installed(extra, requirements, packages)),
-        additions=frozenset(requested - own - _INSTALLERS - {"loggos"}),
+        extras=extras,
+        additions=frozenset(requested - implied - unindexed - _INSTALLERS - {"loggos"}),
+        unindexed=frozenset(unindexed),
+        own_files=frozenset(values["entry"]) - _ENVIRONMENT_ENTRIES,
+        is_running=bool(single["is_running"]),
         is_switching=bool(single["is_switching"]),
         unit=single["unit"],
         node=_parse_node(destination, values["config"], values["ca"]),
         unfinished=single["unfinished"],
-        is_restored=bool(single["is_restored"]),
+        restored=single["restored"],
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Collection, Sequence
 
 from loggos.client.membership import Member
@@ -26,7 +27,7 @@ def with_extras(requirement: str, extras: Collection[str]) -> str:
 def install_version(machine: RemoteMachine, wheel: Wheel, extras: Collection[str], additions: Collection[str]) -> None:
     """Install a wheel beside the machine's current version, with its dependencies from the machine's package index."""
     machine.note(f"installing Loggos {wheel.version}")
-    path = VERSIONS / wheel.file_name
+    path = VERSIONS / f"upload-{secrets.token_hex(4)}" / wheel.file_name
     machine.upload(path, wheel.content)
     requirements = [with_extras(str(path), extras), *sorted(additions)]
     machine.run("install Loggos", "install_version", wheel.build, str(path), wheel.sha256, *requirements)

@@ -42,13 +42,16 @@ def check_name_is_free(cluster: str) -> None:
         )
 
 
-def connect_laptop(machines: Sequence[RemoteMachine], node: Node, members: Sequence[Member]) -> tuple[str, Path]:
+def connect_laptop(
+    machines: Sequence[RemoteMachine], node: Node, members: Sequence[Member], *, is_restored: bool
+) -> tuple[str, Path]:
     """Save a profile with which this computer has reached the cluster of `node`, and make its context the current one.
 
+    Only a cluster that `is_restored` takes over the context of another one.
     Return the context's name and the profile's path. Raises OperationError if no profile works.
     """
     failure = "none of these machines has admin.profile: write a profile with `loggos user add` on one, and copy it here"
-    for name, path, candidate in _candidates(machines, node):
+    for name, path, candidate in _candidates(machines, node, is_restored=is_restored):
         destinations = [machine.destination for machine in machines]
         if len(machines) < len(members):
             destinations += candidate.ssh
@@ -68,7 +71,7 @@ def connect_laptop(machines: Sequence[RemoteMachine], node: Node, members: Seque
     raise OperationError(f"the cluster runs, but this computer cannot use it: {failure}")
 
 
-def _candidates(machines: Sequence[RemoteMachine], node: Node) -> Iterator[tuple[str, Path, Profile]]:
+def _candidates(machines: Sequence[RemoteMachine], node: Node, *, is_restored: bool) -> Iterator[tuple[str, Path, Profile]]:
     """Yield the profiles that this computer has for the cluster, and then the administrator's, with their contexts and paths."""
     current, contexts = read_contexts()
     for name in sorted(contexts, key=lambda name: name != current):
@@ -80,11 +83,14 @@ def _candidates(machines: Sequence[RemoteMachine], node: Node) -> Iterator[tuple
                     yield name, path, profile
     name = context_name(node.cluster)
     digest = hashlib.sha256(min(node.authorities).encode()).hexdigest()[:_DIGEST_CHARS]
+    path = profiles_folder() / f"{name}-{digest}.profile"
+    if name in contexts and contexts[name].profile != str(path) and not is_restored:
+        name = path.stem
     for machine in machines:
         lines = machine.run("read the administrator's profile", "admin_profile")
         text = "".join(f"{line.removeprefix('profile').strip()}\n" for line in lines if line.startswith("profile"))
         with suppress(ValueError):  # only the first machine has the file
-            yield name, profiles_folder() / f"{name}-{digest}.profile", msgspec.convert(tomllib.loads(text), Profile)
+            yield name, path, msgspec.convert(tomllib.loads(text), Profile)
 
 
 def _save(profile: Profile, name: str, path: Path) -> None:

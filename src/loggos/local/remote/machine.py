@@ -27,7 +27,9 @@ _LINES_SHOWN: Final = 15  # of a step that has failed; the cause is near the end
 _PERSIST_S: Final = 600  # a shared connection outlasts the steps on the other machines, so that the user signs in only once
 _CLOSE_S: Final = 5.0
 _ALIVE_S: Final = 30  # a small machine responds slowly while it installs packages
-_AS_ROOT: Final = 'if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi'
+_NO_SUDO: Final = 77
+_AS_ROOT: Final = f'test "$(id -u)" = 0 && exec "$@"; sudo -n true || exit {_NO_SUDO}; exec sudo -n "$@"'
+_SECRET_LINES: Final = ("{", "profile")  # the beginnings of a result, which may hold a token, and of a line of a profile
 
 
 class RemoteError(OperationError):
@@ -109,7 +111,7 @@ class RemoteMachine:
 
     def _show_end(self, lines: Sequence[str]) -> None:
         for line in lines[-_LINES_SHOWN:]:
-            if not line.startswith((_NOTE, "{")):  # a note has been shown, and a result may hold a token
+            if not line.startswith((_NOTE, *_SECRET_LINES)):  # a note has been shown
                 self.note(f"| {line}")
 
     def _failed(self, what: str, lines: Sequence[str]) -> RemoteError:
@@ -121,8 +123,8 @@ class RemoteMachine:
         if code == _SSH_FAILED:
             advice = f"check that `ssh {self.destination}` works, and run this command again"
             return RemoteError(f"cannot {what} on {self.destination}, because `ssh` has failed: {advice}")
-        if any("sudo" in line for line in lines):
-            advice = "sign in as root, or as a user who may run sudo without a password"
+        if code == _NO_SUDO:
+            advice = "sign in as root, or as a user who may run sudo without a password and without a terminal"
             return RemoteError(f"cannot become root on {self.destination}: {advice}")
         return RemoteError(f"cannot {what} on {self.destination}: correct the cause above, and run this command again")
 

@@ -5,13 +5,14 @@ The laptop remembers nothing between two runs. A run that follows an interrupted
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
 from loggos.base.errors import ConfigError
 from loggos.local.remote.facts import Facts
 from loggos.local.remote.installing import with_extras
+from loggos.local.remote.wheel import Wheel
 from loggos.operations.backup.store import without_credentials
 
 
@@ -93,22 +94,34 @@ def _check_request(request: SetupRequest, members: Sequence[Facts], fresh: int) 
     assert first.node is not None
     if request.name not in ("", first.node.cluster):
         raise ConfigError(f"{first.destination} belongs to the cluster {first.node.cluster!r}: omit --name")
-    if request.restore and not any(each.is_restored or each.unfinished == "init" for each in members):
+    if request.restore and not any(each.restored or each.unfinished == "init" for each in members):
         advice = "name only fresh machines, or omit --restore"
         raise ConfigError(f"nothing is restored, because {first.destination} has a node with data of its own: {advice}")
     if request.replaces and fresh and any(each.node and each.node.id == request.replaces for each in members):
         raise ConfigError(f"the machine of node {request.replaces} is among those named: leave it out, or omit --replace")
 
 
-def describe(plans: Sequence[MachinePlan], request: SetupRequest, version: str) -> list[str]:
+def describe(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) -> list[str]:
     """Return the plans as lines for the owner to confirm."""
     lines = []
     for plan in plans:
         lines.append(f"{plan.facts.destination} ({plan.facts.system})")
-        lines += [f"  {action}" for action in _actions(plan, request, version)]
+        lines += [f"  {action}" for action in _actions(plan, request, wheel.version)]
+    return [*lines, *_caveats(plans, request, wheel)]
+
+
+def _caveats(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) -> Iterator[str]:
+    kept = [plan.facts for plan in plans if not plan.installs]
+    if request.restore and (restored := [each.restored for each in kept if each.restored]):
+        yield f"Nothing is restored again: the cluster has already started from the backup {restored[0]}."
+    if len(kept) == len(plans):
+        return
     if len({plan.facts.system for plan in plans}) > 1:
-        lines.append("The machines run different systems. Databases need the same PostgreSQL and Redis on all of them.")
-    return lines
+        yield "The machines run different systems. Databases need the same PostgreSQL and Redis on all of them."
+    if any(each.build != wheel.build for each in kept):
+        yield f"The cluster runs another build of {wheel.version}. Afterwards, `loggos upgrade` gives all machines this one."
+    if unindexed := sorted({name for each in kept for name in each.unindexed}):
+        yield f"These packages of the cluster come from no index, so install them yourself: {', '.join(unindexed)}."
 
 
 def _actions(plan: MachinePlan, request: SetupRequest, version: str) -> list[str]:

@@ -9,8 +9,8 @@ CURRENT=/opt/loggos # versions.py describes this layout
 VERSIONS=/opt/loggos-versions
 FORMER=$VERSIONS/former
 UNFINISHED=$VERSIONS/unfinished # names the command, init or join, that has yet to succeed
+PACKAGES=$VERSIONS/packages # names the packages whose installation has yet to succeed
 UNIT=/etc/systemd/system/loggos.service
-EXIT_NO_TURN=75
 
 # Runs one step at a time, and to its end, also if the connection is lost: the second `cat` then takes the output.
 run_step() {
@@ -20,7 +20,10 @@ run_step() {
     cd /
     {
         exec 9>/run/loggos-setup.lock
-        flock -n 9 || { note "waiting for a step of an earlier command" && flock 9; }
+        if ! flock -n 9; then
+            note "waiting for a step of an earlier command"
+            flock 9 # the limits of that step bound the wait
+        fi
         (
             set -eu
             "$@"
@@ -77,9 +80,13 @@ inspect_installation() {
     fact build "$(basename "$(readlink "$CURRENT")")"
     fact used_mib "$(du -sm "$CURRENT/" | cut -f1)"
     test -L "$FORMER" && fact is_switching yes
+    for entry in "$CURRENT"/* "$CURRENT"/.[!.]*; do
+        test -e "$entry" && fact entry "${entry##*/}"
+    done
     for metadata in "$CURRENT"/lib/python*/site-packages/*.dist-info; do
         test -d "$metadata" && fact package "${metadata##*/}"
         test -e "$metadata/REQUESTED" && fact requested "${metadata##*/}"
+        test -e "$metadata/direct_url.json" && fact unindexed "${metadata##*/}"
     done
     sed -n 's/^Requires-Dist: /fact requires /p' "$CURRENT"/lib/python*/site-packages/loggos-*.dist-info/METADATA
 }
@@ -88,7 +95,8 @@ inspect_node() {
     directory=$(config_directory)
     fact unit "$(grep -m 1 '^ExecStart=' "$UNIT")"
     fact unfinished "$(cat "$UNFINISHED")"
-    test -e "$directory/restore.done" && fact is_restored yes
+    fact restored "$(cat "$directory/restore.done")"
+    systemctl is-active --quiet loggos && fact is_running yes
     sed 's/^/fact config /' "$directory/node.toml"
     sed 's/^/fact ca /' "$directory/secrets/ca.pem"
 }
@@ -102,7 +110,7 @@ admin_profile() { sed 's/^/profile /' "$(config_directory)/admin.profile" 2>/dev
 
 # --- installing ------------------------------------------------------------------------------------------------------------------
 
-# A machine that was just rented often still runs its first updates.
+# A machine that was just rented often still runs its first updates, which take up to ten minutes.
 when_unlocked() {
     for _ in $(seq 60); do
         output=$("$@" 2>&1) && return
@@ -118,21 +126,29 @@ when_unlocked() {
 # Loggos starts the databases itself. A server that the machine had before is not in the arguments, and so keeps running.
 install_packages() {
     export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
-    when_unlocked dpkg --configure -a
-    test $# = 0 && return
-    when_unlocked apt-get -q update
-    when_unlocked apt-get -q -y install "$@"
+    mkdir -p "$VERSIONS"
+    echo "$@" >>"$PACKAGES"
+    sync -f "$VERSIONS"
+    # shellcheck disable=SC2046
+    set -- $(cat "$PACKAGES") # with those of an interrupted run, whose programs may already exist
+    if test $# != 0; then
+        when_unlocked dpkg --force-confdef --force-confold --configure -a
+        when_unlocked apt-get -q update
+        when_unlocked apt-get -q -y --fix-broken -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold install "$@"
+    fi
     for package; do
         case $package in
         postgresql | redis-server) systemctl disable --now "$package" ;;
         esac
     done
+    rm "$PACKAGES"
 }
 
 # Arguments: the name of the version, the wheel's path and SHA-256, and pip's requirements.
 install_version() {
     version=$VERSIONS/$1
     wheel=$2
+    trap 'rm -r "$(dirname "$wheel")"' EXIT
     echo "$3  $wheel" | sha256sum --check --quiet
     shift 3
     if ! test -e "$version/complete"; then
@@ -144,7 +160,6 @@ install_version() {
         test -e "$version/complete" || rm -rf "$version"
         return 1
     fi
-    rm "$wheel"
     sync -f "$version"
     touch "$version/complete"
 }
@@ -165,6 +180,10 @@ link_current() {
 
 # For a machine without a node.
 activate() {
+    if test -e "$UNIT" && test "$(readlink "$CURRENT")" != "$VERSIONS/$1"; then
+        note "another command has installed a node meanwhile"
+        return 1
+    fi
     if test -d "$CURRENT" && ! test -L "$CURRENT"; then
         mv -T "$CURRENT" "$VERSIONS/by-hand-$(stat -c %i "$CURRENT")"
     fi
@@ -190,18 +209,21 @@ start_member() {
 # --- upgrading -------------------------------------------------------------------------------------------------------------------
 
 # Serves one request from a temporary cluster of that version, which sees neither the machine's network nor the node's files.
+# That takes a minute on a slow machine. systemd-run's --wait and --pipe would need D-Bus, which a minimal Debian lacks.
 try_version() {
-    output=$(trial_script | systemd-run --quiet --wait --pipe --collect --setenv=PATH="$VERSIONS/$1/bin:$PATH" \
+    trial_script >/run/loggos-trial.sh
+    rm -f /run/loggos-trial.log
+    systemd-run --quiet --collect --service-type=oneshot --setenv=PATH="$VERSIONS/$1/bin:$PATH" \
         -p User=nobody -p PrivateNetwork=yes -p PrivateTmp=yes -p ProtectSystem=strict -p InaccessiblePaths=-/etc/loggos \
-        -p OOMScoreAdjust=1000 -p RuntimeMaxSec=600 sh -es 2>&1) && return
-    echo "$output"
+        -p OOMScoreAdjust=1000 -p TimeoutStartSec=600 -p StandardOutput=append:/run/loggos-trial.log \
+        sh -e /run/loggos-trial.sh 2>/dev/null && return
+    cat /run/loggos-trial.log
     discard "$1"
     return 1
 }
 
 trial_script() {
     cat <<'END'
-{
 export HOME=/var/tmp TMPDIR=/var/tmp LOGGOS_CLUSTER=127.0.0.1:2181
 cd
 mkdir site
@@ -217,38 +239,38 @@ from urllib.request import Request, urlopen
 urlopen(Request("http://127.0.0.1:8000", headers={"Host": "trial.localhost"}), timeout=60)
 FILE
 loggos down
-} </dev/null
 END
 }
 
 outcome() { echo "{\"outcome\": \"$1\"}"; }
 
+# The exit codes are those of switch.py.
 switch() {
+    version=$VERSIONS/$1
+    if test "$(readlink "$CURRENT")" = "$version" && ! test -L "$FORMER"; then
+        outcome switched # by another command
+        return
+    fi
     code=0
-    "$VERSIONS/$1/bin/python" -P -m loggos.local.switch || code=$?
-    if test $code = 0; then
+    "$version/bin/python" -P -m loggos.local.switch || code=$?
+    case $code in
+    0)
         finish_switch
         outcome switched
-    elif test $code = $EXIT_NO_TURN; then
-        outcome no_turn
-    elif ! test -L "$FORMER"; then
-        outcome unchanged
-    elif go_back; then
-        rm "$FORMER"
-        discard "$1"
-        outcome went_back
-    else
-        restart_as "$VERSIONS/$1" || true
-        outcome stuck
-    fi
+        ;;
+    75) outcome no_turn ;;
+    76) outcome unchanged ;;
+    77) outcome needed ;;
+    *) if test -L "$FORMER"; then go_back "$1"; else outcome unchanged; fi ;;
+    esac
 }
 
 # Keeps the current version and the one before it.
 finish_switch() {
     former=$(readlink "$FORMER")
     rm "$FORMER"
-    for version in "$VERSIONS"/*/; do
-        test "${version%/}" = "$former" || discard "$(basename "$version")"
+    for folder in "$VERSIONS"/*/; do
+        test "${folder%/}" = "$former" || discard "$(basename "$folder")"
     done
 }
 
@@ -262,12 +284,25 @@ discard() {
 # A version that is too old for the cluster's feature level refuses to run and changes nothing, so trying it is the test.
 go_back() {
     note "going back to the former version"
-    restart_as "$(readlink "$FORMER")"
-    members ls | grep -q '"is_leader": true'
+    stop_and_link "$(readlink "$FORMER")"
+    if loggos restart --force && members ls | grep -q '"is_leader": true'; then
+        rm "$FORMER"
+        discard "$1"
+        outcome went_back
+    elif systemctl is-active --quiet loggos && test "$(systemctl show --value -p NRestarts loggos)" = 0; then
+        rm "$FORMER"
+        outcome went_back_unhealthy
+    else
+        note "the former version does not run, so the machine returns to the other"
+        stop_and_link "$VERSIONS/$1"
+        loggos restart --force || true
+        outcome stuck
+    fi
 }
 
-restart_as() {
-    for unit in loggos-runner loggos loggos-runner; do systemctl stop "$unit" 2>/dev/null; done
+stop_and_link() {
+    for unit in loggos-runner loggos loggos-runner; do
+        systemctl stop "$unit" 2>/dev/null || true # a node without the fleet has no runner
+    done
     link_current "$1"
-    loggos restart --force
 }

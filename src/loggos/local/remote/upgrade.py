@@ -17,7 +17,7 @@ from packaging.version import Version
 from loggos.base.errors import ConfigError, OperationError
 from loggos.local.remote.facts import Facts
 from loggos.local.remote.installing import install_version, with_extras
-from loggos.local.remote.machine import RemoteMachine, on_all
+from loggos.local.remote.machine import RemoteError, RemoteMachine, on_all
 from loggos.local.remote.wheel import Wheel
 
 _OLDEST: Final = Version("0.15.0")  # going back needs the former version's `loggos restart`
@@ -26,15 +26,18 @@ _FAILURES: Final = {
     "no_turn": "the cluster could not spare the node of {machine} for 30 minutes",
     "unchanged": "the switch failed on {machine} before it had stopped anything",
     "went_back": "Loggos {version} failed on {machine}, which went back to its former version",
+    "went_back_unhealthy": "Loggos {version} failed on {machine}, which runs its former version again, but is not healthy",
+    "needed": "Loggos {version} failed on {machine}, which keeps it, because the cluster cannot spare that node to go back",
     "stuck": (
-        "Loggos {version} failed on {machine}, and so did its former version, as it does once the cluster's feature level has "
-        "risen. The machine keeps {version}; see `journalctl -u 'loggos*'` there"
+        "Loggos {version} failed on {machine}, and its former version does not run, as after a rise of the feature level. "
+        "The machine keeps {version}, and its node may be down: see `journalctl -u 'loggos*'` there"
     ),
+    "unknown": "the result of the switch on {machine} is unknown",
 }
 
 
 def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
-    """Return the machines that have to switch, beginning with any whose switch is unfinished. Raises ConfigError."""
+    """Return the machines that have to switch, beginning with those for which the others would wait. Raises ConfigError."""
     for machine in machines:
         if not machine.unit:
             raise ConfigError(f"{machine.destination} has no installed node: leave it out, or add it with `loggos setup`")
@@ -46,7 +49,11 @@ def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
     found = [each for each in machines if each.is_switching or (each.build, each.version) != (wheel.build, wheel.version)]
     for machine in found:
         machine.check_installable()
-    return sorted(found, key=lambda each: not each.is_switching)
+        if machine.unindexed:
+            has = f"{machine.destination} has packages beside Loggos that come from no index"
+            advice = "uninstall them and install them again afterwards, or upgrade by hand"
+            raise ConfigError(f"{has}, so the next version cannot get them: {', '.join(sorted(machine.unindexed))}: {advice}")
+    return sorted(found, key=lambda each: (not each.is_switching, each.is_running))
 
 
 def describe(machines: Sequence[Facts], wheel: Wheel) -> list[str]:
@@ -84,6 +91,9 @@ def upgrade(facts: Mapping[RemoteMachine, Facts], wheel: Wheel) -> None:
 def _switch(machine: RemoteMachine, wheel: Wheel) -> str:
     deadline = time.monotonic() + _TURN_S
     while True:
-        outcome: str = machine.result("switch the version", "switch", wheel.build)["outcome"]
+        try:
+            outcome: str = machine.result("switch the version", "switch", wheel.build)["outcome"]
+        except RemoteError:  # it has shown its cause
+            return "unknown"
         if outcome != "no_turn" or time.monotonic() > deadline:
             return outcome

@@ -50,10 +50,10 @@ class Wheel:
 def own_wheel() -> Wheel:
     """Return the wheel of the running Loggos. Raises ConfigError if that is a checkout whose metadata is missing or outdated."""
     version = loggos.__version__
-    try:
-        distribution = metadata.distribution("loggos")
-    except metadata.PackageNotFoundError:
-        raise ConfigError("this Loggos is not installed, so it cannot be copied: run `pip install` on its folder") from None
+    # The egg-info folder that a build leaves in a checkout has no METADATA.
+    distribution = next((each for each in metadata.distributions(name="loggos") if each.read_text("METADATA")), None)
+    if distribution is None:
+        raise ConfigError("this Loggos is not installed, so it cannot be copied: run `pip install` on its folder")
     if distribution.version != version:
         raise ConfigError(f"Loggos {version} runs, but {distribution.version} is installed: run `pip install` on its folder")
     entries = _package_files() | _described_files(distribution, f"loggos-{version}")
@@ -83,14 +83,12 @@ def _described_files(distribution: metadata.Distribution, prefix: str) -> dict[s
     """Return the metadata, and the files that are installed outside the package."""
     entries = {}
     for file in sorted(distribution.files or ()):
-        if "share" in file.parts and file.suffix != ".pyc":
+        if "share" in file.parts and "__pycache__" not in file.parts:
             below_prefix = "/".join(file.parts[file.parts.index("share") :])
             entries[f"{prefix}.data/data/{below_prefix}"] = file.read_binary()
     for name in ("METADATA", "entry_points.txt", "licenses/LICENSE"):
         if text := distribution.read_text(name):
             entries[f"{prefix}.dist-info/{name}"] = text.encode()
-    if f"{prefix}.dist-info/METADATA" not in entries:  # an egg-info folder, which a build leaves in a checkout
-        entries[f"{prefix}.dist-info/METADATA"] = (distribution.read_text("PKG-INFO") or "").encode()
     entries[f"{prefix}.dist-info/WHEEL"] = _WHEEL
     return entries
 
