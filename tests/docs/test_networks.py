@@ -95,7 +95,7 @@ def test_visitors_and_the_ca_reach_only_the_proxy_at_the_public_address(site):
     first, second, visitor = rented(site, 1), rented(site, 2), readdress(site.laptop, "203.0.113.")
     output = first.start("loggos init", until=READY)
     assert "private address 10.0.0.1 (eth1)" in output
-    assert "sshuttle -r USER@203.0.113.1 10.0.0.1" in output
+    assert 'ssh = ["USER@203.0.113.1"]' in output
     assert "private address 10.0.0.2 (eth1)" in second.start(join_commands(output)[0], until=SERVES)
     with visitor.in_network(), pebble.running_pebble(visitor.home / "ca", 80, host=visitor.address, target=second.address) as ca:
         visitor.path("root.pem").write_text(ca.root())

@@ -1,6 +1,7 @@
 """`loggos upgrade` on machines that were installed by hand with 0.23.0, while visitors use their site."""
 
 import json
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 
@@ -60,7 +61,7 @@ def with_fault(laptop, fault):
 
 def versions(machines):
     """Return the version that each machine's node reports."""
-    return [machine.json("loggos status --only")["nodes"][0]["version"].partition(",")[0] for machine in machines]
+    return [re.search(r"-loggos-([\d.]+)", machine.run("loggos status --only --json", None))[1] for machine in machines]
 
 
 def pids(machines):

@@ -55,8 +55,8 @@ def describe_exposure(config: NodeConfig, interfaces: Mapping[str, Sequence[str]
     if not outer:
         yield "If a router or your provider forwards a public address to it, only a firewall protects its ports."
     yield (
-        "Commands, clients and the console need a route to the private network. On a laptop outside it, use a VPN, or run "
-        f"`sshuttle -r USER@{outer or 'THIS-MACHINE'} {host}` and append the other nodes' addresses."
+        "Commands, clients and the console need a route to the private network. On a laptop outside it, use a VPN, or add "
+        f'`ssh = ["USER@{outer or "THIS-MACHINE"}"]` to the profile, which serves commands and the console.'
     )
 
 
