@@ -2,14 +2,26 @@
 
 import json
 import time
+from contextlib import ExitStack
 
 import pytest
 
 from tests.docs.procedures.pages import printed
+from tests.docs.procedures.tutorial import Tutorial
+from tests.fleet import pebble
 from tests.guest import steps
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 
+STEPS = (
+    "root@a: installing packages",
+    "root@a: installing Loggos",
+    "root@a: checking the machine",
+    "root@a: starting the cluster",
+    "root@b: joining the cluster",
+    "root@c: joining the cluster",
+    "checking the cluster",
+)
 WATCH_COMMAND_LINES = """
 while sleep 0.1; do
     grep -las 'loggos1[-]' /proc/[0-9]*/cmdline >> /root/tokens-seen
@@ -21,6 +33,23 @@ done
 def members(laptop):
     listed = json.loads(laptop.output_of("loggos members ls --json"))["members"]
     return [(each["address"].partition(":")[0], each["role"]) for each in listed if each["is_connected"]]
+
+
+@pytest.mark.skipif(not pebble.HAS_PEBBLE, reason="needs Pebble")
+@pytest.mark.parametrize("kind", ["containers", "guests"])
+def test_a_setup_that_is_killed_at_each_step_gives_the_tutorials_site(kind, request):
+    site = request.getfixturevalue(kind)
+    with ExitStack() as stack:
+        tutorial = Tutorial(site, stack)
+        tutorial.nodes = tutorial.rent(1, 2, 3)
+        for note in STEPS:
+            run = site.laptop.launch(printed("loggos setup root@a root@b root@c"))
+            run.wait_for(note)
+            time.sleep(0.5)  # a step's note comes before its connection; the kill is harmless at any moment
+            run.kill()
+        tutorial.set_up_machines()
+        tutorial.deploy()
+        assert [role for _, role in members(site.laptop)] == ["voter"] * 3
 
 
 def test_a_machine_that_loses_power_during_a_step_is_set_up_by_the_next_run(containers):

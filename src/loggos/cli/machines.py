@@ -123,6 +123,7 @@ def _describe_loss(machine: RemoteMachine, node: int) -> list[str]:
 
 
 def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, as_json: bool) -> None:
+    machines[0].note("checking the cluster")
     nodes = {machine: each.node for machine, each in zip(machines, inspect(machines), strict=True) if each.node}
     members = setting_up.await_members(nodes)
     first = nodes[machines[0]]
