@@ -51,6 +51,8 @@ JOBS = {
         "guests-lifecycle": ("guest/test_one_machine", "guest/test_three_machines"),
         "guests-firewall": ("guest/test_firewall",),
         "guests-tutorial": ("guest/test_postgres",),
+        "guests-setup": ("guest/test_ssh_setup", "guest/test_bare"),
+        "guests-upgrade": ("guest/test_ssh_upgrade",),
         "others": ("",),
     },
 }

@@ -93,6 +93,7 @@ def test_visitors_notice_neither_broken_versions_nor_the_upgrade(kind, request):
 
         interrupted = laptop.launch(upgrade)
         interrupted.wait_for("root@b: switching")
+        machines[1].until("test -L /opt/loggos-versions/former")
         interrupted.kill()
         assert "Upgraded" in laptop.run(upgrade)
         first.until("loggos db show counter.db | grep 'counter.db: ready'")
@@ -100,7 +101,7 @@ def test_visitors_notice_neither_broken_versions_nor_the_upgrade(kind, request):
     assert set(visitors.outcomes["/"]) == {200}
     assert set(visitors.outcomes["/database"]) <= {200, 500}  # a transaction that is open during a hand-over fails
     visitors.check_nothing_is_lost(first)
-    assert first.json("loggos status --only")["nodes"][0]["level"] == 8
+    first.until("grep 'feature level: level=8' /var/lib/loggos/node.log")
     assert built <= environments(first) and len(environments(first)) <= 2
     first.run("/opt/loggos/bin/python -c 'import s3fs, sqlparse'")
     assert len(first.run("ls -d /opt/loggos-versions/*/").split()) == 2

@@ -104,5 +104,5 @@ class Visitors:
             print(f"=== visits: {self.outcomes}", flush=True)
 
     def check_nothing_is_lost(self, machine):
-        rows = machine.run("loggos db psql counter.db -- -Atqc 'SELECT number FROM visits' 2>/dev/null")
+        rows = machine.run("loggos db psql counter.db -- -Atqc 'SELECT number FROM visits' 2>/dev/null >rows; xargs <rows")
         assert self.stored and self.stored <= set(map(int, rows.split()))
