@@ -41,6 +41,8 @@ jobs:
           - guests-lifecycle
           - guests-firewall
           - guests-tutorial
+          - guests-setup
+          - guests-upgrade
           - others
           - properties
           - seeds

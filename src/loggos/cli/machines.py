@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -63,7 +63,7 @@ class ClusterOptions(OptionGroup):
     replace: Annotated[int | None, Option(metavar="NODE", min=1, help="The fresh machine takes this lost node's place")] = None
     accept_loss: Annotated[bool, Option("--accept-loss", help="Give up the data of which that node has the last copy")] = False
 
-    def request(self) -> SetupRequest:
+    def request(self, environment: Mapping[str, str]) -> SetupRequest:
         """Return the options with the secrets that a restore needs from this computer. Raises ConfigError."""
         extras = {name.strip().lower() for each in self.extra or () for name in each.split(",")}
         if unknown := sorted(extras - {*EXTRAS, "all"}):
@@ -77,7 +77,7 @@ class ClusterOptions(OptionGroup):
         prefixes = _STORE_VARIABLES.get(self.restore.partition("://")[0], ())
         if prefixes:
             extras.add("backup")
-        secrets = {name: value for name, value in os.environ.items() if name.startswith(prefixes) and name.isidentifier()}
+        secrets = {name: value for name, value in environment.items() if name.startswith(prefixes) and name.isidentifier()}
         if self.restore and (passphrase := read_passphrase(self.passphrase_file)):
             secrets[PASSPHRASE_VARIABLE] = passphrase
         return SetupRequest(
@@ -98,7 +98,7 @@ def setup(
 
     Example: loggos setup root@a root@b root@c
     """
-    request = options.request()
+    request = options.request(os.environ)
     wheel = own_wheel()
     with connected(destinations, _show) as machines:
         facts = inspect(machines)

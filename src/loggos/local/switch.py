@@ -1,4 +1,4 @@
-"""Switches this machine's node to the version of Loggos that runs this module. `loggos upgrade` runs it on each machine.
+"""Switches this machine's node to the version of Loggos that runs this process, for `loggos upgrade`.
 
 The link of versions.py changes only during the node's turn to restart, and while none of its processes runs. Going back after a
 failure is left to remote/steps.sh, because it must not depend on the version that has failed.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
@@ -28,7 +29,7 @@ from loggos.local.units import Units
 
 # The exit codes after which steps.sh does not go back.
 _EXIT_NO_TURN: Final = 75
-_EXIT_UNCHANGED: Final = 76
+EXIT_UNCHANGED: Final = 76
 _EXIT_NEEDED: Final = 77
 # The laptop asks again and again, so that a node does not restart long after its owner has interrupted the upgrade.
 _TURN_S: Final = 20.0
@@ -42,7 +43,8 @@ _FAULTY_STATES: Final = ("degraded", "unknown", "failed")
 class Switch:
     """The switch of this machine's installed node. Creating it raises ConfigError if the node could not restart."""
 
-    def __init__(self) -> None:
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
         installed = installation.find_installed()
         if installed is None:
             raise ConfigError("no node is installed on this machine")
@@ -50,7 +52,7 @@ class Switch:
         self._files = NodeFiles.locate(None, config_file.parent)
         self._config = installed_node.check_restart(self._files, self._directory)
         self._node = OwnNode(as_seen_locally(self._config))
-        self._turn = RestartTurn(self._node.api, self._config.id, _report)
+        self._turn = RestartTurn(self._node.api, self._config.id, self._report)
         self._has_stopped = False
 
     def run(self) -> int:
@@ -62,7 +64,7 @@ class Switch:
         except NoTurnError:  # the turn has reported its reasons
             return _EXIT_NO_TURN
         except (LoggosError, OSError) as error:
-            _report(str(error))
+            self._report(str(error))
             return self._failure_code()
         if not is_up:
             self._turn.release()  # of an earlier switch that has failed
@@ -77,18 +79,18 @@ class Switch:
         stop(RUNNER, NODE, RUNNER)  # a node in a crash loop starts its runner again
         versions.activate(Path(sys.prefix))
         units = Units(self._files.config, self._config, os.geteuid())  # only after `activate`, to name Python by the link
-        installed_node.restart_in_turn(self._files, units, self._directory, _report, keep_tasks=False)
+        installed_node.restart_in_turn(self._files, units, self._directory, self._report, keep_tasks=False)
         if self._node.member() is None:
             if is_up:
                 raise OperationError("the node has started, but finds no leader")
             return  # the cluster may need the other machines' switches for its quorum
-        _await_services(self._node, set(versions.READY_SERVICES.read_text().split()))
+        _await_services(self._node, set(versions.READY_SERVICES.read_text().split()), self._report)
 
     def _failure_code(self) -> int:
         """Going back stops the node again, and another node may have failed since the turn was granted."""
         if not self._has_stopped:
             self._turn.release()
-            return _EXIT_UNCHANGED
+            return EXIT_UNCHANGED
         is_serving = self._node.member() is not None
         if is_serving and not self._turn.is_granted(_SECOND_TURN_S):
             return _EXIT_NEEDED
@@ -103,7 +105,7 @@ def _services(node: OwnNode) -> list[Status]:
     return [each for each in listing.workloads if each.kind == "service"]
 
 
-def _await_services(node: OwnNode, names: set[str]) -> None:
+def _await_services(node: OwnNode, names: set[str], report: Callable[[str], None]) -> None:
     deadline = time.monotonic() + _SERVICES_S
     reported = ""
     while faulty := [each for each in _services(node) if each.name in names and each.state in _FAULTY_STATES]:
@@ -112,24 +114,6 @@ def _await_services(node: OwnNode, names: set[str]) -> None:
             causes = " ".join(each.cause.what for each in faulty if each.cause)
             raise OperationError(f"these services were ready before the restart, and have not recovered: {waited_for}. {causes}")
         if waited_for != reported:
-            _report(f"waiting for {waited_for}")
+            report(f"waiting for {waited_for}")
             reported = waited_for
         time.sleep(_POLL_S)
-
-
-def _report(message: str) -> None:
-    print(f"loggos: {message}", file=sys.stderr, flush=True)
-
-
-def main() -> int:
-    """Run the switch, and return the exit code."""
-    try:
-        switch = Switch()
-    except LoggosError as error:
-        _report(str(error))
-        return _EXIT_UNCHANGED
-    return switch.run()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -104,14 +104,13 @@ def test_the_plan_names_what_each_machine_gets_and_no_secret():
     assert "swordfish" not in repr(describe(plan_setup([fresh("a")], request, "0.24.0"), request, WHEEL))
 
 
-def test_a_restore_from_s3_brings_its_extra_and_only_its_own_variables(monkeypatch):
-    for name in ("AWS_SECRET_ACCESS_KEY", "AWS_CA_BUNDLE", "FSSPEC_SFTP_PASSWORD", "LOGGOS_BACKUP_PASSPHRASE"):
-        monkeypatch.setenv(name, "value")
-    request = ClusterOptions(restore="s3://bucket/site").request()
+def test_a_restore_from_s3_brings_its_extra_and_only_its_own_variables(tmp_path):
+    environment = dict.fromkeys(("AWS_SECRET_ACCESS_KEY", "AWS_CA_BUNDLE", "FSSPEC_SFTP_PASSWORD"), "value")
+    (tmp_path / "passphrase").write_text("swordfish\n")
+    request = ClusterOptions(restore="s3://bucket/site", passphrase_file=tmp_path / "passphrase").request(environment)
     assert request.extras == {"backup"}
-    assert {"AWS_SECRET_ACCESS_KEY", "LOGGOS_BACKUP_PASSPHRASE"} <= request.secrets.keys()
-    assert not {"AWS_CA_BUNDLE", "FSSPEC_SFTP_PASSWORD"} & request.secrets.keys()
-    assert ClusterOptions().request().secrets == {}
+    assert request.secrets == {"AWS_SECRET_ACCESS_KEY": "value", "LOGGOS_BACKUP_PASSPHRASE": "swordfish"}
+    assert ClusterOptions().request(environment).secrets == {}
 
 
 def test_extras_are_recognised_by_the_metadata_of_the_machines_own_version():

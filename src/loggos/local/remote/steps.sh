@@ -252,7 +252,7 @@ switch() {
         return
     fi
     code=0
-    "$version/bin/python" -P -m loggos.local.switch || code=$?
+    "$version/bin/python" -P -m loggos.cli.switch || code=$?
     case $code in
     0)
         finish_switch
