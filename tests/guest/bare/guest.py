@@ -13,7 +13,7 @@ UNIT = "etc/systemd/system/guest-network.service"
 
 
 class BareGuest(BareMachine):
-    """The packages are on the guest's disk. /mnt is the host's folder, in which a new file belongs to root whoever creates it."""
+    """The packages are on the guest's disk. /mnt is the host's folder, in which all files belong to root."""
 
     def __init__(self, site, number):
         super().__init__(site, number)
