@@ -27,8 +27,9 @@ from loggos.client.resolver.target import CLUSTER_VARIABLE, resolve
 from loggos.local.remote import laptop, setup_plan
 from loggos.local.remote import setup as setting_up
 from loggos.local.remote import upgrade as upgrading
-from loggos.local.remote.installing import inspect, list_members
+from loggos.local.remote.installing import inspect
 from loggos.local.remote.machine import RemoteMachine, connected, on_all
+from loggos.local.remote.members import await_members, list_members
 from loggos.local.remote.setup_plan import Role, SetupRequest
 from loggos.local.remote.wheel import own_wheel
 
@@ -125,7 +126,7 @@ def _describe_loss(machine: RemoteMachine, node: int) -> list[str]:
 def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, as_json: bool) -> None:
     machines[0].note("checking the cluster")
     nodes = {machine: each.node for machine, each in zip(machines, inspect(machines), strict=True) if each.node}
-    members = setting_up.await_members(nodes)
+    members = await_members(nodes)
     first = nodes[machines[0]]
     context, profile = laptop.connect_laptop(machines, first, members, is_restored=bool(request.restore))
     findings = dict(zip(machines, on_all(machines, setting_up.examine), strict=True))
@@ -175,8 +176,9 @@ def upgrade(
             _confirm(upgrading.describe(outdated, wheel), yes)
             with _repeatable():
                 upgrading.upgrade({by_destination[each.destination]: each for each in outdated}, wheel)
-        named = {each.node.id for each in facts if each.node}
-        others = [each["node"] for each in list_members(machines[0]) if each["node"] not in named]
+        nodes = {by_destination[each.destination]: each.node for each in facts if each.node}
+        named = {node.id for node in nodes.values()}
+        others = [each["node"] for each in await_members(nodes) if each["node"] not in named]
     for node in others:
         warn(f"the machine of node {node} was not named. The feature level rises only once that node is upgraded too")
     if as_json:
@@ -191,6 +193,7 @@ def _machines_of_profile() -> Sequence[str]:
     profile = resolve(None, None, may_imply=True).profile
     if profile is None or not profile.ssh:
         raise ConfigError("no profile in use lists machines under `ssh`: name them, as in `loggos upgrade root@a root@b root@c`")
+    _show(f"The profile's key ssh lists {', '.join(profile.ssh)}. If one has left the cluster, name the others instead.")
     return profile.ssh
 
 

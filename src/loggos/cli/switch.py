@@ -5,19 +5,12 @@ from __future__ import annotations
 import sys
 
 from loggos.base.errors import LoggosError
-from loggos.cli.exit_codes import warn
-from loggos.local.switch import EXIT_UNCHANGED, Switch
-
-
-def main() -> int:
-    """Switch this machine's node to this version, and return the exit code."""
-    try:
-        switch = Switch(warn)
-    except LoggosError as error:
-        warn(str(error))
-        return EXIT_UNCHANGED
-    return switch.run()
-
+from loggos.cli.exit_codes import ExitCode, warn
+from loggos.local.switch import Switch
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        Switch(warn).run()
+    except LoggosError as error:
+        warn(str(error))
+        sys.exit(ExitCode.FAILED)

@@ -1,7 +1,14 @@
 """Switches this machine's node to the version of Loggos that runs this process, for `loggos upgrade`.
 
 The link of versions.py changes only during the node's turn to restart, and while none of its processes runs. Going back after a
-failure is left to remote/steps.sh, because it must not depend on the version that has failed.
+failure is left to remote/steps.sh, because it must not depend on the version that has failed. That script acts only on the last
+word that this module has recorded, so a crash can neither count as a success nor stop a node out of turn:
+
+    unchanged    nothing was stopped; steps.sh records this beforehand
+    no_turn      the cluster could not spare the node
+    may_go_back  the node was stopped during its turn, and has not been seen to work since
+    needed       the version has failed, but its node runs, and the cluster cannot spare it
+    switched     the node and the services work
 """
 
 from __future__ import annotations
@@ -16,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.base.errors import ConfigError, ExitCode, LoggosError, OperationError
+from loggos.base.errors import ConfigError, LoggosError, OperationError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Listing, Status
 from loggos.local import installation, installed_node, versions
@@ -27,10 +34,7 @@ from loggos.local.restart_turn import NoTurnError, RestartTurn
 from loggos.local.systemctl import NODE, RUNNER, show, stop
 from loggos.local.units import Units
 
-# The exit codes after which steps.sh does not go back.
-_EXIT_NO_TURN: Final = 75
-EXIT_UNCHANGED: Final = 76
-_EXIT_NEEDED: Final = 77
+_PROGRESS: Final = Path("/run/loggos-switch")
 # The laptop asks again and again, so that a node does not restart long after its owner has interrupted the upgrade.
 _TURN_S: Final = 20.0
 _SECOND_TURN_S: Final = 120.0
@@ -55,20 +59,22 @@ class Switch:
         self._turn = RestartTurn(self._node.api, self._config.id, self._report)
         self._has_stopped = False
 
-    def run(self) -> int:
-        """Restart the node with this version, wait for the services that were ready, and return the exit code."""
+    def run(self) -> None:
+        """Restart the node with this version, and wait for the services that were ready. Raises LoggosError and OSError."""
         is_up = show(NODE, "ActiveState") == "active"
         try:
             with self._turn.held(_TURN_S) if is_up else nullcontext():
                 self._restart(is_up=is_up)
         except NoTurnError:  # the turn has reported its reasons
-            return _EXIT_NO_TURN
+            _record("no_turn")
+            return
         except (LoggosError, OSError) as error:
             self._report(str(error))
-            return self._failure_code()
+            self._after_failure()
+            return
         if not is_up:
             self._turn.release()  # of an earlier switch that has failed
-        return ExitCode.OK
+        _record("switched")
 
     def _restart(self, *, is_up: bool) -> None:
         if not versions.FORMER.is_symlink():  # otherwise the version that runs may have broken some services
@@ -76,6 +82,7 @@ class Switch:
             installation.write_public(versions.READY_SERVICES, "\n".join(ready))
         versions.remember_former()
         self._has_stopped = True
+        _record("may_go_back")
         stop(RUNNER, NODE, RUNNER)  # a node in a crash loop starts its runner again
         versions.activate(Path(sys.prefix))
         units = Units(self._files.config, self._config, os.geteuid())  # only after `activate`, to name Python by the link
@@ -86,15 +93,18 @@ class Switch:
             return  # the cluster may need the other machines' switches for its quorum
         _await_services(self._node, set(versions.READY_SERVICES.read_text().split()), self._report)
 
-    def _failure_code(self) -> int:
+    def _after_failure(self) -> None:
         """Going back stops the node again, and another node may have failed since the turn was granted."""
         if not self._has_stopped:
             self._turn.release()
-            return EXIT_UNCHANGED
-        is_serving = self._node.member() is not None
-        if is_serving and not self._turn.is_granted(_SECOND_TURN_S):
-            return _EXIT_NEEDED
-        return ExitCode.FAILED
+        elif self._node.member() is not None:
+            _record("needed")
+            if self._turn.is_granted(_SECOND_TURN_S):
+                _record("may_go_back")
+
+
+def _record(progress: str) -> None:
+    _PROGRESS.write_text(progress)
 
 
 def _services(node: OwnNode) -> list[Status]:

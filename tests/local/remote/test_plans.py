@@ -37,7 +37,8 @@ def roles(*machines, **request):
 def test_only_machines_without_a_cluster_start_one():
     assert roles(fresh("a"), fresh("b")) == [Role.FOUND, Role.JOIN]
     assert roles(fresh("a"), member("b", 1)) == [Role.JOIN, Role.KEEP]
-    assert roles(fresh("a"), member("b", 1, unfinished="init", unit="")) == [Role.JOIN, Role.FOUND]
+    assert roles(fresh("a"), member("b", 1, unfinished="init", is_running=False)) == [Role.JOIN, Role.FOUND]
+    assert roles(member("a", 1, unfinished="init")) == [Role.START]
     assert roles(member("a", 1, unit=""), member("b", 2, unfinished="join")) == [Role.START, Role.START]
 
 
@@ -147,6 +148,7 @@ def test_an_upgrade_skips_current_machines_and_begins_with_unfinished_and_stoppe
         (fresh("a"), "no installed node"),
         (member("a", 1, version="0.25.0"), "upgrade Loggos on this computer"),
         (member("a", 1, version="0.7.0"), "by hand"),
+        (member("a", 1, version="0.23.0", build=WHEEL.build), "with pip"),
         (member("a", 1, used_mib=2_000, free_mib=2_500), "needs 3024 MiB"),
         (member("a", 1, own_files=frozenset({"data"})), "holds data, and this command would replace"),
         (member("a", 1, unindexed=frozenset({"ours"})), "come from no index"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 from collections.abc import Collection, Sequence
 
-from loggos.client.membership import Member
 from loggos.local.remote.facts import Facts, check_one_cluster, parse_facts
 from loggos.local.remote.machine import RemoteMachine
 from loggos.local.remote.wheel import Wheel
@@ -31,9 +30,3 @@ def install_version(machine: RemoteMachine, wheel: Wheel, extras: Collection[str
     machine.upload(path, wheel.content)
     requirements = [with_extras(str(path), extras), *sorted(additions)]
     machine.run("install Loggos", "install_version", wheel.build, str(path), wheel.sha256, *requirements)
-
-
-def list_members(machine: RemoteMachine) -> list[Member]:
-    """Return the cluster's nodes as the machine's node sees them. Raises RemoteError."""
-    members: list[Member] = machine.result("list the cluster's nodes", "members", "ls")["members"]
-    return members

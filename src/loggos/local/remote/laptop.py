@@ -66,6 +66,8 @@ def connect_laptop(
                 if ssh:
                     failure = str(error)
                 continue
+            if not ssh:
+                machines[0].note(f"the profile gets no key ssh, and so needs a direct route to the nodes: {failure}")
             _save(profile, name, path)
             return name, path
     raise OperationError(f"the cluster runs, but this computer cannot use it: {failure}")
@@ -89,7 +91,7 @@ def _candidates(machines: Sequence[RemoteMachine], node: Node, *, is_restored: b
     for machine in machines:
         lines = machine.run("read the administrator's profile", "admin_profile")
         text = "".join(f"{line.removeprefix('profile').strip()}\n" for line in lines if line.startswith("profile"))
-        with suppress(ValueError):  # only the first machine has the file
+        with suppress(ValueError, msgspec.ValidationError):  # only the first machine has the file
             yield name, path, msgspec.convert(tomllib.loads(text), Profile)
 
 

@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
-from typing import Final
 
-from loggos.base.errors import OperationError
-from loggos.base.limits import VOTERS_MAX
-from loggos.client.membership import Member, describe_state
 from loggos.local.doctor.finding import Finding
-from loggos.local.remote.facts import Node
-from loggos.local.remote.installing import install_version, list_members, with_extras
+from loggos.local.remote.installing import install_version, with_extras
 from loggos.local.remote.machine import RemoteError, RemoteMachine, on_all
 from loggos.local.remote.setup_plan import MachinePlan, Role, SetupRequest
 from loggos.local.remote.wheel import Wheel
 
-_MEMBERS_S: Final = 600.0  # for nodes that have joined to copy the cluster's state
-_POLL_S: Final = 2.0
 Plans = Mapping[RemoteMachine, MachinePlan]
 
 
@@ -85,38 +77,3 @@ def _join(machine: RemoteMachine, member: RemoteMachine, request: SetupRequest) 
         command += ["--accept-loss", "--yes"]
     issued = member.result("issue a join token", "members", *command)
     machine.run("join the cluster", "start_node", "join", issued["address"], secrets={"LOGGOS_JOIN_TOKEN": issued["token"]})
-
-
-def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[Member]:
-    """Wait until the machines' nodes are up, and vote if they can. Return all members. Raises OperationError."""
-    first = next(iter(nodes))
-    deadline = time.monotonic() + _MEMBERS_S
-    while True:
-        members = list_members(first)
-        listed = {each["node"] for each in members}
-        for machine, node in nodes.items():
-            if node.id not in listed:
-                advice = "run `loggos uninstall --purge` there, and then this command again"
-                raise OperationError(f"node {node.id} on {machine.destination} was removed from the cluster: {advice}")
-        obstacle = _obstacle(members, {node.id for node in nodes.values()})
-        if not obstacle:
-            return members
-        if time.monotonic() > deadline:
-            raise OperationError(f"{obstacle}: see `journalctl -u 'loggos*'` on the machines, and run this command again")
-        first.note(f"waiting, because {obstacle}")
-        time.sleep(_POLL_S)
-
-
-def _obstacle(members: Sequence[Member], nodes: set[int]) -> str:
-    if not any(each["is_leader"] for each in members):
-        return "the cluster has no leader"
-    own = [each for each in members if each["node"] in nodes]
-    for member in own:
-        if not member["is_connected"] or member["is_caught_up"] is False:
-            return f"node {member['node']} is {describe_state(member)}"
-    voters = sum(each["role"] == "voter" for each in members)
-    learners = sum(each["role"] == "learner" and not each["is_draining"] for each in own)
-    completes_odd_number = learners >= 2 or (learners == 1 and voters % 2 == 0)
-    if completes_odd_number and voters < VOTERS_MAX:
-        return "the nodes that have joined do not vote yet"
-    return ""

@@ -34,7 +34,7 @@ class Role(Enum):
 
     FOUND = "runs `loggos init`"
     JOIN = "runs `loggos join` with a token"
-    START = "has joined, but its node is not installed yet"
+    START = "is a member, but its installation is missing or unfinished"
     KEEP = "has an installed node"
 
 
@@ -78,7 +78,7 @@ def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -
 def _role(machine: Facts, *, is_first: bool) -> Role:
     if machine.node is None:
         return Role.FOUND if is_first else Role.JOIN
-    if machine.unfinished == "init":
+    if machine.unfinished == "init" and not machine.is_running:
         return Role.FOUND
     return Role.KEEP if machine.unit and not machine.unfinished else Role.START
 
@@ -147,4 +147,6 @@ def _node_action(plan: MachinePlan, request: SetupRequest) -> str:
         return f"join the cluster in place of node {request.replaces}" if request.replaces else "join the cluster"
     assert plan.facts.node is not None
     node = f"node {plan.facts.node.id} of the cluster {plan.facts.node.cluster!r}"
-    return f"start {node}" if plan.role is Role.START else f"keep {node}"
+    if plan.role is Role.KEEP:
+        return f"keep {node}"
+    return f"restart {node}, whose setup is unfinished" if plan.facts.is_running else f"start {node}"

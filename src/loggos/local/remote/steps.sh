@@ -202,7 +202,11 @@ start_node() {
 
 # On a machine that is a member, `init` only starts the node.
 start_member() {
-    loggos init --config-dir "$(config_directory)" --install --json >/dev/null
+    if systemctl is-active --quiet loggos; then
+        loggos restart --timeout 2m # others may rely on a node that runs
+    else
+        loggos init --config-dir "$(config_directory)" --install --json >/dev/null
+    fi
     rm -f "$UNFINISHED"
 }
 
@@ -244,24 +248,23 @@ END
 
 outcome() { echo "{\"outcome\": \"$1\"}"; }
 
-# The exit codes are those of switch.py.
+# switch.py lists what /run/loggos-switch can say.
 switch() {
     version=$VERSIONS/$1
     if test "$(readlink "$CURRENT")" = "$version" && ! test -L "$FORMER"; then
         outcome switched # by another command
         return
     fi
-    code=0
-    "$version/bin/python" -P -m loggos.cli.switch || code=$?
-    case $code in
-    0)
+    echo unchanged >/run/loggos-switch
+    "$version/bin/python" -P -m loggos.cli.switch || true
+    progress=$(cat /run/loggos-switch)
+    case $progress in
+    may_go_back) go_back "$1" ;;
+    switched)
         finish_switch
         outcome switched
         ;;
-    75) outcome no_turn ;;
-    76) outcome unchanged ;;
-    77) outcome needed ;;
-    *) if test -L "$FORMER"; then go_back "$1"; else outcome unchanged; fi ;;
+    *) outcome "$progress" ;;
     esac
 }
 
@@ -274,11 +277,16 @@ finish_switch() {
     done
 }
 
+# Deletes only what these steps have made: a folder that was made or changed by hand stays.
 discard() {
-    test "$VERSIONS/$1" = "$(readlink "$CURRENT")" || test "$VERSIONS/$1" = "$(readlink "$FORMER")" || {
-        rm -f "$VERSIONS/$1/complete"
-        rm -rf "${VERSIONS:?}/$1"
-    }
+    folder=$VERSIONS/$1
+    case $folder in
+    "$(readlink "$CURRENT")" | "$(readlink "$FORMER")" | "$VERSIONS"/by-hand-*) return ;;
+    esac
+    if test -z "$(find "$folder" -type f -cnewer "$folder/complete" ! -name '*.pyc' 2>/dev/null)"; then
+        rm -f "$folder/complete"
+        rm -rf "$folder"
+    fi
 }
 
 # A version that is too old for the cluster's feature level refuses to run and changes nothing, so trying it is the test.

@@ -46,7 +46,9 @@ def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
             raise ConfigError(f"{has}, which is later than this {wheel.version}: upgrade Loggos on this computer")
         if Version(machine.version) < _OLDEST:
             raise ConfigError(f"{has}, to which it could not go back: upgrade it by hand, as docs/upgrades.md says")
-    found = [each for each in machines if each.is_switching or (each.build, each.version) != (wheel.build, wheel.version)]
+        if machine.build == wheel.build and machine.version != wheel.version:
+            raise ConfigError(f"{has}, which was put into the folder of {wheel.version} with pip: upgrade it by hand")
+    found = [each for each in machines if each.is_switching or each.build != wheel.build]
     for machine in found:
         machine.check_installable()
         if machine.unindexed:
