@@ -1,5 +1,6 @@
 """A runner, a shim or a command with heartbeats that hangs is replaced."""
 
+import itertools
 import json
 import signal
 import socket
@@ -11,7 +12,7 @@ import pytest
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.processes import send_signal
 from loggos.fleet.runner.protocol import VERSION, encode, socket_address
-from loggos.fleet.runner.trees import STEP_FILES
+from loggos.fleet.runner.trees import STEP_FILES, STEP_S, removal_steps
 from tests.fleet.runner.harness import is_running, runner_in
 from tests.waiting import wait_for
 
@@ -58,6 +59,17 @@ def test_a_command_whose_heartbeats_end_is_restarted(runner, hang):
     assert runner.wait(task, lambda status: status.restarts).exit.detail == "it hung for 0.3 s"
     assert runner.lines(task)[0] == "hanging"
     runner.call("stop", task)
+
+
+def test_a_step_of_a_removal_is_short_on_a_slow_disk(tmp_path):
+    for number in range(20):
+        (tmp_path / str(number)).touch()
+    slow_clock = itertools.count(step=STEP_S / 4)
+    steps = removal_steps(tmp_path, lambda: next(slow_clock))
+    next(steps)
+    assert 15 <= len(list(tmp_path.iterdir())) < 20
+    list(steps)
+    assert not tmp_path.exists()
 
 
 def test_the_runner_answers_while_it_removes_the_files_of_a_dead_shim(runner):

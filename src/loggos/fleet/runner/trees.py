@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-STEP_FILES: Final = 1_000  # are removed in one step
+STEP_FILES: Final = 1_000  # are removed in one step, at most
+STEP_S: Final = 0.1  # ends a step sooner, because one file can take 10 ms on a busy disk
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -72,11 +74,13 @@ def remove_tree(top: Path) -> None:
         pass
 
 
-def removal_steps(top: Path) -> Iterator[None]:
+def removal_steps(top: Path, clock: Callable[[], float] = time.monotonic) -> Iterator[None]:
     """Do what `remove_tree` does, and yield between bounded pieces of the work."""
+    began_s = clock()
     for count, (directory, name, status) in enumerate(walk(top, unlocks=True), 1):
-        if count % STEP_FILES == 0:
+        if count % STEP_FILES == 0 or clock() - began_s > STEP_S:
             yield
+            began_s = clock()
         with suppress(OSError):
             (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=directory)
 
