@@ -17,6 +17,9 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import INSTALLED_USERS
 
 NODE_USER: Final = "loggos"
+# Machines that share a folder for backups need the same id. Distributions assign theirs from 100 up and from 999 down, and
+# systemd-sysusers takes another if this one is in use.
+_PREFERRED_NODE_ID: Final = 564
 _DATA_ENTRIES: Final = (
     *("identity.json*", "member.json*", "journal", "snapshots", "data", "agent", "node.log*", "console.log*", "log.sock"),
     *("bak.sock", "recovered", "before-recovery-[0-9]*", "damaged-[0-9]*", "unfinished-restore", "imported", "imported.*"),
@@ -40,7 +43,7 @@ def runner_entries(directory: Path) -> list[Path]:
 def create_users() -> pwd.struct_passwd:
     """Create the system users that are missing, and return the node's. Raises ConfigError."""
     accounts = [f'u {name} {uid} "Loggos fleet"' for name, uid in INSTALLED_USERS.items()]
-    _run("systemd-sysusers", "--inline", f'u {NODE_USER} - "Loggos node"', *accounts)
+    _run("systemd-sysusers", "--inline", f'u {NODE_USER} {_PREFERRED_NODE_ID} "Loggos node"', *accounts)
     return pwd.getpwnam(NODE_USER)
 
 
