@@ -1,4 +1,4 @@
-"""Every command on the pages with procedures is run: by test_procedures_*.py or, if it needs systemd, by tests/guest."""
+"""Every command on the pages with procedures is run: by test_procedures_*.py, or by tests/guest."""
 
 import ast
 import re
@@ -20,8 +20,7 @@ NOT_RUN = {
     "loggos grant ci files /shop-uploads": DEPLOYER,
     'pip install "loggos @ git+<URL of this repository>"': "it needs a published repository",
     "pip wheel --no-deps -w dist .": "tests/guest/image.py runs it on a copy of the source, without build isolation",
-    "sudo apt install postgresql redis-server": "it needs a package mirror",
-    "sudo systemctl disable --now postgresql redis-server": "it concerns only Debian's own units",
+    "loggos doctor": "`loggos setup` runs it on each machine",
     "systemctl edit loggos": "it opens an editor",
     "ssh -L 8090:127.0.0.1:8090 HOST": "it needs an SSH server",
     "export AWS_ACCESS_KEY_ID=… AWS_SECRET_ACCESS_KEY=… AWS_ENDPOINT_URL=https://s3.example.com": "it needs an object store",
@@ -39,7 +38,8 @@ NOT_RUN = {
 
 @cache
 def commands_in_tests():
-    files = [*HERE.glob("test_procedures_*.py"), HERE / "procedures/deployment.py"]
+    files = [*HERE.glob("test_procedures_*.py"), HERE / "procedures/deployment.py", HERE / "procedures/tutorial.py"]
+    files += HERE.parent.glob("guest/test_ssh_*.py")
     calls = [node for file in files for node in ast.walk(ast.parse(file.read_bytes())) if isinstance(node, ast.Call)]
     in_guest = {line for line in GUEST_LIST.read_text("utf-8").splitlines() if line and not line.startswith("#")}
     return in_guest | {call.args[0].value for call in calls if getattr(call.func, "id", "") == "printed"}

@@ -40,7 +40,7 @@ class Visitor:
         options |= {"verify": self._tls, "trust_env": False}
         for machine in nodes[turn:] + nodes[:turn]:
             with suppress(httpx.ConnectError, httpx.ConnectTimeout), httpx.Client(**options) as http:
-                response = http.request(method, f"https://{machine.address}{path}", extensions={"sni_hostname": HOST}, **content)
+                response = http.request(method, f"https://{machine.host}{path}", extensions={"sni_hostname": HOST}, **content)
                 self._cookies.update(response.cookies)
                 return response
         raise httpx.ConnectError("no machine serves the site")
