@@ -61,6 +61,13 @@ class Story(Tutorial):
 
         wait_for(can_all_use_the_folder, "every node's check of the backups' folder", poll_s=2)
 
+    def _is_backed_up_since(self, since_s):
+        """Return whether a restore would have all commits up to the monotonic time `since_s`."""
+        elapsed_ms = (time.monotonic() - since_s) * 1000
+        report = json.loads(self.run(printed("loggos backup") + " --json"))
+        (lost_ms,) = (each["lost_ms"] for each in report["databases"] if each["database"] == "notes.db")
+        return lost_ms is not None and lost_ms < elapsed_ms
+
     def _sql(self, query):
         self.run(f'loggos db psql notes.db -- -Atq -c "{query}" < /dev/null > ../rows')
         return self.laptop.path("rows").read_text()
@@ -154,9 +161,11 @@ class Story(Tutorial):
         self.run(printed("loggos db restore notes.db --time TIME --as before --replicas 1", TIME=second))
         self.run(printed("loggos db dump notes.before -- --table notes_note > ../notes.sql"))
         self.run(printed("loggos db psql notes.db -- --single-transaction < ../notes.sql"))
+        recovered_s = time.monotonic()
         self.run(printed("loggos fleet stop notes.before --remove"))
         self.run(printed("loggos volume rm notes.before"))
         self.run(printed("loggos db delete-archive notes.before"))
+        wait_for(lambda: self._is_backed_up_since(recovered_s), "the recovered table in the backups", poll_s=2)
 
     def lose_all_machines(self):
         assert "backup_incomplete" not in self.laptop.attempt("loggos status --json")[1]
