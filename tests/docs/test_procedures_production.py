@@ -177,6 +177,7 @@ class Story(Tutorial):
         self.run_setup(
             printed("loggos setup root@a root@b root@c --restore /mnt/backups/notes --passphrase-file passphrase.txt", **names)
         )
+        self.visitor.await_service()  # `status` fails until visitors have been served for a minute
         self._await_health()
         returned = self._notes()
         before = {text: at_s for text, at_s in self.visitor.acknowledged_s.copy().items() if at_s <= destroyed_s}
