@@ -96,6 +96,9 @@ def set_schedule(
     passphrase = schedule_passphrase(url, passphrase_file, encrypt=encrypt)
     schedule = replace(schedule, is_encrypted=passphrase is not None)
     api = admin.client()
+    if is_folder and api.profile is not None and api.profile.ssh and not Path(schedule.location).parent.is_dir():
+        advice = "if it is a folder of the nodes, run this command as root on one of them"
+        raise ConfigError(f"this computer has no folder {Path(schedule.location).parent}: {advice}")
     client = ScheduleClient(api)
     with working():
         access = Access(schedule.location if is_folder else url, _store_options(url), passphrase)
