@@ -20,6 +20,7 @@ from loggos.lib.ssh import check_destination, common_options
 Report = Callable[[str], None]
 _Result = TypeVar("_Result")
 
+_STEPS: Final = files(__package__).joinpath("steps.sh").read_text("utf-8")
 _SSH_FAILED: Final = 255
 _NOTE: Final = "loggos: "
 _EXIT_CODE: Final = "loggos-exit-code "
@@ -57,7 +58,7 @@ class RemoteMachine:
 
         `secrets` become environment variables. A step that has begun runs to its end, even if this process does not.
         """
-        script = files(__package__).joinpath("steps.sh").read_text("utf-8")
+        script = _STEPS
         script += "".join(f"export {name}={shlex.quote(value)}\n" for name, value in (secrets or {}).items())
         script += f"{{ run_step {shlex.join([step, *arguments])}; }}\n"  # the braces keep half a call from running
         ssh_code, lines = self._exchange(["sh", "-s"], script.encode())
