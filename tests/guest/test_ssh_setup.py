@@ -55,14 +55,14 @@ def test_a_machine_that_loses_power_during_a_step_is_set_up_by_the_next_run(cont
     first, second = containers.add(1, 2)
     command = "loggos setup admin@a admin@b"
     for note, machine, process in (
-        ("admin@a: installing packages", first, "dpkg --status-fd"),
-        ("admin@a: installing Loggos", first, "pip install"),
-        ("admin@a: starting the cluster", first, "loggos.local.prepare|loggos-control"),
-        ("admin@b: joining the cluster", second, "loggos join"),
+        ("admin@a: installing packages", first, "[d]pkg .*--unpack"),
+        ("admin@a: installing Loggos", first, "[p]ip install"),
+        ("admin@a: starting the cluster", first, "[l]oggos.local.prepare|[l]oggos-control"),
+        ("admin@b: joining the cluster", second, "[l]oggos join"),
     ):
         run = laptop.launch(command)
         run.wait_for(note)
-        machine.run(f"until pgrep -f '[{process[0]}]{process[1:].replace('|l', '|[l]')}'; do sleep 0.05; done")
+        machine.run(f"until pgrep -f '{process}'; do test $SECONDS -lt 600; sleep 0.05; done")  # [] hides this line itself
         machine.cut_power()
         run.kill()
         machine.boot()
