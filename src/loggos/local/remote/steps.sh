@@ -281,7 +281,9 @@ finish_switch() {
 discard() {
     folder=$VERSIONS/$1
     case $folder in
-    "$(readlink "$CURRENT")" | "$(readlink "$FORMER")" | "$VERSIONS"/by-hand-*) return ;;
+    "$(readlink "$CURRENT")" | "$(readlink "$FORMER")") return ;;
+    "$VERSIONS"/[0-9]*-???????????? | "$VERSIONS"/upload-*) ;;
+    *) return ;;
     esac
     if test -z "$(find "$folder" -type f -cnewer "$folder/complete" ! -name '*.pyc' 2>/dev/null)"; then
         rm -f "$folder/complete"
