@@ -175,7 +175,7 @@ def test_no_command_stands_outside_the_blocks_that_run():
     prose = FENCED.sub("", README)
     assert re.findall(r"^(?: {4}|\t|~~~).*", prose, re.M) == []
     named = [span for span in re.findall(r"`([^`]*)`", prose) if " " in span]
-    assert named == ["apt install python3-venv postgresql", "loggos init", "loggos join"]
+    assert named == ["apt install python3-venv postgresql", "loggos setup root@a root@b root@c"]
 
 
 def test_the_readme_is_short():
