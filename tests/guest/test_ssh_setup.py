@@ -24,8 +24,8 @@ STEPS = (
 )
 WATCH_COMMAND_LINES = """
 while sleep 0.1; do
-    grep -las 'loggos1[-]' /proc/[0-9]*/cmdline >> /root/tokens-seen
-    grep -las 'join' /proc/[0-9]*/cmdline >> /root/joins-seen
+    grep -las 'loggos1[-]' /proc/[0-9]*/cmdline >> /run/tokens-seen
+    grep -las 'join' /proc/[0-9]*/cmdline >> /run/joins-seen
 done
 """
 
@@ -93,11 +93,11 @@ def test_one_machine_grows_to_four_and_mistakes_change_nothing(containers):
     node = steps.unit(first, "loggos", "MainPID")
     assert "also name one of that cluster's machines" in laptop.run("loggos setup root@b", code=2)
 
-    second.write("watch.sh", WATCH_COMMAND_LINES)
-    second.run("systemd-run --unit watch sh /root/watch.sh")
+    second.write("/run/watch.sh", WATCH_COMMAND_LINES)
+    second.run("systemd-run --unit watch sh /run/watch.sh")
     output = laptop.run(printed("loggos setup root@a root@b root@c root@d"))
     assert "loggos1-" not in output
-    assert second.run("systemctl stop watch; cat tokens-seen") == "" != second.run("cat joins-seen")
+    assert second.run("systemctl stop watch; cat /run/tokens-seen") == "" != second.run("cat /run/joins-seen")
     assert members(laptop) == [(f"10.0.0.{number}", "voter") for number in (1, 2, 3)] + [("10.0.0.4", "learner")]
     third.run("/opt/loggos/bin/python -c 'import s3fs'")
     assert steps.unit(first, "loggos", "MainPID") == node
