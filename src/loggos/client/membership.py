@@ -170,7 +170,7 @@ def blank_profile(own: Profile, user: str, settings: Mapping[str, Any]) -> Profi
     Another user does not inherit the SSH destinations, which name the caller's own accounts.
     """
     blank = replace(own, user=user, secret="", ca=settings["ca"])
-    if user != own.user:  # another user has other SSH accounts and aliases
+    if user != own.user:
         blank = replace(blank, ssh=())
     return with_addresses(blank, settings["nodes"], is_forced=True)
 
