@@ -42,7 +42,7 @@ def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
         assert any(command.startswith(beginning) for command in commands), beginning
     assert [command for command in commands if "pip" in command] == ["pip install ."]
     production = README[README.index("## In production") :].partition("\n## ")[0]
-    assert "loggos init" in production and "loggos join" in production
+    assert "loggos setup" in production and "(docs/production.md)" in production
     for other_way in ('pip install "loggos @ git+', "pip wheel "):
         assert f"`{other_way}" in OPERATIONS
 
