@@ -12,7 +12,7 @@ import msgspec
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.proxy.origins import visitor_addresses
 from loggos.fleet.rules.serving_nodes import leaving_nodes, serving_nodes
-from loggos.fleet.specs.workloads import ProxyDns
+from loggos.fleet.specs.workloads import RFC_2136, ProxyDns
 from loggos.operations.certificates.hosts import proxy_spec, secret_value
 from loggos.operations.settings import SettingRow
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 DNS: Final = "dns"  # the kind of the one setting with a `DnsState`
 RECORDS: Final = "records"  # its name
+SETTLE_S: Final = 10  # for a change to reach all of a provider's sites, of which a query by anycast sees only the nearest
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -89,6 +90,16 @@ def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
         machines.append(Machine(row.node, addresses, row.node in serving, row.node in leaving))
     credentials = secret_value(fleet, proxy, proxy.dns.credentials, keys).decode(errors="replace")
     return DnsPlan(proxy.dns, credentials, tuple(sorted(machines, key=lambda each: each.node)))
+
+
+def is_being_published(host: str, plan: DnsPlan, state: DnsState, now_ms: int) -> bool:
+    """Return whether the host's records are about to be written, so that a CA would not find the proxies yet."""
+    has_address = any(each.is_serving and each.addresses for each in plan.machines)
+    if not plan.settings.covers(host) or not has_address or state.failure:
+        return False
+    if state.verified != plan.digest(state.published):
+        return True
+    return plan.settings.provider != RFC_2136 and 0 <= now_ms - state.checked_ms < 1000 * SETTLE_S
 
 
 def dns_state(rows: Iterable[SettingRow]) -> DnsState:

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from loggos.base.errors import NotReadyError
 from loggos.fleet.proxy.dns_table import NAMES_MAX
 from loggos.fleet.specs.workloads import ProxyDns
-from loggos.operations.dns.keeper import AUDIT_MS, RETRY_MS_MAX, RecordKeeper
+from loggos.operations.dns.keeper import AUDIT_MS, RETRY_FIRST_MS, RETRY_MS_MAX, RecordKeeper
 from loggos.operations.dns.provider_calls import Call, Login
 from loggos.operations.dns.provider_records import Session
 from loggos.operations.dns.steering import FIRST_HOLD_MS, HOLD_MS_MAX, NEWCOMER_MS, STEADY_MS
 from loggos.operations.dns.zone import RecordSet, ZoneError
-from loggos.operations.dns_plan import DnsPlan, DnsState, Machine
+from loggos.operations.dns_plan import SETTLE_S, DnsPlan, DnsState, Machine, is_being_published
 from loggos.operations.problems.dns_records import dns_problems
 from tests.scale import SCALE
 
@@ -70,13 +70,16 @@ class Leader:
         self.node = node
         self.has_committed = False  # since its last change
         self.session = Session(Login("any", "example.org", 60, ""), self)
-        self.keeper = RecordKeeper(self, lambda *_: LeadersZone(self), lambda: world.now_ms)
+        self.keeper = RecordKeeper(self, lambda *_: LeadersZone(self), lambda: world.now_ms, self.current_plan)
         self.plan = world.plan()
 
-    def advance(self):
+    def current_plan(self):
         if self is self.world.leader and self.node not in self.world.minority:
             self.plan = self.world.plan()
-        return self.keeper.advance(self.plan)
+        return self.plan
+
+    def advance(self):
+        return self.keeper.advance(self.current_plan())
 
     def read(self):
         if self is getattr(self.world, "leader", self) or not hasattr(self, "seen"):
@@ -93,7 +96,7 @@ class Leader:
         return world.version
 
     def list_records(self, kind, name):
-        return [{"content": each, "ttl": self.world.ttl_s} for each in self.world.records.get((name, kind), ())]
+        return [{"name": name, "content": each, "ttl": self.world.ttl_s} for each in self.world.records.get((name, kind), ())]
 
     def create_record(self, kind, name, content):
         self.world.records.setdefault((name, kind), set()).add(content)
@@ -266,6 +269,91 @@ def test_retries_leave_calls_for_the_next_machine_that_fails():
     world.run(HOUR_MS)
     world.set(2, is_serving=False)
     assert world.named() == [1, 3]
+
+
+def test_a_withdrawal_is_retried_at_once_after_a_rolling_restart():
+    world = World(MOST_NAMES)
+    world.run(HOUR_MS)
+    for node in world.machines:
+        world.set(node, is_serving=False, is_leaving=True)
+        world.run(110_000)
+        world.set(node, is_serving=True, is_leaving=False)
+        world.run(20_000)
+    world.fault = failing(*MOST_NAMES.names, is_general=True)
+    world.set(3, is_serving=False)
+    world.set(2, is_serving=False)
+    world.fault = failing()
+    world.run(RETRY_FIRST_MS)
+    assert world.named() == [1]
+
+
+def test_a_standing_failure_does_not_delay_the_retry_of_a_withdrawal():
+    world = World(replace(SETTINGS, names=("a.example.org", NAME)))
+    world.fault = failing("a.example.org")
+    world.run(HOUR_MS)
+    world.fault = failing("a.example.org", is_general=True)
+    world.set(2, is_serving=False)
+    world.fault = failing("a.example.org")
+    world.run(RETRY_FIRST_MS)
+    assert world.named() == [1, 3]
+
+
+def test_a_withdrawal_interrupts_an_attempt():
+    world = World(MOST_NAMES)
+
+    def fault(*_):
+        world.machines[2] = replace(world.machines[2], is_serving=False, is_leaving=True)
+
+    world.fault = fault
+    assert world.leader.advance() == world.now_ms
+    assert len(world.records) == 1
+    world.run(0)
+    assert [world.named(kind, name) for name, kind in world.records] == [[1, 3]] * 2 * NAMES_MAX
+
+
+def test_a_machine_is_named_without_a_wait_if_no_other_serves_its_ip_version(world):
+    world.set(3, addresses=("192.0.2.3",))
+    world.set(2, is_serving=False)
+    world.set(2, is_serving=True)
+    world.set(1, is_serving=False)
+    assert world.named("AAAA") == [2]
+
+
+def test_a_last_record_that_names_a_failed_machine_is_a_problem(world):
+    world.set(2, addresses=("192.0.2.2",))
+    world.set(3, addresses=("192.0.2.3",))
+    world.set(1, is_serving=False)
+    assert world.problems() == {"dns_failed": f"The last AAAA record of {NAME} stays, although node 1 does not serve"}
+    world.set(1, is_serving=True)
+    assert not world.problems()
+
+
+def test_a_ca_is_asked_only_once_the_records_have_been_written():
+    world = World()
+
+    def must_wait(host=NAME):
+        return is_being_published(host, world.plan(), world.state, world.now_ms)
+
+    assert must_wait() and not must_wait("other.example.org")
+    world.run(1000 * SETTLE_S - 1)
+    assert must_wait()
+    world.run(1)
+    assert not must_wait()
+    world.settings = replace(SETTINGS, names=(NAME, "other.example.org"))
+    assert must_wait("other.example.org")
+    world.fault = failing("other.example.org")
+    world.run(0)
+    assert not must_wait("other.example.org")  # the former records may be good enough
+
+
+@pytest.mark.parametrize("listed", ["example.org", "Example.org.", ".example.org", "@.example.org", "@", "", "mail.example.org"])
+def test_a_provider_that_lists_other_names_is_not_used(listed):
+    class Provider:
+        def list_records(self, kind, name):
+            return [{"name": listed, "content": "192.0.2.9", "ttl": 60}]
+
+    result = Session(Login("any", "example.org", 60, ""), Provider()).perform(Call("example.org", "A"))
+    assert ("it lists mail.example.org, so nothing is changed" in result.error) == listed.startswith("mail")
 
 
 @pytest.mark.parametrize("seed", range(40 * SCALE))

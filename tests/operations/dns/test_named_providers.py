@@ -46,6 +46,7 @@ class Cloudflare(Api):
     """The token is limited to one zone, so no other is listed."""
 
     is_proxied = False
+    rejects_ttl = False
 
     def respond(self, method, path, query, body):
         if path == ["zones"]:
@@ -66,6 +67,8 @@ class Cloudflare(Api):
         records = self.sets.setdefault((name, kind), {})
         if method == "POST" and content in records:
             return 400, {"errors": [{"code": 81058}]}
+        if method == "PATCH" and self.rejects_ttl:
+            return 400, {"errors": [{"code": 9021}]}
         if method == "DELETE":
             del records[content]
         else:
@@ -287,6 +290,21 @@ def test_any_number_of_addresses_is_replaced_in_two_actions(api):
 def test_proxied_records_are_reported(api):
     api.sets[NAME, "A"], api.is_proxied = {ONE: 1}, True
     assert '"DNS only"' in api.session.perform(Call(NAME, "A")).error
+
+
+@only("cloudflare")
+def test_a_rejected_ttl_holds_up_no_removal(api):
+    api.sets[NAME, "A"], api.rejects_ttl = {ONE: 300, TWO: 300}, True
+    with pytest.raises(Exception, match="400"):
+        api.session.perform(Call(NAME, "A", removed=frozenset({TWO}), wanted=frozenset({ONE})))
+    assert api.sets[NAME, "A"] == {ONE: 300}
+
+
+@only("route53")
+def test_a_late_addition_is_rejected(api):
+    api.sets[NAME, "A"] = {ONE: 60, THREE: 60}
+    assert "have changed" in api.session.perform(Call(NAME, "A", added=frozenset({TWO}), wanted=frozenset({ONE, TWO}))).error
+    assert api.sets[NAME, "A"] == {ONE: 60, THREE: 60}
 
 
 @only("route53")

@@ -62,6 +62,11 @@ class TestWithBind:
         assert server.records("old.example.org", "TXT").values == {"mail settings"}
         assert server.records("other.any.example.org").values == {"192.0.2.201"}
 
+    @pytest.mark.parametrize("name", ["two.any.example.org", "*.preview.any.example.org"])
+    def test_a_wildcards_answer_does_not_count_as_the_records_of_a_name(self, server, name):
+        assert server.records(name).values == {"192.0.2.201"}
+        assert zone_at(server).read(name, "A") == RecordSet()
+
     def test_ipv6_addresses_are_read_back_as_they_were_written(self, server):
         zone = zone_at(server)
         set_to(zone, "six.example.org", {"2001:db8::1", "2001:db8:0:1::"}, "AAAA")

@@ -184,6 +184,11 @@ class ProxyDns(Record, frozen=True):
         """How long it takes to notice that a machine has gone, and to change all records. Hetzner takes 5 s for each change."""
         return 15 if self.provider == RFC_2136 else 10 + 10 * len(self.names)
 
+    def covers(self, host: str) -> bool:
+        """Return whether a host is among the names, or at any depth below one of their wildcards."""
+        parents = [name.removeprefix("*") for name in self.names if name.startswith("*")]
+        return host in self.names or host.endswith(tuple(parents))
+
 
 class Postgres(Record, frozen=True):
     """Marks a service as a database, whose replicas are PostgreSQL instances under Patroni."""

@@ -17,7 +17,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.operations.acme.orders import Orders
 from loggos.operations.certificates.state import READINESS_ROUTE, OrderError, Readiness
 from loggos.operations.dns.zone import ZoneError
-from loggos.operations.dns_plan import DnsPlan
+from loggos.operations.dns_plan import DNS, DnsPlan, dns_state, is_being_published
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext
 
 if TYPE_CHECKING:
@@ -53,6 +53,10 @@ class _OwnNode:
 
     def waits_for(self, host: str, challenge: str) -> str:
         if not host.startswith("*"):
+            assignment = self._context.view.assignment
+            records = dns_state(row for row in assignment.rows if row.kind == DNS)
+            if assignment.dns and is_being_published(host, assignment.dns, records, int(time.time() * 1000)):
+                return f"the DNS records of {host} are being written"
             return self._ask_proxies("challenge", host=host, challenge=challenge)
         try:
             return self._dns_challenges.waits_for(self._dns_plan(), host, challenge)

@@ -15,10 +15,9 @@ import dns.resolver
 
 from loggos.operations.dns.providers import open_zone
 from loggos.operations.dns.rfc2136 import records_in
-from loggos.operations.dns_plan import DnsPlan
+from loggos.operations.dns_plan import SETTLE_S, DnsPlan
 
 QUERY_TIMEOUT_S: Final = 3.0
-SETTLE_S: Final = 10.0  # for a provider's other sites, since a query by anycast reaches only the nearest
 LACKING_S: Final = 180.0  # after which the CA is asked anyway, since the leader may see an internal view of the zone
 UNCHECKED_S: Final = 60.0  # for the name servers to have a record, if none of them can be asked
 

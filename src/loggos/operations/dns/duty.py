@@ -44,7 +44,7 @@ class _Setting:
 
 def run(context: DutyContext) -> None:
     """Advance the records whenever a machine or the settings change, until the duty is stopped."""
-    keeper = RecordKeeper(_Setting(context), open_zone, lambda: int(time.time() * 1000))
+    keeper = RecordKeeper(_Setting(context), open_zone, lambda: int(time.time() * 1000), lambda: context.view.assignment.dns)
     failed_passes = 0
     pause_s = 0.0
     while context.wait(pause_s):

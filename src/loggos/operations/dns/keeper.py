@@ -28,6 +28,7 @@ AUDIT_MS: Final = 600_000  # between two readings of records that should not hav
 FIRST_AUDIT_MS: Final = 60_000  # after a change, in case a request of a former leader was still on its way
 RETRY_FIRST_MS: Final = 2_000  # it doubles
 RETRY_MS_MAX: Final = 300_000
+URGENT_ATTEMPTS: Final = 3  # at one withdrawal, which may use the reserve
 # At a provider, an attempt begins only within an allowance of 150 reads and changes, which gains one every 10 s. Each takes
 # about 5 requests, which keeps within Cloudflare's 1,200 requests in 5 minutes, and Hetzner's 3,600 in an hour.
 CALL_MS: Final = 10_000
@@ -47,18 +48,32 @@ class StateStore(Protocol):
         ...
 
 
-class RecordKeeper:
-    """Keeps the records while its node leads. `open_zone` takes the settings and the credentials, and raises ZoneError."""
+class _OutdatedError(Exception):
+    """A machine that an attempt would name has stopped serving."""
 
-    def __init__(self, store: StateStore, open_zone: Callable[[ProxyDns, str], Zone], now_ms: Callable[[], int]) -> None:
+
+class RecordKeeper:
+    """Keeps the records while its node leads.
+
+    `open_zone` takes the settings and the credentials, and raises ZoneError. `current_plan` is asked during an attempt.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        open_zone: Callable[[ProxyDns, str], Zone],
+        now_ms: Callable[[], int],
+        current_plan: Callable[[], DnsPlan | None],
+    ) -> None:
         self._store = store
+        self._current_plan = current_plan
         self._open_zone = open_zone
         self._now_ms = now_ms
         self._state, self._version = store.read()
         self._serving_since_ms: dict[int, int] = {}
         self._attempted: tuple[str, str] | None = None  # the digest and the credentials of the last attempt
         self._due_ms = 0  # of the next attempt with those
-        self._retry_ms = RETRY_FIRST_MS
+        self._failures = 0  # in a row, with those
 
     def advance(self, plan: DnsPlan) -> int:
         """Do what is due, and return the time of the next pass. Raises LoggosError if the log has rejected a write."""
@@ -76,7 +91,12 @@ class RecordKeeper:
             self._save(steered)
         addresses = [address for each in plan.machines if each.node in steered.nodes for address in each.addresses]
         if self._next_attempt_ms(plan, addresses) <= now_ms:
-            self._attempt(plan, addresses)
+            try:
+                self._attempt(plan, addresses)
+            except _OutdatedError:
+                self._attempted = None
+                self._save(replace(self._state, verified=""))
+                return self._now_ms()
         elif self._is_withdrawal(addresses) and not self._state.failure:
             self._save(replace(self._state, failure="a withdrawal waits, because earlier changes have used up the rate limit"))
         return_ms = next_return_ms(self._state, self._serving_since_ms)
@@ -86,14 +106,15 @@ class RecordKeeper:
         return not set(self._state.published).issubset(addresses)
 
     def _next_attempt_ms(self, plan: DnsPlan, addresses: list[str]) -> int:
-        """Return when to read and correct the records. Only the first attempt at a withdrawal may use the reserve."""
+        """Return when to read and correct the records. Only the first attempts at a withdrawal may use the reserve."""
         digest = plan.digest(addresses)
         urgent_ms = spare_ms = 0
         if plan.settings.provider != RFC_2136:
             urgent_ms = self._state.spent_until_ms - ALLOWANCE_MS
             spare_ms = urgent_ms + RESERVE_MS
         if self._attempted == (digest, plan.credentials):
-            return max(self._due_ms, spare_ms)
+            is_urgent = self._is_withdrawal(addresses) and self._failures < URGENT_ATTEMPTS
+            return max(self._due_ms, urgent_ms if is_urgent else spare_ms)
         if self._attempted is None and self._state.verified == digest:  # by the previous leader
             return max(self._state.checked_ms + FIRST_AUDIT_MS, spare_ms)
         return urgent_ms if self._is_withdrawal(addresses) else spare_ms
@@ -107,14 +128,17 @@ class RecordKeeper:
         if not failure:
             self._state = replace(self._state, published=tuple(sorted(addresses)))
         self._save(replace(self._state, verified="" if failure else digest, checked_ms=now_ms, failure=failure))
+        if self._attempted != (digest, plan.credentials):
+            self._failures = 0
         self._attempted = (digest, plan.credentials)
         if failure:
             logger.warning("DNS records are not up to date", {"why": failure})
-            self._due_ms = now_ms + self._retry_ms
-            self._retry_ms = min(2 * self._retry_ms, RETRY_MS_MAX)
+            doublings = min(self._failures, RETRY_MS_MAX.bit_length())
+            self._due_ms = now_ms + min(RETRY_FIRST_MS << doublings, RETRY_MS_MAX)
+            self._failures += 1
         else:
             self._due_ms = now_ms + (AUDIT_MS if was_verified else FIRST_AUDIT_MS)
-            self._retry_ms = RETRY_FIRST_MS
+            self._failures = 0
 
     def _correct_all(self, plan: DnsPlan, addresses: list[str]) -> str:
         """Correct each set of records, and return the first failure, or "". One name that fails does not delay the others."""
@@ -131,23 +155,34 @@ class RecordKeeper:
             return str(error)
         with closing(zone):
             for name, kind, values in sets:
+                self._require_named_machines_serve()
                 try:
                     if values:
                         self._correct(zone, name, kind, RecordSet(values, plan.settings.ttl_s))
                     else:
-                        self._require_no_stranger(zone, name, kind, plan)
+                        self._require_harmless(zone, name, kind, plan)
                 except ZoneError as error:
                     failures.append(error)
                     if error.is_general:
                         break
         return str(failures[0]) if failures else ""
 
-    def _require_no_stranger(self, zone: Zone, name: str, kind: str, plan: DnsPlan) -> None:
-        """Raise ZoneError if records that cannot be replaced lead elsewhere, for example to the site's former server."""
+    def _require_named_machines_serve(self) -> None:
+        """An attempt can take most of a minute, and the next withdrawal must not wait for its end."""
+        plan = self._current_plan()
+        if plan is not None and any(each.node in self._state.nodes and not each.is_serving for each in plan.machines):
+            raise _OutdatedError
+
+    def _require_harmless(self, zone: Zone, name: str, kind: str, plan: DnsPlan) -> None:
+        """Raise ZoneError if records that cannot be replaced lead to a failed machine, or elsewhere, as to a former server."""
         self._spend()
-        own = {address for each in plan.machines for address in each.addresses}
-        if strangers := sorted(zone.read(name, kind).values - own):
-            raise ZoneError(f"{name} has the {kind} record {strangers[0]}, and no machine has such an address: delete it")
+        owners = {address: each for each in plan.machines for address in each.addresses}
+        for address in sorted(zone.read(name, kind).values):
+            owner = owners.get(address)
+            if owner is None:
+                raise ZoneError(f"{name} has the {kind} record {address}, and no machine has such an address: delete it")
+            if not owner.is_serving and not owner.is_leaving:
+                raise ZoneError(f"the last {kind} record of {name} stays, although node {owner.node} does not serve")
 
     def _correct(self, zone: Zone, name: str, kind: str, wanted: RecordSet) -> None:
         self._spend()

@@ -57,7 +57,20 @@ class _Records:
         self._provider = provider
 
     def read(self, call: Call) -> list[_Record]:
-        return [_Record(each["content"], int(each.get("ttl") or 0)) for each in self._provider.list_records(call.kind, call.name)]
+        found = self._provider.list_records(call.kind, call.name)
+        for each in found:
+            # Some clients ignore the name of the zone itself, as OVH's does, and then also delete the records of other names.
+            if self._full_name(each["name"]) != call.name:
+                raise _RecordsError(f"asked for {call.name}, it lists {each['name']}, so nothing is changed: keep another name")
+        return [_Record(each["content"], int(each.get("ttl") or 0)) for each in found]
+
+    def _full_name(self, listed: str) -> str:
+        """Return a name in our spelling. Clients write the zone's own as "@", "", "@.ZONE" or ".ZONE", among others."""
+        zone = self._login.zone
+        name = listed.lower().removeprefix("@").strip(".")
+        if name == zone or name.endswith(f".{zone}"):
+            return name
+        return f"{name}.{zone}" if name else zone
 
     def change(self, call: Call) -> None:
         for value in sorted(call.added):
@@ -96,10 +109,12 @@ class _CloudflareRecords(_Records):
     def change(self, call: Call) -> None:
         for value in sorted(call.added):
             self._provider.create_record(call.kind, call.name, value)
-        for record in self._read_back(call):
+        records = self._read_back(call)
+        for record in records:
             if record.value in call.removed:
                 self._provider.delete_record(record.identifier)
-            elif self._is_too_long(call, record.ttl_s):
+        for record in records:  # afterwards, so that a TTL which Cloudflare rejects holds up no withdrawal
+            if record.value not in call.removed and self._is_too_long(call, record.ttl_s):
                 self._provider._patch(f"{self._path()}/{record.identifier}", {"ttl": self._login.ttl_s})
 
     def _path(self) -> str:
@@ -154,17 +169,22 @@ class _Route53Records(_Records):
     """Lexicon hides Route 53's errors. Here a set is replaced in one transaction, which fails if the set has changed."""
 
     def read(self, call: Call) -> list[_Record]:
-        found = self._find(call)
+        return self._records_in(self._find(call))
+
+    def _records_in(self, found: Any) -> list[_Record]:
         if "AliasTarget" in found:
             return [_Record(found["AliasTarget"]["DNSName"], 0)]
         return [_Record(each["Value"], found["TTL"]) for each in found.get("ResourceRecords", ())]
 
     def change(self, call: Call) -> None:
         found = self._find(call)
+        present = {each.value for each in self._records_in(found)}
+        as_read = (call.wanted - call.added) | call.removed
+        is_late = call.kind != "TXT" and present not in (as_read, call.wanted)  # other programs may add TXT records
         kept = {_canonical(each["Value"]): each["Value"] for each in found.get("ResourceRecords", ())}
         contents = {each: _content(call.kind, each) for each in call.added} | kept
         records = [{"Value": contents[each]} for each in sorted(contents.keys() - call.removed)]
-        if call.wanted and not records:
+        if is_late or (call.wanted and not records):
             raise _RecordsError(f"the records of {call.name} have changed since they were read, so the former ones stay")
         changes = [{"Action": "DELETE", "ResourceRecordSet": found}] if found else []
         if records:

@@ -76,12 +76,25 @@ class Rfc2136Zone:
         response = self._exchange(query)
         if response.rcode() != dns.rcode.NXDOMAIN:
             self._require_success(response, f"a query for {name}")
-        return records_in(response, name, kind)
+        found = records_in(response, name, kind)
+        if found.values and not self._has_own_records(name, kind):
+            return RecordSet()
+        return found
+
+    def _has_own_records(self, name: str, kind: str) -> bool:
+        """A query may be answered from a wildcard. An update's prerequisite never matches one (RFC 2136, section 1.1.3)."""
+        update = dns.update.UpdateMessage(self._settings.zone, keyring=self._key)
+        update.present(dns.name.from_text(name), kind)
+        response = self._exchange(update)
+        if response.rcode() == dns.rcode.NXRRSET:
+            return False
+        self._require_success(response, f"a check of {name}")
+        return True
 
     def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
         response = self._update(name, kind, before.values, values)
-        if response.rcode() == dns.rcode.NXRRSET:  # What was read may have been a wildcard's answer for a name without records.
-            response = self._update(name, kind, frozenset(), values)
+        if response.rcode() == dns.rcode.NXRRSET:
+            raise ZoneError(f"the records of {name} have changed since they were read")
         if response.rcode() == dns.rcode.YXRRSET:
             raise ZoneError(f"{name} has a CNAME record, which allows no other, or its records have just been changed")
         self._require_success(response, f"the update of {name}")

@@ -1,8 +1,8 @@
 """Decides which machines the records name, without I/O.
 
 A machine that stops serving is withdrawn at once. It returns after it has served steadily for a while, which is longer after
-each outage, so that a flapping machine stays out. If that would leave none, all that serve are named. If none serves, the
-records stay as they are.
+each outage, so that a flapping machine stays out. If that would leave none for one IP version, all that serve it are named.
+If none serves, the records stay as they are.
 """
 
 from __future__ import annotations
@@ -43,9 +43,17 @@ def steer(state: DnsState, machines: Sequence[Machine], serving_since_ms: Mappin
             earlier = outages.get(machine.node, Outages(0, 0))
             outages[machine.node] = Outages(earlier.count + 1, now_ms)
     nodes = kept | steady or set(serving_since_ms)
+    for is_ipv6 in {":" in address for address in state.published}:
+        able = {each.node for each in machines if each.node in serving_since_ms and _has_version(each, is_ipv6=is_ipv6)}
+        if nodes.isdisjoint(able):
+            nodes |= able
     present = {each.node for each in machines}
     known = nodes | present.intersection(state.known) if state.known else present
     return replace(state, nodes=tuple(sorted(nodes)), known=tuple(sorted(known)), outages=outages)
+
+
+def _has_version(machine: Machine, *, is_ipv6: bool) -> bool:
+    return any((":" in address) == is_ipv6 for address in machine.addresses)
 
 
 def next_return_ms(state: DnsState, serving_since_ms: Mapping[int, int]) -> int | None:
