@@ -17,7 +17,7 @@ from loggos.fleet.impact.inputs import ADDED_MAX, ClusterState, Member, NodeSize
 from loggos.fleet.impact.limits import autoscaled, by_urgency, node_limits, service_limits
 from loggos.fleet.impact.results import FATES, Answer, Effect, Impact, Need
 from loggos.fleet.impact.services import Replicas, lost_volumes, service_effect, with_dependencies
-from loggos.fleet.impact.visitors import unknown_entrances, visitor_effects
+from loggos.fleet.impact.visitors import visitor_effects
 from loggos.fleet.placement.node_loss import Placed, place_without, wanted_replicas
 from loggos.fleet.placement.release import place_release
 from loggos.fleet.placement.tables import Tables
@@ -232,7 +232,7 @@ def _missing_evidence(state: ClusterState, specs: Mapping[str, WorkloadSpec]) ->
     if names := [name for name in specs if name not in state.use]:
         listed = ", ".join(names[:NAMES_MAX]) + " and others" * (len(names) > NAMES_MAX)
         found.append(f"there is no measured use of {listed}, so only reservations count")
-    return [*found, *unknown_entrances(state.entrances)]
+    return found
 
 
 def _needs(state: ClusterState, load: float) -> list[Need]:

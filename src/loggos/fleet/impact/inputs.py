@@ -75,7 +75,10 @@ class Miss(msgspec.Struct, frozen=True):
 
 
 class Entrance(msgspec.Struct, frozen=True):
-    """Where a route's host leads, or the `error` of resolving it. `nodes` has the node of each address, or 0 for none.
+    """Where a route's host leads, or the `error` of resolving it, or why it is `skipped`.
+
+    `nodes` and `ipv6_nodes` have the node of each IPv4 and IPv6 address, or 0 if it is among the `foreign_addresses`.
+    On the `unserved_nodes`, no proxy is known to be ready.
 
     If the cluster keeps the host's records, visitors avoid a dead machine after `failover_s`, and the records can name the
     `spare_nodes`. If that `needs_wildcard`, records of the host's own would take precedence, and look the same.
@@ -83,11 +86,14 @@ class Entrance(msgspec.Struct, frozen=True):
 
     host: str
     nodes: tuple[int, ...] = ()
+    ipv6_nodes: tuple[int, ...] = ()
     foreign_addresses: tuple[str, ...] = ()
+    unserved_nodes: tuple[int, ...] = ()
     failover_s: int = 0
     spare_nodes: tuple[int, ...] = ()
     needs_wildcard: bool = False
     error: str = ""
+    skipped: str = ""
 
 
 class ClusterState(msgspec.Struct, frozen=True):

@@ -11,8 +11,7 @@ from loggos.base.errors import LoggosError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.impact.inputs import Entrance
-from loggos.fleet.impact.visitors import dead_share, misdirected
-from loggos.fleet.managed.registry import built_in
+from loggos.fleet.impact.visitors import dead_share, misdirected, why_unknown
 from loggos.fleet.placement.tables import Tables
 from loggos.local.doctor.finding import Finding, listed
 from loggos.local.doctor.subject import RESPONSE_S, Subject
@@ -44,19 +43,21 @@ def judge(entrance: Entrance, tables: Tables) -> Finding:
     if entrance.error:
         remedy = "Point its DNS records at the nodes, or name it in [proxy.dns]"
         return Finding(CHECK, "warning", f"Visitors may not find {host}: {entrance.error}", remedy)
-    live = {row.node for row in tables.nodes if row.is_live}
-    ready = {task.node for task in tables.tasks if built_in(task.workload).serves_routes and task.is_published}
-    nodes = set(entrance.nodes) - {0}
-    if dead := nodes - (live & ready):
-        percent = 100 * dead_share(entrance, dead)
-        evidence = f"{host} sends {percent:.0f} % of new visitors to node {listed(dead)}, where no proxy is known to be ready"
+    if entrance.skipped:
+        return Finding(CHECK, "unknown", f"The way to {host} was not checked: {entrance.skipped}", "Test a fail-over")
+    nodes = {*entrance.nodes, *entrance.ipv6_nodes} - {0}
+    if dead := nodes.intersection(entrance.unserved_nodes):
+        evidence = f"{host} sends {dead_share(entrance, dead)} to node {listed(dead)}, where no proxy is known to be ready"
         remedy = (
             "Wait for its TTL, and see `loggos status`" if entrance.failover_s else f"Change its DNS records. {_KEEP_RECORDS}"
         )
         return Finding(CHECK, "failed", evidence, remedy)
     if entrance.foreign_addresses:
-        evidence = f"{host} resolves to {', '.join(entrance.foreign_addresses)}, which no node is known to have"
-        remedy = "For a load balancer or a floating address, test a fail-over. Behind NAT, set `public_addresses` in [fleet]"
+        evidence = f"The way to {host} cannot be followed: {why_unknown(entrance)}"
+        remedy = (
+            "For a load balancer or a floating address, test a fail-over. Otherwise set `all_interfaces` in [proxy], "
+            "and behind NAT also `public_addresses` in [fleet]"
+        )
         return Finding(CHECK, "unknown", evidence, remedy)
     evidence = f"{host} resolves to node {listed(nodes)}, where the proxy is ready"
     if len(tables.nodes) == 1:

@@ -5,8 +5,11 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from loggos.fleet.impact.inputs import Entrance
 from loggos.fleet.managed.registry import built_in
@@ -14,10 +17,11 @@ from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.origins import visitor_addresses
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.config import is_loopback
-from loggos.protocols.routes import is_single_host, split_route
+from loggos.protocols.routes import ANY_HOST, is_single_host, split_route
 
 HOSTS_MAX: Final = 50  # each takes a thread; the shortest names come first, since previews have long ones
 RESOLVE_S: Final = 2.0  # for all hosts together
+ANY_LABEL: Final = "loggos-any-host"  # stands for all that a wildcard matches
 
 
 class Resolved(NamedTuple):
@@ -40,11 +44,23 @@ def read_entrances(tables: Tables, resolver: Callable[[str], Resolved] = resolve
         return ()
     proxy = max(proxies, key=lambda each: each.number).spec
     routed = {split_route(route).host for each in tables.revisions for route in each.spec.proxied}
-    public = [host for host in routed if is_single_host(host) and "." in host and not host.endswith(".localhost")]
-    hosts = sorted(public, key=lambda host: (len(host), host))[:HOSTS_MAX]
-    answers = _resolve_all(hosts, resolver)
+    if ANY_HOST in routed and proxy.dns is not None:
+        routed.remove(ANY_HOST)
+        routed.update(proxy.dns.names)
+    hosts = sorted(filter(_is_public, routed), key=lambda host: (len(host), host))
+    asked = hosts[:HOSTS_MAX]
+    answers = _resolve_all(asked, resolver)
     late = f"it was not resolved within {RESOLVE_S:g} s"
-    return tuple(_entrance(tables, proxy, host, answers.get(host, late)) for host in hosts)
+    entrances = [_entrance(tables, proxy, host, answers.get(host, late)) for host in asked]
+    if len(hosts) > HOSTS_MAX:
+        entrances.append(Entrance("each further host", skipped=f"only {HOSTS_MAX} of {len(hosts)} hosts are resolved"))
+    if ANY_HOST in routed:
+        entrances.append(Entrance("the route for any host", skipped="it is not known by which name its visitors come"))
+    return tuple(entrances)
+
+
+def _is_public(host: str) -> bool:
+    return is_single_host(host.removeprefix("*.")) and "." in host and not host.endswith(".localhost")
 
 
 def _resolve_all(hosts: Sequence[str], resolver: Callable[[str], Resolved]) -> dict[str, Resolved | str]:
@@ -53,7 +69,7 @@ def _resolve_all(hosts: Sequence[str], resolver: Callable[[str], Resolved]) -> d
 
     def ask(host: str) -> None:
         try:
-            answers[host] = resolver(host)
+            answers[host] = resolver(host.replace("*", ANY_LABEL))
         except OSError as error:
             answers[host] = f"it does not resolve ({error.strerror or error})"
 
@@ -70,16 +86,31 @@ def _resolve_all(hosts: Sequence[str], resolver: Callable[[str], Resolved]) -> d
 def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved | str) -> Entrance:
     if isinstance(answer, str):
         return Entrance(host, error=answer)
-    owners = {address: row.node for row in tables.nodes for address in (row.offer.host, *row.offer.public_addresses)}
+    owners = _owners(tables, proxy)
     addresses = sorted(set(answer.addresses))
-    foreign = tuple(each for each in addresses if each not in owners)
-    # A client that fails with IPv6 falls back to IPv4 within moments, so IPv4 decides.
-    deciding = [each for each in addresses if ":" not in each] or addresses
-    nodes = tuple(owners.get(each, 0) for each in deciding)
-    names = proxy.dns.names if proxy.dns else ()
-    is_named = answer.name in names
-    is_covered = any(name.startswith("*") and answer.name.endswith(name.removeprefix("*")) for name in names)
-    if proxy.dns is None or not (is_named or is_covered):
-        return Entrance(host, nodes, foreign)
-    spare = tuple(row.node for row in tables.nodes if visitor_addresses(proxy, row.offer))
-    return Entrance(host, nodes, foreign, proxy.dns.withdrawal_s + proxy.dns.ttl_s, spare, needs_wildcard=not is_named)
+    live = {row.node for row in tables.nodes if row.is_live}
+    ready = {task.node for task in tables.tasks if built_in(task.workload).serves_routes and task.is_published}
+    entrance = Entrance(
+        host,
+        nodes=tuple(owners.get(each, 0) for each in addresses if ":" not in each),
+        ipv6_nodes=tuple(owners.get(each, 0) for each in addresses if ":" in each),
+        foreign_addresses=tuple(each for each in addresses if each not in owners),
+        unserved_nodes=tuple(row.node for row in tables.nodes if row.node not in live & ready),
+    )
+    if proxy.dns is None or not proxy.dns.covers(answer.name):
+        return entrance
+    return replace(
+        entrance,
+        failover_s=proxy.dns.withdrawal_s + proxy.dns.ttl_s,
+        spare_nodes=tuple(row.node for row in tables.nodes if visitor_addresses(proxy, row.offer)),
+        needs_wildcard=answer.name not in proxy.dns.names,
+    )
+
+
+def _owners(tables: Tables, proxy: WorkloadSpec) -> dict[str, int]:
+    """Return the node of each address at which a proxy listens. One that several nodes report, as behind one NAT, is left out."""
+    nodes: dict[str, set[int]] = defaultdict(set)
+    for row in tables.nodes:
+        for address in (row.offer.host, *visitor_addresses(proxy, row.offer)):
+            nodes[address].add(row.node)
+    return {address: min(found) for address, found in nodes.items() if len(found) == 1}
