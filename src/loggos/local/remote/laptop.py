@@ -68,6 +68,9 @@ def connect_laptop(
                 continue
             if not ssh:
                 machines[0].note(f"the profile gets no key ssh, and so needs a direct route to the nodes: {failure}")
+            elif len(ssh) > len(members):
+                advice = "to drop those that are gone, run `loggos setup` with all machines"
+                machines[0].note(f"the profile's key ssh names more machines than the cluster has: {advice}")
             _save(profile, name, path)
             return name, path
     raise OperationError(f"the cluster runs, but this computer cannot use it: {failure}")
