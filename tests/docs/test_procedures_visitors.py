@@ -2,13 +2,17 @@
 
 import socket
 import ssl
+import time
 from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.docs.procedures.entrance import DEADLINE_S, HOST, PRIMARY, Entrance, visiting
+from tests.docs.procedures.deployment import SERVES
+from tests.docs.procedures.entrance import DEADLINE_S, HOST, PRIMARY, SERVICE, Entrance, Visit, visiting
+from tests.docs.procedures.pages import block
 from tests.fleet import pebble
 from tests.operations.dns.bind import SECRET, needs_bind
+from tests.operations.receivers import Webhook
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1_200), needs_bind]
@@ -53,6 +57,40 @@ def test_visitors_avoid_a_machine_that_restarts_or_is_cut_off(entrance):
     entrance.apply(keeps_records=False, tables="[proxy]\nall_interfaces = true\n")
     what_if = in_one_line(laptop.run("loggos plan what-if --without-node 2", code=1))
     assert "% of new visitors meet a dead machine until you change its DNS records" in what_if
+
+
+def test_a_floating_address_follows_a_proxy_that_serves(entrance):
+    """The provider is a webhook, and the visitors go to the machine that it was last given."""
+    laptop, nodes = entrance.laptop, entrance.site.nodes
+    with Webhook(host=laptop.address) as provider:
+
+        def holder():
+            return int(provider.received[-1].target[-1])
+
+        def visit():
+            page = laptop.output_of(f"curl -sf -m 30 -H 'Host: {HOST}' http://10.0.0.{holder()}:8000/")
+            return Visit(time.monotonic(), "Directory listing" in page)
+
+        laptop.run("mkdir site; loggos secret set provider-token --generate")
+        laptop.path("site/fleet.toml").write_text(SERVICE + block("guides/visitors.md", "with_proxy"))
+        laptop.path("site/assign-address").write_text(f"#!/bin/sh\ncurl -sf {provider.url}/$1\n")
+        laptop.run("chmod +x site/assign-address; loggos fleet apply site")
+        wait_for(lambda: provider.received, "the first assignment", DEADLINE_S)
+
+        first = holder()
+        with visiting(visit) as visits:
+            nodes[first - 1].shut_down()
+            assert holder() != first
+        assert visits and all(each.is_served for each in visits)
+        nodes[first - 1].start(until=SERVES)
+        laptop.until("loggos status")
+
+        second = holder()
+        nodes[second - 1].destroy()
+        destroyed_s = time.monotonic()
+        wait_for(lambda: holder() != second, "the move from the lost machine", DEADLINE_S)
+        print(f"=== the address moved after {time.monotonic() - destroyed_s:.0f} s")
+        wait_for(lambda: visit().is_served, "a visit", DEADLINE_S)
 
 
 @pytest.mark.skipif(not pebble.HAS_PEBBLE, reason="needs Pebble")

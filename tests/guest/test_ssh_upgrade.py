@@ -79,6 +79,7 @@ def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(guests):
     first.run("/opt/loggos/bin/pip install --quiet 'loggos[backup]' sqlparse")
     counter.deploy(first)
     built = environments(first)
+    timeline = counter.timeline(first)
     upgrade = printed("loggos upgrade root@a root@b root@c")
     visitors = counter.Visitors(machines)
     with visitors.visiting(laptop):
@@ -98,6 +99,7 @@ def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(guests):
     assert versions(machines) == [__version__] * 3
     assert set(visitors.outcomes["/"]) == {200}
     assert set(visitors.outcomes["/database"]) <= {200, 500}  # a transaction that is open during a hand-over fails
+    assert visitors.interruptions() <= counter.timeline(first) - timeline
     visitors.check_nothing_is_lost(first)
     first.until("grep 'feature level: level=8' /var/lib/loggos/node.log")
     assert built <= environments(first) and len(environments(first)) <= 2

@@ -9,6 +9,7 @@ from http.client import HTTPConnection, HTTPException
 
 HOST = "counter.example.org"
 PAUSE_S = 0.1
+SERVED_BETWEEN_MIN = 20  # visits, or two failures belong to the same interruption
 FILES = {
     "requirements.txt": "gunicorn\npsycopg[binary]\n",
     "fleet.toml": f"""
@@ -54,6 +55,12 @@ def deploy(machine):
         machine.write(f"counter/{name}", text)
     machine.run("loggos fleet apply counter")
     machine.until("loggos db show counter.db | grep 'counter.db: ready'")
+
+
+def timeline(machine):
+    """Return the number of the database's timeline, which each hand-over raises by one."""
+    query = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"
+    return int(machine.run(f'loggos db psql counter.db -- -Atqc "{query}" 2>/dev/null'), 16)
 
 
 class Visitors:
@@ -102,6 +109,12 @@ class Visitors:
             for thread in threads:
                 thread.join()
             print(f"=== visits: {self.outcomes}", flush=True)
+
+    def interruptions(self):
+        """Count the periods in which visits of the database have failed."""
+        failed = sorted(set(range(self.outcomes["/database"].total())) - self.stored)
+        gaps = [later - earlier for earlier, later in itertools.pairwise(failed)]
+        return len(failed[:1]) + sum(gap > SERVED_BETWEEN_MIN for gap in gaps)
 
     def check_nothing_is_lost(self, machine):
         rows = machine.run("loggos db psql counter.db -- -Atqc 'SELECT number FROM visits' 2>/dev/null >rows; xargs <rows")
