@@ -7,6 +7,8 @@ import pytest
 from loggos.cli.fleet.changes import changed_keys
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, own_keys
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.proxy.service import changed_options
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 
 pytestmark = pytest.mark.slow
@@ -29,8 +31,23 @@ def test_every_key_is_named_as_its_table_spells_it(spec):
     table = TASK_KEYS if spec.kind is Kind.TASK else SERVICE_KEYS
     for key in own_keys(spec) or (*table.values(), *SHARED_KEYS.values()):
         for field in key.fields:
-            if "." not in field:
+            is_shared = spec.name == PROXY and field in ("environment", "secrets")
+            if "." not in field and not is_shared:
                 assert key.name in changed_keys(spec, [field])
+
+
+@pytest.mark.parametrize(
+    ("lines", "keys"),
+    [
+        ('idle_timeout = "9s"', ["idle_timeout"]),
+        ('certificate = "chain"\nkey = "private"', ["certificate", "key", "secrets"]),
+    ],
+)
+def test_only_the_changed_keys_of_the_proxy_are_named(lines, keys):
+    (before,) = parse_fleet_file("[proxy]\nall_interfaces = true", Path("fleet.toml")).specs
+    (after,) = parse_fleet_file(f"[proxy]\nall_interfaces = true\n{lines}", Path("fleet.toml")).specs
+    fields = [field for field in after.__struct_fields__ if getattr(before, field) != getattr(after, field)]
+    assert sorted(changed_keys(after, fields, changed_options(before, after))) == keys
 
 
 def test_every_field_is_named_by_a_key_or_a_group():

@@ -30,6 +30,7 @@ from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Details, Status, Submission
+from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 
@@ -198,8 +199,11 @@ def _call_any_agent(api: FleetClient, arguments: dict[str, Any]) -> object:
     return _call_any_agent(api, {name: value for name, value in arguments.items() if name != unknown})
 
 
-def changed_keys(spec: WorkloadSpec, fields: Iterable[str]) -> list[str]:
-    """Return the keys of a fleet file that set these fields of a workload. A group such as "resources" keeps its name."""
+def changed_keys(spec: WorkloadSpec, fields: Iterable[str], options: Sequence[str] = ()) -> list[str]:
+    """Return the keys of a fleet file that set these fields of a workload. A group such as "resources" keeps its name.
+
+    Many keys of [proxy] share two fields. Its `options` are those that have changed.
+    """
     from loggos.fleet.fleet_file.keys import COMMON_KEYS, SERVICE_KEYS, TASK_KEYS, own_keys
 
     table = TASK_KEYS if spec.kind is Kind.TASK else SERVICE_KEYS
@@ -207,13 +211,15 @@ def changed_keys(spec: WorkloadSpec, fields: Iterable[str]) -> list[str]:
     for keys in (COMMON_KEYS, table.values(), own_keys(spec)):  # a workload's own table overrides the others
         for field in {field for key in keys for field in key.fields}:
             names[field] = [key.name for key in keys if field in key.fields]
+    if spec.name == PROXY:
+        names |= {"environment": list(options) or ["options"], "secrets": ["secrets"]}  # an older agent names no options
     return list(dict.fromkeys(name for field in fields for name in names.get(field, [field])))
 
 
 def _show_applied(submission: Submission, specs: Sequence[WorkloadSpec], queues: Sequence[str], *, is_dry_run: bool) -> None:
     by_name = {spec.name: spec for spec in specs}
     for each in submission.workloads:
-        keys = ", ".join(changed_keys(by_name[each.name], each.changed) if each.name in by_name else each.changed)
+        keys = ", ".join(changed_keys(by_name[each.name], each.changed, each.options) if each.name in by_name else each.changed)
         verb = f"would be {each.action}" if is_dry_run and each.action != "unchanged" else each.action
         print(text.wrapped(f"{each.name}: {verb}, revision {each.revision}{f' (changed: {keys})' if keys else ''}", "", "  "))
         for line in applied_lines(each, is_dry_run=is_dry_run):

@@ -178,6 +178,7 @@ class Applied(View, frozen=True):
     changed: tuple[str, ...] = ()  # the fields of the specification that differ
     kept: tuple[ChoiceView, ...] = ()  # although the file says otherwise
     overridden: tuple[ChoiceView, ...] = ()
+    options: tuple[str, ...] = ()  # the keys of [proxy] for which the field `environment` differs
 
 
 class Refusal(View, frozen=True):

@@ -35,6 +35,7 @@ from loggos.fleet.machine.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.proxy.needed import missing_proxy
+from loggos.fleet.proxy.service import changed_options
 from loggos.fleet.rules.buckets import public_changes
 from loggos.fleet.rules.projects import is_same_project, merged
 from loggos.fleet.rules.releases import declared_replicas, left_out, needs_command, owned_names, owners_term
@@ -316,7 +317,8 @@ class WorkloadApi:
         before = machine.spec_of(old)
         changed = tuple(field for field in spec.__struct_fields__ if getattr(spec, field) != getattr(before, field))
         if machine.needs_revision(old, spec, user):
-            return Applied(spec.name, "updated", machine.revisions_of(spec.name)[-1].number + 1, changed)
+            revision = machine.revisions_of(spec.name)[-1].number + 1
+            return Applied(spec.name, "updated", revision, changed, options=changed_options(before, spec))
         is_scaled = spec.autoscale is None and old.replicas != declared_replicas(spec)
         return Applied(spec.name, "resumed" if old.is_stopped else "scaled" if is_scaled else "unchanged", old.revision)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.managed.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, KEY_VARIABLE
 
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
@@ -29,6 +30,16 @@ def proxy_options(spec: WorkloadSpec) -> dict[str, str]:
     """Return the values of the proxy's PROXY_VARIABLES, by key."""
     variables = dict(spec.environment if spec.name == PROXY else ())
     return {key: variables[name] for key, name in PROXY_VARIABLES.items() if name in variables}
+
+
+def changed_options(before: WorkloadSpec, after: WorkloadSpec) -> tuple[str, ...]:
+    """Return the keys of [proxy] that set a variable, and differ between two specifications."""
+    if after.name != PROXY:
+        return ()
+    variables = {"certificate": CERTIFICATE_VARIABLE, "key": KEY_VARIABLE, **PROXY_VARIABLES}
+    old = dict(before.environment)
+    new = dict(after.environment)
+    return tuple(key for key, name in variables.items() if old.get(name) != new.get(name))
 
 
 def node_defaults(spec: WorkloadSpec, all_interfaces: bool) -> dict[str, str]:
