@@ -36,18 +36,18 @@ def members(laptop):
 
 
 @pytest.mark.skipif(not pebble.HAS_PEBBLE, reason="needs Pebble")
-def test_a_setup_that_is_killed_at_each_step_gives_the_tutorials_site(guests):
+def test_a_setup_that_is_killed_at_each_step_gives_the_tutorials_site(containers):
     with ExitStack() as stack:
-        tutorial = Tutorial(guests, stack)
+        tutorial = Tutorial(containers, stack)
         tutorial.nodes = tutorial.rent(1, 2, 3)
         for note in STEPS:
-            run = guests.laptop.launch(printed("loggos setup root@a root@b root@c"))
+            run = containers.laptop.launch(printed("loggos setup root@a root@b root@c"))
             run.wait_for(note)
             time.sleep(0.5)  # a step's note comes before its connection; the kill is harmless at any moment
             run.kill()
         tutorial.set_up_machines()
         tutorial.deploy()
-        assert [role for _, role in members(guests.laptop)] == ["voter"] * 3
+        assert [role for _, role in members(containers.laptop)] == ["voter"] * 3
 
 
 def test_a_machine_that_loses_power_during_a_step_is_set_up_by_the_next_run(containers):

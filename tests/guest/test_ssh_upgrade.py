@@ -72,9 +72,9 @@ def environments(machine):
     return set(machine.run("find /var/lib/loggos-fleet -name pyvenv.cfg").split())
 
 
-def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(guests):
-    laptop = guests.laptop
-    machines = install_by_hand(guests, 1, 2, 3)
+def test_visitors_notice_neither_a_broken_version_nor_the_upgrade(containers):
+    laptop = containers.laptop
+    machines = install_by_hand(containers, 1, 2, 3)
     first = machines[0]
     first.run("/opt/loggos/bin/pip install --quiet 'loggos[backup]' sqlparse")
     counter.deploy(first)
