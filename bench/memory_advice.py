@@ -30,10 +30,10 @@ from statistics import fmean
 from msgspec.structs import replace
 
 from bench.forecast_sources import git
+from loggos.capacity.planning.sizing import MEMORY_MIB_MIN, sizing_of
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.history.merge import Point
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
-from loggos.operations.capacity.sizing import MEMORY_MIB_MIN, sizing_of
 
 STEP_S = 300
 DAY = 288  # steps

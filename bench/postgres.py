@@ -19,7 +19,7 @@ import psutil
 from loggos import __version__
 from loggos.bench import report, rounds, workspace
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
+from loggos.databases.postgres.programs import DatabaseError, find_programs, run
 from loggos.fleet.runner.cgroups import own_directories
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster

@@ -10,10 +10,10 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from tests.fleet.postgres.failovers import FAULTS, PLANNED, running_site
+from tests.databases.postgres.failovers import FAULTS, PLANNED, running_site
 
 from loggos.bench import report, workspace
-from loggos.fleet.postgres.programs import find_programs, run
+from loggos.databases.postgres.programs import find_programs, run
 
 FLOOR_S: Final = 35
 LABELS: Final = {

@@ -11,10 +11,10 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from tests.fleet.redis.failovers import PLANNED, WRITES_PER_S, Outcome, running_site
+from tests.databases.redis.failovers import PLANNED, WRITES_PER_S, Outcome, running_site
 
 from loggos.bench import report, workspace
-from loggos.fleet.redis.programs import find_server
+from loggos.databases.redis.programs import find_server
 
 SAFE_S: Final = 2.0  # a write that was acknowledged this long before a fault must be kept
 LABELS: Final = {

@@ -9,7 +9,7 @@ import sys
 from random import Random
 from statistics import median
 
-from tests.operations.capacity.disks import DAY, HARMLESS, HOUR, filling, replay, warnings
+from tests.capacity.planning.disks import DAY, HARMLESS, HOUR, filling, replay, warnings
 
 EVERY = 10  # minutes between two checks of a harmless history
 DAYS = 8

@@ -22,7 +22,11 @@ ALONE = ("tests/fleet/scarcity/", "tests/fleet/test_busy_machine")  # they exhau
 # The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
 JOBS = {
     "slow": {
-        "slow-platform": ("fleet/", "cli/fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "guest/"),
+        "slow-platform": (
+            *("fleet/", "cli/fleet/", "databases/", "deployment/", "capacity/"),
+            *("operations/", "backups/", "migration/", "erasure/"),
+            *("keys/", "security/", "docs/", "ui/", "guest/"),
+        ),
         "slow-services": ("",),
     },
     "full": {
@@ -34,16 +38,20 @@ JOBS = {
         "interop": ("interop/", "analytics/decoding/formats/"),
         "streams": ("streams/",),
         "data": ("files/", "jobs/", "analytics/"),
-        "fleet": ("fleet/", "cli/fleet/", "operations/capacity/"),
+        "fleet": ("fleet/", "cli/fleet/", "capacity/", "deployment/", "databases/redis/"),
         "fleet-simulator": ("fleet/simulation/", "fleet/machine/", "fleet/controller/"),
         "scarcity": ("fleet/scarcity/",),
-        "databases": ("fleet/postgres/",),
-        "failovers": ("fleet/postgres/test_failovers",),
+        "databases": ("databases/postgres/",),
+        "failovers": ("databases/postgres/test_failovers",),
         "busy-machine": ("fleet/test_busy_machine",),
-        "recoveries": ("fleet/postgres/test_recovery", "fleet/postgres/test_drill", "fleet/postgres/test_base_backups"),
-        "interruptions": ("operations/offsite/test_interruptions",),
-        "operations": ("operations/",),
-        "backups": ("operations/backup/", "operations/scheduled_backups/", "operations/migration/", "operations/erasure/"),
+        "recoveries": (
+            "databases/postgres/test_recovery",
+            "databases/postgres/test_drill",
+            "databases/postgres/test_base_backups",
+        ),
+        "interruptions": ("backups/offsite/test_interruptions",),
+        "operations": ("operations/", "backups/offsite/", "backups/restore/", "backups/partial_restore/"),
+        "backups": ("backups/", "migration/", "erasure/"),
         "procedures": ("docs/",),
         "members": ("operations/members/", "security/"),
         "console": ("ui/",),

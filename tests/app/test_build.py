@@ -15,13 +15,13 @@ from kazoo.client import ENVI_VERSION
 import loggos
 from loggos.app.build import Components, Node
 from loggos.app.services.coordination import service_options
+from loggos.backups.restore.recovery import offline_registry
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment
 from loggos.coordination.zookeeper.cluster_info import members_text
 from loggos.node.config import NodeConfig
 from loggos.node.feature_levels import NO_LEVEL
 from loggos.node.membership.nodes import configured_nodes
-from loggos.operations.restore.recovery import offline_registry
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.recorder import LogRecorder

@@ -23,11 +23,11 @@ from tests.chaos.load import client
 from tests.chaos.releases import released
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
 from tests.cli.test_up import running
+from tests.erasure.kit import files_in
 from tests.interop.cluster import Node, ProcessCluster
 from tests.jobs.kit import apart, words
-from tests.operations.erasure.kit import files_in
+from tests.migration.test_datadir import Files
 from tests.operations.members.test_commands import JoinableCluster
-from tests.operations.migration.test_datadir import Files
 from tests.reserved_ports import reserved_base
 from tests.skip_ledger import RELEASES, has_released_commit
 from tests.waiting import wait_for

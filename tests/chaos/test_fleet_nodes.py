@@ -11,12 +11,12 @@ import httpx
 import pytest
 
 from loggos.base.disk_ladder import DiskLadder
+from loggos.deployment.artifacts.uploads import upload_folder
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.specs.workloads import Kind, LabelConstraint
 from loggos.host.processes import child_environment
 from loggos.node import ports
-from loggos.operations.artifacts.uploads import upload_folder
 from tests.chaos.volumes import fill, leave_bytes, small_volume
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, RunningFleet, service

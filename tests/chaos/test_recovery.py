@@ -11,8 +11,8 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
 
+from loggos.backups.restore import recovery
 from loggos.host.processes import child_environment
-from loggos.operations.restore import recovery
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import client
 from tests.interop.cluster import Node, ProcessCluster

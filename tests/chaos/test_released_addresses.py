@@ -12,8 +12,8 @@ from tests.chaos.releases import ROOT, released
 from tests.chaos.services import add_data_services
 from tests.chaos.test_released_database import start
 from tests.cli.kit import loggos
-from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
-from tests.fleet.redis.group import needs_redis
+from tests.databases.postgres.kit import SHOP, apply, needs_postgres
+from tests.databases.redis.group import needs_redis
 from tests.fleet.running import RunningFleet
 from tests.interop.cluster import HOST, ProcessCluster
 from tests.live_processes import matching

@@ -12,8 +12,8 @@ from loggos.node import ports
 from loggos.node.feature_levels import NEWEST_LEVEL
 from tests.chaos.releases import ROOT, levels, released
 from tests.chaos.services import add_data_services
-from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, url_of
-from tests.fleet.postgres.test_rotation import psql, works
+from tests.databases.postgres.kit import SHOP, apply, needs_postgres, url_of
+from tests.databases.postgres.test_rotation import psql, works
 from tests.fleet.running import RunningFleet
 from tests.interop.cluster import ProcessCluster
 from tests.waiting import wait_for

@@ -4,12 +4,12 @@ import httpx
 import pytest
 
 from loggos.node.feature_levels import NEWEST_LEVEL
-from tests.balance.proxy.test_https import self_signed
 from tests.chaos.releases import levels, released, run
 from tests.chaos.test_released_state import SERVER, answer, released_fleet, requesting
 from tests.fleet.code.projects import write_files, write_wheel
 from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
 from tests.fleet.runner.harness import may_run_containers
+from tests.proxy.test_https import self_signed
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for
 

@@ -6,16 +6,16 @@ import time
 
 import pytest
 
-from loggos.operations.backup.repository import Repository
-from loggos.operations.backup.tail import tail_files
+from loggos.backups.repository.repository import Repository
+from loggos.backups.repository.tail import tail_files
 from loggos.security.log_topics import log_topic
+from tests.backups.offsite.kit import Site
 from tests.chaos.releases import ROOT, released
 from tests.chaos.test_released_site import PASSPHRASE, running_node
 from tests.cli.kit import DEADLINE_S, loggos
+from tests.databases.postgres.kit import needs_postgres, query, url_of
+from tests.databases.redis.group import needs_redis
 from tests.fleet.code.projects import write_files, write_wheel
-from tests.fleet.postgres.kit import needs_postgres, query, url_of
-from tests.fleet.redis.group import needs_redis
-from tests.operations.offsite.kit import Site
 from tests.reserved_ports import reserved_base
 from tests.waiting import wait_for
 

@@ -14,8 +14,8 @@ from loggos.host.processes import child_environment
 from loggos.node import ports
 from tests.chaos.releases import ROOT, released
 from tests.chaos.services import add_data_services
-from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
-from tests.fleet.redis.group import needs_redis
+from tests.databases.postgres.kit import SHOP, apply, needs_postgres
+from tests.databases.redis.group import needs_redis
 from tests.fleet.running import DEADLINE_S, RunningFleet
 from tests.interop.cluster import HOST, ProcessCluster
 from tests.waiting import wait_for

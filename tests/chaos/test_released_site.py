@@ -15,9 +15,9 @@ import pytest
 from loggos.bench.installation import install
 from tests.chaos.releases import ROOT, released
 from tests.cli.kit import DEADLINE_S, environment, loggos
+from tests.databases.postgres.kit import needs_postgres, query
 from tests.fleet.code.projects import write_files
 from tests.fleet.pebble import HAS_PEBBLE, HOST, running_pebble
-from tests.fleet.postgres.kit import needs_postgres, query
 from tests.fleet.running import RunningFleet
 from tests.reserved_ports import free_ports, reserved_base
 from tests.waiting import wait_for

@@ -22,9 +22,9 @@ from tests.chaos.test_released import releases_from, start_released
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, loggos
 from tests.fleet.running import RunningFleet
 from tests.interop.cluster import HOST
-from tests.operations.migration.test_datadir import Files
-from tests.operations.migration.test_move import running, servers
-from tests.operations.migration.trees import dump
+from tests.migration.test_datadir import Files
+from tests.migration.test_move import running, servers
+from tests.migration.trees import dump
 from tests.reserved_ports import reserved_base
 from tests.skip_ledger import RELEASES, has_released_commit
 from tests.waiting import wait_for

@@ -9,9 +9,9 @@ import pytest
 
 from loggos import ClientError, Refused, WriteRefused, connect, connect_async
 from loggos.client.znode_quotas import list_quotas, set_quota
+from tests.backups.test_end_to_end import running
 from tests.cli.kit import error_line, loggos, loggos_json
 from tests.interop.cluster import HOST, ProcessCluster
-from tests.operations.backup.test_end_to_end import running
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process

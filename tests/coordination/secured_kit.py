@@ -11,7 +11,7 @@ from loggos.coordination.service import ServiceOptions
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, Acl, encode_acl, encode_buffer
 from loggos.coordination.zookeeper.secured import SecuredServer
-from loggos.operations.runtime.access import SimulatedSecrets
+from loggos.runtime.access import SimulatedSecrets
 from loggos.security.access import AccessControl
 from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant, Operation, ResourceType

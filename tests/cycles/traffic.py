@@ -18,6 +18,9 @@ from msgspec.structs import replace
 
 from loggos import connect
 from loggos.admin.api.routes import ROUTES
+from loggos.backups.capture.session import BackupSession
+from loggos.backups.capture.take_backup import take_backup
+from loggos.backups.repository.repository import Repository
 from loggos.base.errors import LoggosError
 from loggos.base.users import process_user
 from loggos.client import kafka_admin
@@ -28,9 +31,6 @@ from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.four_letter import KNOWN
 from loggos.files.s3.router import ROUTES as S3_ROUTES
 from loggos.files.webhdfs.router import OPERATIONS
-from loggos.operations.backup.repository import Repository
-from loggos.operations.backup.session import BackupSession
-from loggos.operations.backup.take_backup import take_backup
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.schema import requests
 from loggos.security.basic_auth import format_basic

@@ -6,16 +6,16 @@ from collections.abc import Sequence
 from typing import Any
 
 from loggos.app.data_process import METRICS_REPORT_MS
+from loggos.backups.offsite.drill_health import DATABASE_BACKUP_METRICS
+from loggos.backups.records.schedule_health import BACKUP_METRICS
 from loggos.base.limits import METRICS_AGE_MS_MAX
 from loggos.coordination import metrics as coordination
 from loggos.files import metrics as files
 from loggos.node.metric_specs import MetricSpec
 from loggos.node.metrics import EVENT_METRICS, LATENCY_METRICS
 from loggos.node.node_metrics import DATA_PROCESS_METRICS, REPLICA_METRICS
-from loggos.operations.backup.schedule_health import BACKUP_METRICS
-from loggos.operations.offsite.drill_health import DATABASE_BACKUP_METRICS
 from loggos.operations.problems.metrics import PROBLEM_METRICS
-from loggos.operations.runtime.access import ACCESS_METRICS, DATA_ACCESS_METRICS
+from loggos.runtime.access import ACCESS_METRICS, DATA_ACCESS_METRICS
 from loggos.streams import metrics as streams
 from loggos.streams.traffic import OTHER, TOPIC_LABELS_MAX
 from tests.docs.markdown import code, escaped, link, page, table

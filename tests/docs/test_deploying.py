@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.cli.kit import variables
+from tests.databases.postgres import programs
+from tests.databases.postgres.kit import needs_postgres
 from tests.docs.procedures.pages import DOCS, block
 from tests.docs.terminal import terminal
 from tests.docs.test_examples import needs_curl
-from tests.fleet.postgres import programs
-from tests.fleet.postgres.kit import needs_postgres
 from tests.waiting import wait_for
 
 PAGE = "guides/deploying.md"

@@ -12,10 +12,10 @@ import shutil
 import pytest
 
 from tests.cli.kit import variables
+from tests.databases.postgres import programs
+from tests.databases.postgres.kit import needs_postgres
 from tests.docs.procedures.pages import block
 from tests.docs.terminal import ROOT, terminal
-from tests.fleet.postgres import programs
-from tests.fleet.postgres.kit import needs_postgres
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

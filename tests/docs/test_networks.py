@@ -7,11 +7,11 @@ import shutil
 import pytest
 
 from loggos.base.addresses import bracketed
+from tests.databases.postgres import programs
 from tests.docs.procedures.deployment import SERVES, join_commands
 from tests.docs.procedures.pages import DOCS, block
 from tests.fleet import databases, pebble
 from tests.fleet.notes import wheels
-from tests.fleet.postgres import programs
 
 pytestmark = pytest.mark.process
 

@@ -9,7 +9,7 @@ from tests.docs.procedures.pages import commands
 
 HERE = Path(__file__).parent
 GUEST_LIST = HERE.parent / "guest/manual_commands.txt"
-PARTIAL = "tests/operations/partial_restore/test_end_to_end.py runs it with other names"
+PARTIAL = "tests/backups/partial_restore/test_end_to_end.py runs it with other names"
 DEPLOYER = "tests/fleet/removal/test_commands.py runs it on a secured cluster"
 WITH_CA = "tests/operations/certificates/test_end_to_end.py runs it with Pebble"
 NOT_RUN = {

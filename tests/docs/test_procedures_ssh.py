@@ -7,9 +7,9 @@ import tomllib
 import psutil
 import pytest
 
+from tests.databases.postgres import programs
 from tests.docs.procedures.deployment import HERE, SERVES, join_commands
 from tests.fleet import databases
-from tests.fleet.postgres import programs
 from tests.sshd import SSHD, Keys, needs_sshd
 
 pytestmark = [

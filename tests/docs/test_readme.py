@@ -19,10 +19,10 @@ from pathlib import Path
 import pytest
 
 from tests.cli.kit import DEADLINE_S, environment
+from tests.databases.postgres import programs
+from tests.databases.postgres.kit import needs_postgres
 from tests.docs import installation
 from tests.fleet import notes
-from tests.fleet.postgres import programs
-from tests.fleet.postgres.kit import needs_postgres
 from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 from tests.waiting import wait_for

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 import loggos
 from loggos.balance import Pool
 from loggos.fleet.proxy.table import default_proxy
-from tests.balance.proxy.test_command import write_certificate
 from tests.fleet.running import DEADLINE_S, running_fleet, service
+from tests.proxy.test_command import write_certificate
 from tests.waiting import wait_for
 
 # It dies at once on SIGTERM, so any request that is still on it then fails.

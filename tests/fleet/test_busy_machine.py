@@ -21,14 +21,14 @@ import psycopg
 import pytest
 
 from loggos.bench.clusters import free_base_port
-from loggos.fleet.redis.connection import FAILURES, Connection
+from loggos.databases.redis.connection import FAILURES, Connection
 from loggos.fleet.runner.kernel import PR_SET_PDEATHSIG, prctl
 from loggos.host.processes import child_environment
 from loggos.local.launcher_process import up_command
-from tests.fleet.postgres.failovers import suspended
-from tests.fleet.postgres.kit import apply, needs_postgres, query
-from tests.fleet.postgres.test_recovery import explained
-from tests.fleet.redis.group import needs_redis
+from tests.databases.postgres.failovers import suspended
+from tests.databases.postgres.kit import apply, needs_postgres, query
+from tests.databases.postgres.test_recovery import explained
+from tests.databases.redis.group import needs_redis
 from tests.fleet.runner.harness import may_use_cgroups
 from tests.fleet.running import RunningFleet
 from tests.waiting import wait_for

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from loggos.balance.proxy.admission.overload import LENGTH_MIN
+from loggos.proxy.admission.overload import LENGTH_MIN
 from tests.fleet import databases
 from tests.fleet.notes import HOST, NOTES, PASSWORD, steady_load, submit, wheels
 from tests.fleet.running import DEADLINE_S, running_fleet

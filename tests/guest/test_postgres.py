@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
+from tests.databases.postgres import programs
 from tests.docs.procedures.pages import printed
 from tests.fleet import notes
-from tests.fleet.postgres import programs
 from tests.guest import databases, steps
 from tests.guest.image import DEBIAN_13
 from tests.guest.steps import AS_ADMIN

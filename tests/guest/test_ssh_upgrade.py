@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 
 RELEASE = "a7fb2078"
 # A text and the module to which it is appended.
-NO_PROXY = ("balance/proxy/__init__.py", "import sys\nif 'proxy' in sys.argv:\n    sys.exit('the proxy is broken')")
+NO_PROXY = ("proxy/__init__.py", "import sys\nif 'proxy' in sys.argv:\n    sys.exit('the proxy is broken')")
 NO_INSTALLED_NODE = (
     "__init__.py",
     "import os\nif os.environ.get('LOGGOS_INSTALLED'):\n    raise SystemExit('the node is broken')",

@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from loggos.operations.backup import schedule_process
-from loggos.operations.backup.schedule import Access, Schedule, Status, Step
-from loggos.operations.offsite import job
-from loggos.operations.offsite.status import Progress, Task
+from loggos.backups.offsite import job
+from loggos.backups.offsite.status import Progress, Task
+from loggos.backups.records.schedule import Access, Schedule, Status, Step
+from loggos.backups.scheduled import schedule_process
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 

@@ -17,9 +17,9 @@ import psutil
 from msgspec.structs import replace
 
 from loggos.analytics.tables.pointers import Pointers, path_of
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.client import kafka_admin
 from loggos.client.admin_api import AdminClient
-from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.recorder import FILE, read_host
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.history.store import HistoryStore

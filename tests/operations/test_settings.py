@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.settings import Value, put
+from loggos.backups.records.schedule import SCHEDULE
 from loggos.base.errors import ConfigError
 from loggos.node.api import ApiError
-from loggos.operations.backup.schedule import SCHEDULE
 from loggos.operations.settings import (
     ROWS_PER_KIND_MAX,
     VALUE_BYTES_MAX,

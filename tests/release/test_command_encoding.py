@@ -4,8 +4,8 @@ from pathlib import Path
 
 import msgspec
 
+from loggos.backups.restore.recovery import offline_registry
 from loggos.base.state_machine import Command
-from loggos.operations.restore.recovery import offline_registry
 from tests.release.test_row_encoding import subclasses
 
 

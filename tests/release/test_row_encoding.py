@@ -1,7 +1,7 @@
 """Rows encode to the same bytes as in earlier releases, because nodes compare digests during a rolling upgrade."""
 
+from loggos.backups.restore.recovery import offline_registry
 from loggos.base.table import Record
-from loggos.operations.restore.recovery import offline_registry
 
 FIXMAP_FIELDS_MAX = 15  # with more, msgspec writes a longer header, even if it omits the additional fields
 WIDE_RECORDS = {"AppRelease", "Directory", "Task", "Workload", "WorkloadSpec"}  # add only a type that was never released

@@ -20,9 +20,9 @@ from loggos.security.grants import Operation, ResourceType
 from loggos.security.sealing import key_tag, seal
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.cli.kit import DEADLINE_S, environment, variables
+from tests.erasure.kit import files_in
 from tests.files.s3.kit import boto_client
 from tests.interop.s3 import tools
-from tests.operations.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 from tests.waiting import wait_for
 

@@ -26,8 +26,8 @@ from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
 from loggos.security.profile import load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import CREDENTIALS_PER_USER_MAX
+from tests.erasure.kit import files_in
 from tests.live_processes import listening_addresses
-from tests.operations.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 
 pytestmark = pytest.mark.process

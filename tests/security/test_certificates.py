@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.node.config import NodeConfig
-from loggos.operations.runtime.access import bucket_hosts, certificate_hosts
+from loggos.runtime.access import bucket_hosts, certificate_hosts
 from loggos.security.certificates import create_authority, expiry_s, issue_certificate
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import NodeContexts, OperatorCertificate, client_context

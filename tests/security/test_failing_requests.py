@@ -7,15 +7,15 @@ import msgspec
 import pytest
 from bench.micro.slot import MemoryEnvironment, MemoryNetwork
 
+from loggos.backups.capture.source import BackupSource
+from loggos.backups.messages import FrameType, ReadBlock
 from loggos.base.errors import StorageError
+from loggos.erasure.messages import RemoveValues, Request, decode
+from loggos.erasure.worker import ErasureWorker
 from loggos.files.http import HttpConnection, HttpResponse
 from loggos.host.environment import HostEnvironment
 from loggos.node.http_server import HttpServer
 from loggos.node.wire import FrameReader
-from loggos.operations.backup.messages import FrameType, ReadBlock
-from loggos.operations.backup.source import BackupSource
-from loggos.operations.erasure.messages import RemoveValues, Request, decode
-from loggos.operations.erasure.worker import ErasureWorker
 from tests.admin.test_http_server import send_request
 from tests.coordination.raw_client import in_loop
 from tests.coordination.secured_kit import SecuredCluster

@@ -8,7 +8,7 @@ TLS = "security/test_tls.py::"
 CERTIFICATES = "security/test_certificates.py::"
 MEMBERS = "node/membership/test_changes.py::"
 ZNODES = "coordination/test_authorization.py::"
-BACKUP = "operations/backup/test_end_to_end.py::"
+BACKUP = "backups/test_end_to_end.py::"
 
 REPLAYED_BY = {
     "k3s #1621: certificates are renewed only by a restart": [

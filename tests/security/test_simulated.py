@@ -16,7 +16,7 @@ from loggos.node.http_server import API_PATH, JSON, HttpRequest
 from loggos.node.membership.manager import MEMBERS_REQUESTS_MAX
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.state_machine_registry import StateMachineRegistry
-from loggos.operations.runtime.access import NodeTls
+from loggos.runtime.access import NodeTls
 from loggos.security.access import Client
 from loggos.security.basic_auth import format_basic
 from loggos.security.credentials import Credential, hash_secret

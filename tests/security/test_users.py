@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from loggos.base.errors import ConfigError
 from loggos.base.steps import run_steps
 from loggos.client.grants import grants_still_allow, grants_to_revoke, make_grants
-from loggos.operations.runtime.access import SimulatedSecrets
+from loggos.runtime.access import SimulatedSecrets
 from loggos.security.access import AccessControl, Client, SignInError
 from loggos.security.access_keys import AddAccessKey, ResealAccessKeys, RevokeAccessKey
 from loggos.security.certificates import create_authority

@@ -10,13 +10,13 @@ from confluent_kafka.admin import AdminClient
 from loggos.storage.identity import FIRST_CLUSTER_ID, LEGACY_CLUSTER_ID
 from loggos.streams.cluster_id import forget_kafka_cluster_id, kafka_cluster_id, keep_kafka_cluster_id
 from loggos.streams.topics.commands import Topics
+from tests.backups.test_end_to_end import running
 from tests.chaos.releases import released, run
 from tests.chaos.services import add_data_services, kafka, wait_brokers
 from tests.chaos.test_recovery import recover
 from tests.chaos.test_released import start_released
 from tests.cli.kit import DEADLINE_S, loggos
 from tests.interop.cluster import ProcessCluster
-from tests.operations.backup.test_end_to_end import running
 from tests.skip_ledger import has_released_commit
 from tests.streams.kafka.raw import Raw
 

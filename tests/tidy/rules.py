@@ -16,16 +16,16 @@ from typing import NamedTuple
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE_FOLDERS = (
-    "consensus/", "sim/checkers/", "lib/charts/", "fleet/scheduler/", "fleet/placement/", "fleet/impact/",
+    "consensus/", "sim/checkers/", "lib/charts/", "fleet/scheduler/", "fleet/placement/", "capacity/impact/",
     "fleet/specs/", "fleet/state/", "fleet/rules/", "fleet/machine/", "files/namespace/", "files/blocks/",
     "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py",
-    "balance/proxy/admission/",
+    "proxy/admission/",
     "balance/supermarket.py", "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",
 )  # fmt: skip
 MANAGED_FOLDERS = {
-    "postgres": ("fleet/postgres/", "operations/databases/"),
-    "redis": ("fleet/redis/", "operations/databases/"),
+    "postgres": ("fleet/managed/postgres/", "databases/postgres/", "databases/api/", "backups/scheduled/drill.py"),
+    "redis": ("fleet/managed/redis/", "databases/redis/", "databases/api/"),
     "proxy": ("fleet/proxy/",),
 }
 PURE_FILES = ("machine.py", "state_machine.py", "commands.py", "codec.py")

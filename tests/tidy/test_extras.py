@@ -33,7 +33,7 @@ GUARDED_ELSEWHERE = {  # by module, or by module and function
     "loggos.jobs.inputs.formats:_parquet": "it calls `arrow` first",
     "loggos.jobs.steps.arrow_combiner": "a job does without it",
     "loggos.jobs.steps.line_shuffle": "a job does without numpy",
-    "loggos.operations.backup.store": "they run under `_opening`",
+    "loggos.backups.stores.store": "they run under `_opening`",
     "loggos.ui.files.parquet_decoder": "`preview_parquet` checks before it starts this program",
 }
 modules = cache(source_modules)

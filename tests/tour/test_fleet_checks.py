@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from loggos.fleet.impact.results import Effect, Impact
+from loggos.capacity.impact.results import Effect, Impact
 from loggos.tour.fleet_chapter import find_shop
 from loggos.tour.fleet_checks import FleetHistory, Order, Phase, fleet_body, prediction_rows, run_checks
 

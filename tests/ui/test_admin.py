@@ -7,9 +7,9 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import expect
 
+from loggos.backups.records.schedule import SCHEDULE, Schedule, row_name
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.grants import make_grants
-from loggos.operations.backup.schedule import SCHEDULE, Schedule, row_name
 from loggos.security.profile import Profile, load_profile
 from loggos.testing import start_cluster
 from loggos.ui.admin import member_actions, user_actions

@@ -7,7 +7,7 @@ import psutil
 import pytest
 from playwright.sync_api import expect
 
-from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
+from tests.databases.postgres.kit import SHOP, apply, needs_postgres, query, url_of
 from tests.live_processes import matching
 from tests.waiting import wait_for
 

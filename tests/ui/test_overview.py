@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.api import forecasts
-from loggos.fleet.api.forecasts import DAY_S, KeptForecast, Peak
+from loggos.capacity.api import forecasts
+from loggos.capacity.api.forecasts import DAY_S, KeptForecast, Peak
+from loggos.capacity.planning.usage import HOUR_S, read_usage
 from loggos.fleet.history import recorder
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.history.store import HistoryStore
-from loggos.operations.capacity.usage import HOUR_S, read_usage
 from loggos.testing import start_cluster
 from tests.fleet.running import service
 from tests.ui.browser import Tab

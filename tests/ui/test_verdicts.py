@@ -11,13 +11,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.impact.inputs import Holdings, Member
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError
-from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ApplicationView, Details, Listing, ReleaseView, Status
 from loggos.fleet.history.api import CurrentUse, History
 from loggos.fleet.history.merge import Point, Series
-from loggos.fleet.impact.inputs import Holdings, Member
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseList, DatabaseView, QueueView
 from loggos.fleet.objectives.standing import Counts, Standing, Standings
@@ -33,9 +33,9 @@ from loggos.ui.rendering import TEMPLATES
 from loggos.ui.request import Request
 from loggos.ui.responses import show_page
 from loggos.ui.routes import PAGES
+from tests.capacity.planning.months import tables
 from tests.fleet.machine.test_volumes import running, volume_service
 from tests.fleet.running import service
-from tests.operations.capacity.months import tables
 from tests.ui.consoles import Clock
 
 SPEC = service("shop.web", "serve", application="shop", routes=("shop.test",), objective=Objective(999_000, 300))

@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 
 from loggos.analytics.tables.pointers import Pointers
 from loggos.ui import routes
-from tests.fleet.postgres.kit import apply, needs_postgres
+from tests.databases.postgres.kit import apply, needs_postgres
 from tests.fleet.running import DEADLINE_S, service
 from tests.fleet.test_shop_example import SHOP
 from tests.waiting import wait_for

@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from loggos.bench.local_site import ALL, SHOP, STARTS, WAKE_UPS, local_site
-from tests.fleet.postgres.kit import needs_postgres
-from tests.fleet.redis.group import needs_redis
+from tests.databases.postgres.kit import needs_postgres
+from tests.databases.redis.group import needs_redis
 from tests.reserved_ports import reserved_base
 from tests.waiting import wait_for
 

@@ -27,7 +27,7 @@ from loggos.node.api import (
 )
 from loggos.node.http_server import API_PATH, HttpRequest, HttpResponse, Page
 from loggos.node.proposals import OutcomeUnknownError
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 from loggos.security.access import MONITOR
 from loggos.security.denials import ask_for_grant
 from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceType

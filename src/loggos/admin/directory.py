@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from loggos.base.addresses import join_address, split_address
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 
 _CLIENT_PROTOCOLS: Final = ("kafka", "webhdfs", "fleet")
 

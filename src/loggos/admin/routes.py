@@ -12,7 +12,7 @@ from loggos.admin import zookeeper_commands
 from loggos.admin.directory import describe_nodes
 from loggos.admin.overview import render_overview
 from loggos.node.http_server import HttpRequest, HttpResponse, Page
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 
 TEXT: Final = "text/plain; charset=utf-8"
 WHY: Final = "/why/"

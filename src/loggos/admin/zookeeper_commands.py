@@ -14,7 +14,7 @@ from loggos.coordination.zookeeper import four_letter as words
 from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
 from loggos.node.config import parse_address
 from loggos.node.http_server import HttpRequest, HttpResponse
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 
 COMMANDS_PATH: Final = "/commands/"
 NOT_SERVING: Final = words.NOT_SERVING.strip()

@@ -21,6 +21,33 @@ from msgspec.structs import replace
 from loggos.app.child_process import NodeChild
 from loggos.base.addresses import bracketed
 from loggos.base.errors import ConfigError
+from loggos.capacity.measure.api import MeasureApi
+from loggos.databases.api.activity import StatementsApi
+from loggos.databases.api.archive_api import ArchiveApi
+from loggos.databases.api.drill_api import DrillApi
+from loggos.databases.api.rotation import Rotations
+from loggos.databases.api.shrinking import release_sole_primaries
+from loggos.databases.api.switchover_api import SwitchoverApi
+from loggos.databases.api.upgrade_api import UpgradeApi
+from loggos.databases.api.znodes import read_znode
+from loggos.databases.postgres.authorities import Authorities
+from loggos.databases.postgres.launch import DatabaseStep
+from loggos.databases.redis.delivery import keep_instances_informed
+from loggos.deployment.artifacts.archive_rights import ArchiveRights
+from loggos.deployment.artifacts.artifact_exchange import ArtifactExchange
+from loggos.deployment.artifacts.code_api import CodeApi
+from loggos.deployment.artifacts.code_launch import CodeStep, keep_removing_caches
+from loggos.deployment.artifacts.image_api import ImageApi, ImageStep
+from loggos.deployment.logs.archive import TopicArchive
+from loggos.deployment.logs.shipper import LogShipper
+from loggos.deployment.workloads.bucket_launch import BucketStep
+from loggos.deployment.workloads.destruction import Destroyer
+from loggos.deployment.workloads.disk_reporter import keep_reporting_disk
+from loggos.deployment.workloads.history import history_components
+from loggos.deployment.workloads.measure_host import MeasureHost
+from loggos.deployment.workloads.removal_api import RemovalApi
+from loggos.deployment.workloads.renewal import TaskRenewal
+from loggos.deployment.workloads.volume_copies import VolumeCopies
 from loggos.fleet.agent.account_sweeper import sweep_accounts
 from loggos.fleet.agent.agent import ZOOKEEPER, Agent
 from loggos.fleet.agent.ballast import keep_ballast
@@ -42,19 +69,14 @@ from loggos.fleet.agent.schedules import Schedules
 from loggos.fleet.api.log_search import LogSearchApi
 from loggos.fleet.api.logs import LogApi
 from loggos.fleet.api.node_checks import NodeChecks
-from loggos.fleet.api.rotation import Rotations
 from loggos.fleet.api.server import FleetApiServer
 from loggos.fleet.api.sessions import SessionApi
 from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.machine.state_machine import FleetStateMachine
-from loggos.fleet.measure.api import MeasureApi
 from loggos.fleet.outcomes.api import OutcomeApi
 from loggos.fleet.outcomes.replicas import ReplicaInspector
-from loggos.fleet.postgres.authorities import Authorities
-from loggos.fleet.postgres.launch import DatabaseStep
-from loggos.fleet.redis.delivery import keep_instances_informed
 from loggos.fleet.relay.addresses import Addresses
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
@@ -66,31 +88,9 @@ from loggos.fleet.volumes.api import VolumeApi
 from loggos.fleet.volumes.node_volumes import NodeVolumes
 from loggos.node.config import is_loopback
 from loggos.node.registrations.state_machine import Address
-from loggos.operations.artifacts.archive_rights import ArchiveRights
-from loggos.operations.artifacts.artifact_exchange import ArtifactExchange
-from loggos.operations.artifacts.code_api import CodeApi
-from loggos.operations.artifacts.code_launch import CodeStep, keep_removing_caches
-from loggos.operations.artifacts.code_store import CodeStore
-from loggos.operations.artifacts.image_api import ImageApi, ImageStep
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
-from loggos.operations.databases.activity import StatementsApi
-from loggos.operations.databases.archive_api import ArchiveApi
-from loggos.operations.databases.drill_api import DrillApi
-from loggos.operations.databases.shrinking import release_sole_primaries
-from loggos.operations.databases.switchover_api import SwitchoverApi
-from loggos.operations.databases.upgrade_api import UpgradeApi
-from loggos.operations.databases.znodes import read_znode
-from loggos.operations.logs.archive import TopicArchive
-from loggos.operations.logs.shipper import LogShipper
-from loggos.operations.workloads.bucket_launch import BucketStep
-from loggos.operations.workloads.destruction import Destroyer
-from loggos.operations.workloads.disk_reporter import keep_reporting_disk
-from loggos.operations.workloads.history import history_components
-from loggos.operations.workloads.measure_host import MeasureHost
-from loggos.operations.workloads.removal_api import RemovalApi
-from loggos.operations.workloads.renewal import TaskRenewal
-from loggos.operations.workloads.volume_copies import VolumeCopies
+from loggos.operations.code_store import CodeStore
 
 logger = logging.getLogger("loggos.app.fleet.agent_process")
 

@@ -15,6 +15,7 @@ from loggos.base.interfaces import Environment
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.server import ZooKeeperServer
+from loggos.erasure.service import ErasureService
 from loggos.node.config import NodeConfig
 from loggos.node.connection_limits import ConnectionLimits
 from loggos.node.interfaces import Logger
@@ -23,17 +24,16 @@ from loggos.node.membership.saved_members_store import record_store
 from loggos.node.registrations.data_directory import DATA_PROCESS
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.startup import ClusterMember, MemberComponents
-from loggos.operations.erasure.service import ErasureService
 from loggos.operations.members.drain import PlacementService
 from loggos.operations.members.maintenance import MaintenanceOperations
 from loggos.operations.members.registrations import MembersNodeService
-from loggos.operations.runtime.access import secure_process
-from loggos.operations.runtime.backups_service import BackupsNodeService
-from loggos.operations.runtime.problems_service import ProblemsNodeService
-from loggos.operations.runtime.running_node import RunningNode
-from loggos.operations.runtime.security_service import SecurityNodeService
-from loggos.operations.runtime.settings_service import SettingsNodeService
 from loggos.operations.service import ServiceContext
+from loggos.runtime.access import secure_process
+from loggos.runtime.backups_service import BackupsNodeService
+from loggos.runtime.problems_service import ProblemsNodeService
+from loggos.runtime.running_node import RunningNode
+from loggos.runtime.security_service import SecurityNodeService
+from loggos.runtime.settings_service import SettingsNodeService
 from loggos.security.state_machine import UsersStateMachine
 
 

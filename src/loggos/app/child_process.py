@@ -22,8 +22,8 @@ from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import Location, MembersStateMachine
 from loggos.node.remote.client import RemoteLog
 from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
-from loggos.operations.runtime.access import ProcessSecurity, UsersListener, secure_process
-from loggos.operations.runtime.security_reports import SecurityReports
+from loggos.runtime.access import ProcessSecurity, UsersListener, secure_process
+from loggos.runtime.security_reports import SecurityReports
 from loggos.security.state_machine import USERS, UsersStateMachine
 
 logger = logging.getLogger(__name__)

@@ -16,6 +16,7 @@ import msgspec
 
 from loggos.app.child_process import ChildArguments, child_process, import_name
 from loggos.app.services.base import ChildService
+from loggos.backups.capture.state_machine import BACKUPS
 from loggos.base.ids import NodeId
 from loggos.base.limits import METRICS_AGE_MS_MAX
 from loggos.base.state_machine import TableOutcomeCodec
@@ -32,7 +33,6 @@ from loggos.node.registrations.supervisor import ProcessSupervisor
 from loggos.node.remote.codec import OutcomeCodec
 from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
-from loggos.operations.backup.state_machine import BACKUPS
 from loggos.operations.members.registrations import MembersNodeService
 from loggos.operations.service import NodeService, ServiceContext
 from loggos.operations.settings import SETTINGS

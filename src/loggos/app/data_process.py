@@ -14,11 +14,14 @@ import msgspec
 
 from loggos.app.child_process import NodeChild
 from loggos.app.services.base import DataService, DataServiceContext
+from loggos.backups.capture.source import BackupSource
+from loggos.backups.capture.state_machine import BackupsStateMachine
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Log
 from loggos.base.polling import seconds_until_tick
 from loggos.base.stopping import PARTITION_LEADERS_S, wait_until
 from loggos.coordination.lock_binder import COORDINATION, FOLLOWED, LockBinder
+from loggos.erasure.worker import ErasureWorker
 from loggos.node.connection_limits import data_process_limits
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import MetricSet
@@ -27,10 +30,7 @@ from loggos.node.registrations.messages import MetricsReport, QuorumLost, decode
 from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MEMBERS, Address
-from loggos.operations.backup.source import BackupSource
-from loggos.operations.backup.state_machine import BackupsStateMachine
-from loggos.operations.erasure.worker import ErasureWorker
-from loggos.operations.runtime.access import DATA_ACCESS_METRICS
+from loggos.runtime.access import DATA_ACCESS_METRICS
 
 METRICS_REPORT_MS: Final = 1_000  # how often a data process reports its metrics to the control process
 

@@ -2,7 +2,6 @@
 
     pool/         `Pool`, the entry point for asyncio and threads: leases, retries, discovery and health checks
     adapters/     a pool as the transport of httpx or aiohttp
-    proxy/        the reverse proxy of `loggos proxy`
     middleware/   ASGI and WSGI middleware with which servers report their load
     balancer.py   combines a policy, filters and guards, without I/O
     policies/     which endpoint is chosen: round robin, least request, consistent hashing and others

@@ -49,9 +49,18 @@ MOVED_MODULES = {
     "loggos.client.tables.catalog": "loggos.analytics.tables.catalog",
     "loggos.client.tables.file_io": "loggos.analytics.tables.file_io",
     "loggos.fleet.scheduler.values": "loggos.fleet.scheduler.specs",
-    # A running node of an earlier release sends these two names to the monitor that it starts.
-    "loggos.operations.backup.schedule_duty": "loggos.operations.scheduled_backups.duty",
+    # The specifications of databases start programs of these two packages with -m.
+    "loggos.fleet.postgres": "loggos.databases.postgres",
+    "loggos.fleet.redis": "loggos.databases.redis",
+    # A running monitor of an earlier release starts `schedule_steps` and `steps` of these two packages with -m.
+    "loggos.operations.backup": "loggos.backups.scheduled",
+    "loggos.operations.offsite": "loggos.backups.offsite",
+    # A running node of an earlier release sends the names of these duties to the monitor that it starts.
+    "loggos.operations.backup.schedule_duty": "loggos.backups.scheduled.duty",
     "loggos.operations.certificates.duty": "loggos.operations.acme.duty",
+    "loggos.operations.offsite.duty": "loggos.backups.offsite.duty",
+    "loggos.operations.scheduled_backups": "loggos.backups.scheduled",
+    "loggos.operations.scheduled_backups.duty": "loggos.backups.scheduled.duty",
     "loggos.streams.kafka.caller": "loggos.protocols.kafka.client",
     "loggos.streams.kafka.codec": "loggos.protocols.kafka.codec",
     "loggos.streams.kafka.schema": "loggos.protocols.kafka.schema",

@@ -24,7 +24,6 @@ from typing import Final
 
 import psutil
 
-from loggos.balance.proxy.settings import BACKLOG, Settings
 from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import HOST, free_base_port
@@ -32,6 +31,7 @@ from loggos.bench.proxy import running
 from loggos.bench.report import Report, Table
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.processes import rss_bytes
+from loggos.proxy.settings import BACKLOG, Settings
 
 MEMORY_MIB: Final = 256
 DISK_MIB: Final = Settings().spool_bytes_max >> 20

@@ -14,6 +14,13 @@ import msgspec
 import typer
 from typer import Option
 
+from loggos.backups.messages import BackupError
+from loggos.backups.records.schedule import REASON_CHARS_MAX
+from loggos.backups.repository import verify_and_prune
+from loggos.backups.repository.manifest import Manifest
+from loggos.backups.repository.outcome import Outcome
+from loggos.backups.repository.verify_and_prune import Verifier
+from loggos.backups.scheduled.client import location_of
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.sizes import format_size
 from loggos.cli.backup_drill import drill, print_protections, protection_keys, read_protections, status
@@ -34,13 +41,6 @@ from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, open_repo
 from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.operations.backup import verify_and_prune
-from loggos.operations.backup.manifest import Manifest
-from loggos.operations.backup.messages import BackupError
-from loggos.operations.backup.outcome import Outcome
-from loggos.operations.backup.schedule import REASON_CHARS_MAX
-from loggos.operations.backup.verify_and_prune import Verifier
-from loggos.operations.scheduled_backups.client import location_of
 from loggos.security.grants import Principal
 from loggos.security.node_directory import own_node_directory
 
@@ -107,8 +107,8 @@ def create(
 
     Example: loggos backup create /mnt/backups/loggos
     """
-    from loggos.operations.backup.session import BackupSession
-    from loggos.operations.backup.take_backup import take_backup
+    from loggos.backups.capture.session import BackupSession
+    from loggos.backups.capture.take_backup import take_backup
 
     with reported("backup", url, admin) as report, working() as progress:
         repository = open_repository(url, passphrase_file, encrypt=encrypt)
@@ -178,7 +178,7 @@ def verify(
 
     Example: loggos backup verify /mnt/backups/loggos
     """
-    from loggos.operations.offsite.archives import tail_problems
+    from loggos.backups.offsite.archives import tail_problems
 
     with reported("verify", url, admin) as report, working() as progress:
         report.is_partial = bool(name)
@@ -224,7 +224,7 @@ def prune(
 
     Example: loggos backup prune /mnt/backups/loggos --keep 7
     """
-    from loggos.operations.databases.drill import drilled_backups
+    from loggos.backups.scheduled.drill import drilled_backups
 
     with reported("prune", url, admin) as report, working() as progress:
         report.is_partial = dry_run
@@ -268,7 +268,7 @@ def restore(
 
     Example: loggos restore /mnt/backups/loggos --config /etc/loggos.toml
     """
-    from loggos.operations.partial_restore.source import BackupReader
+    from loggos.backups.partial_restore.source import BackupReader
 
     is_whole = any((config, data, nodes, consensus, saved_secrets, rehearsal, latest))
     if selection := select(target, is_whole=is_whole, topic=topic, path=path, table=table):
@@ -293,10 +293,10 @@ def restore(
 def _restore_whole(source: RestoreSource, config: Path | None, data: Path | None, nodes: int, consensus: str | None) -> None:
     """Restore onto the node of `config`, or onto the first of a local cluster in `data`, and print how to start the cluster."""
     from loggos.app.services.registry import sections
+    from loggos.backups.restore.from_backup import check_target
     from loggos.cli.node_flags import without_none
     from loggos.local.security import create_secrets
     from loggos.node.config import load
-    from loggos.operations.restore.from_backup import check_target
 
     with working() as progress:
         work = source.open(progress)
@@ -331,9 +331,9 @@ def _local_configs(data: Path, nodes: int, is_secured: bool, consensus: str) -> 
 
     Raises ConfigError if a node there already has data, which a restore must not overwrite.
     """
+    from loggos.backups.restore.from_backup import check_empty
     from loggos.local.cluster_options import UpOptions, node_configs
     from loggos.node.config import Ports
-    from loggos.operations.restore.from_backup import check_empty
     from loggos.storage import identity
 
     configs = node_configs(UpOptions(nodes, secure=is_secured, consensus=consensus), data.resolve(), [Ports(0, 0, 0)] * nodes)

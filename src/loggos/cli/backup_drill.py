@@ -12,6 +12,11 @@ from typing import Annotated, Any
 import msgspec
 from typer import Argument, Option
 
+from loggos.backups.offsite.drill_health import Protection, failure_remedy, protections
+from loggos.backups.offsite.status import read_losses
+from loggos.backups.records.drills import Drill
+from loggos.backups.repository.verify_and_prune import Progress
+from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.base.durations import duration
 from loggos.base.errors import ConfigError
 from loggos.cli.backup_output import format_time, unwind_on_stop_signals, working
@@ -24,11 +29,6 @@ from loggos.cli.framework import JsonOption
 from loggos.cli.passphrase import PassphraseFileOption, open_repository
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.operations.backup.drills import Drill
-from loggos.operations.backup.verify_and_prune import Progress
-from loggos.operations.offsite.drill_health import Protection, failure_remedy, protections
-from loggos.operations.offsite.status import read_losses
-from loggos.operations.scheduled_backups.client import ScheduleClient, location_of
 
 
 def drill(
@@ -77,7 +77,7 @@ def _drill_here(
     admin: AdminOptions, url: str, name: str, database: str, passphrase_file: Path | None, progress: Progress
 ) -> dict[str, Drill]:
     """Read the store from this process. Only a drill of the newest backup says what a disaster would do, and is recorded."""
-    from loggos.operations.databases.drill import BackupDrills
+    from loggos.backups.scheduled.drill import BackupDrills
 
     api = admin.client()
     repository = open_repository(url, passphrase_file)

@@ -11,12 +11,12 @@ from typing import Annotated, Final
 
 from typer import Argument, Exit
 
+from loggos.backups.messages import LOCK_WAIT, BackupError
+from loggos.backups.repository.outcome import Outcome
 from loggos.base.sizes import format_size
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.client.admin_api import AdminError
 from loggos.host.signals import stop_signals
-from loggos.operations.backup.messages import LOCK_WAIT, BackupError
-from loggos.operations.backup.outcome import Outcome
 
 _BAR_WIDTH: Final = 30
 _REDRAW_S: Final = 0.1

@@ -11,6 +11,11 @@ import msgspec
 from msgspec.structs import replace
 from typer import Argument, Option
 
+from loggos.backups.records.schedule import HOUR_MS, Access, Schedule, Status, Step
+from loggos.backups.records.schedule_folder import mark_folder
+from loggos.backups.records.schedule_health import failed_checks, summarize
+from loggos.backups.scheduled.client import ScheduleClient, location_of
+from loggos.backups.stores.store import gather_options
 from loggos.base.errors import ConfigError, InputError
 from loggos.base.sizes import format_size
 from loggos.cli.backup_output import Url, conclude, format_time, working
@@ -19,11 +24,6 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import CommandGroup, JsonOption, command_group
 from loggos.cli.options import PERIOD_MS, as_typed
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, schedule_passphrase
-from loggos.operations.backup.schedule import HOUR_MS, Access, Schedule, Status, Step
-from loggos.operations.backup.schedule_folder import mark_folder
-from loggos.operations.backup.schedule_health import failed_checks, summarize
-from loggos.operations.backup.store import gather_options
-from loggos.operations.scheduled_backups.client import ScheduleClient, location_of
 from loggos.operations.settings import VALUE_BYTES_MAX
 
 NIGHTLY: Final = "0 2 * * *"

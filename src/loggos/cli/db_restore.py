@@ -27,10 +27,10 @@ from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesO
 from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
 from loggos.client.fleet.api import FleetClient
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import Submission
 from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.operations.workloads.logs import read_logs
 
 # The lines in which a recovery logs its progress.
 _PROGRESS: Final = re.compile(rb"WARNING: (?:([\w ]+): (\d+) of (\d+) MiB|(taking the first base backup))")

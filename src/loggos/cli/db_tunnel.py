@@ -36,7 +36,7 @@ def tunnel(
 
     Example: loggos db tunnel notes.db --port 15432
     """
-    from loggos.operations.workloads.tunnel_entrance import CONNECTIONS_MAX, LOOPBACK, Entrance
+    from loggos.deployment.workloads.tunnel_entrance import CONNECTIONS_MAX, LOOPBACK, Entrance
 
     try:
         listener = socket.create_server((LOOPBACK, port), backlog=CONNECTIONS_MAX)

@@ -19,8 +19,8 @@ from loggos.cli.framework import YesOption
 from loggos.cli.options import confirm
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
+from loggos.databases.postgres.upgrade_record import DONE, FAILED, Upgrade
 from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
-from loggos.fleet.postgres.upgrade_record import DONE, FAILED, Upgrade
 
 POLL_S: Final = 1.0
 

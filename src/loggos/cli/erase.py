@@ -42,7 +42,7 @@ def erase_key(
 
     Example: loggos erase key customers customer-42 --profile admin.profile
     """
-    from loggos.operations.erasure.tables import tables_left_out
+    from loggos.erasure.tables import tables_left_out
 
     encoded = _read_key(key, is_hex=is_hex)
     api = admin.client()
@@ -104,7 +104,7 @@ def erase_logs(
     Example: loggos erase logs shop --profile admin.profile
     """
     from loggos.client.fleet.api import FleetClient
-    from loggos.operations.erasure.tables import tables_left_out
+    from loggos.erasure.tables import tables_left_out
     from loggos.security.log_topics import log_topic
 
     if not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", application):

@@ -21,12 +21,12 @@ from loggos.local.cluster_options import UpOptions, node_configs
 from loggos.local.founder import FOUNDER
 from loggos.local.node_files import INIT_PENDING, NodeFiles
 from loggos.local.node_settings import validated
+from loggos.migration.datadir.loader import Source
+from loggos.migration.import_record import check_no_unused_import, imports_required
+from loggos.migration.importer import Import, Summary, check_target
+from loggos.migration.zoo_cfg import ZooCfg, load_zoo_cfg
 from loggos.node.config import CoordinationConfig, NodeConfig, Ports, from_dict, load, read
 from loggos.node.ports import try_listening
-from loggos.operations.migration.datadir.loader import Source
-from loggos.operations.migration.import_record import check_no_unused_import, imports_required
-from loggos.operations.migration.importer import Import, Summary, check_target
-from loggos.operations.migration.zoo_cfg import ZooCfg, load_zoo_cfg
 from loggos.storage import identity
 
 import_app = command_group("Start a new cluster from another system's data.\n\nExample: loggos import zookeeper conf/zoo.cfg")

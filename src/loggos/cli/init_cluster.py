@@ -32,8 +32,8 @@ from loggos.local.node_files import INIT_PENDING, NodeFiles
 from loggos.local.node_settings import MachineOptions, validated
 from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import EXIT_MOVED, hold_restart_lock
+from loggos.migration.import_record import pending_identity
 from loggos.node.config import NodeConfig, is_loopback, read
-from loggos.operations.migration.import_record import pending_identity
 
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
 

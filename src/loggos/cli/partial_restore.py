@@ -19,7 +19,7 @@ from loggos.client.admin_api import AdminClient
 from loggos.client.errors import Refused
 
 if TYPE_CHECKING:
-    from loggos.operations.partial_restore.source import BackupReader
+    from loggos.backups.partial_restore.source import BackupReader
 
 TopicOption = Annotated[str | None, Option("--topic", metavar="NAME", help="Restore this topic into the running cluster")]
 PathOption = Annotated[
@@ -71,8 +71,8 @@ def restore_selection(backup: BackupReader, selection: Selection, cluster: Clust
 
 
 def _restore_topic(backup: BackupReader, selection: Selection, cluster: ClusterChoice, admin: AdminClient) -> dict[str, Any]:
+    from loggos.backups.partial_restore.topics import restore_topic
     from loggos.cli.brokers import brokers_of
-    from loggos.operations.partial_restore.topics import restore_topic
     from loggos.protocols.kafka.client import Kafka
 
     with Kafka(brokers_of(cluster), profile=cluster.profile) as kafka:
@@ -83,15 +83,15 @@ def _restore_topic(backup: BackupReader, selection: Selection, cluster: ClusterC
 
 def _restore_files(backup: BackupReader, selection: Selection, cluster: ClusterChoice) -> dict[str, Any]:
     from loggos.analytics.tables.pointers import Pointers
+    from loggos.backups.partial_restore.files import restore_path
     from loggos.client.cluster import connect
-    from loggos.operations.partial_restore.files import restore_path
 
     require_cluster(cluster.hosts, cluster.profile)
     try:
         with connect(cluster.hosts, profile=cluster.profile) as client:
             if selection.kind == "path":
                 return restore_path(backup, client.fs, selection.source, selection.target)._asdict()
-            from loggos.operations.partial_restore.tables import restore_table
+            from loggos.backups.partial_restore.tables import restore_table
 
             return restore_table(backup, Pointers(client), selection.source, selection.target)._asdict()
     except (OSError, Refused) as error:

@@ -15,7 +15,7 @@ from typer import Option
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:
-    from loggos.operations.backup.repository import Repository
+    from loggos.backups.repository.repository import Repository
 
 PASSPHRASE_VARIABLE: Final = "LOGGOS_BACKUP_PASSPHRASE"
 _FILE_BYTES_MAX: Final = 4096
@@ -50,8 +50,8 @@ def read_passphrase(file: Path | None, *, encrypt: bool = False) -> str | None:
 
 def open_repository(url: str, file: Path | None, *, encrypt: bool = False) -> Repository:
     """Return the repository at `url`, and ask for its passphrase if it needs one. Raises ConfigError and BackupError."""
-    from loggos.operations.backup.repository import Repository
-    from loggos.operations.backup.repository_keys import is_encrypted
+    from loggos.backups.repository.repository import Repository
+    from loggos.backups.repository.repository_keys import is_encrypted
 
     repository = Repository(url, passphrase=read_passphrase(file))
     if not repository.has_passphrase:
@@ -66,9 +66,9 @@ def open_repository(url: str, file: Path | None, *, encrypt: bool = False) -> Re
 
 def schedule_passphrase(url: str, file: Path | None, *, encrypt: bool) -> str | None:
     """Like `read_passphrase`, but a terminal is also asked if the repository at `url` is encrypted."""
-    from loggos.operations.backup.repository import Repository
-    from loggos.operations.backup.repository_keys import is_encrypted
-    from loggos.operations.backup.store import StoreError
+    from loggos.backups.repository.repository import Repository
+    from loggos.backups.repository.repository_keys import is_encrypted
+    from loggos.backups.stores.store import StoreError
 
     passphrase = read_passphrase(file, encrypt=encrypt)
     if passphrase is None and sys.stdin is not None and sys.stdin.isatty():

@@ -206,10 +206,10 @@ def make_from_cluster(
     price: Sequence[str] = (),
 ) -> int:
     """Print the plan for a running cluster, and return the exit code."""
+    from loggos.capacity.planning import report as of_cluster
+    from loggos.capacity.planning.summary import summary
     from loggos.cli.fleet.plan import plan_cluster
     from loggos.cli.fleet.text import print_json
-    from loggos.operations.capacity import report as of_cluster
-    from loggos.operations.capacity.summary import summary
 
     plan = plan_cluster(cluster, MONTHS if months is None else months, LOAD_FACTOR if load is None else load, force, price)
     if report is not None:

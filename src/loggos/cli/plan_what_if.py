@@ -42,18 +42,18 @@ def what_if(
     """
     from msgspec.structs import replace
 
+    from loggos.capacity.api.fit import with_proxy
+    from loggos.capacity.impact.engine import answer
+    from loggos.capacity.impact.inputs import Scenario
+    from loggos.capacity.planning.changes import read_changes, with_peaks
+    from loggos.capacity.planning.scenario_text import parse_added, parse_load, parse_nodes
+    from loggos.capacity.planning.state import read_holdings
     from loggos.cli.connection import fleet_client
     from loggos.cli.fleet import impact
     from loggos.cli.fleet.changes import try_file
     from loggos.cli.fleet.fit import renewed, show_changes
     from loggos.cli.fleet.operator_choices import with_kept_counts
     from loggos.cli.fleet.text import print_json
-    from loggos.fleet.api.fit import with_proxy
-    from loggos.fleet.impact.engine import answer
-    from loggos.fleet.impact.inputs import Scenario
-    from loggos.operations.capacity.changes import read_changes, with_peaks
-    from loggos.operations.capacity.scenario_text import parse_added, parse_load, parse_nodes
-    from loggos.operations.capacity.state import read_holdings
 
     added = tuple(size for text in add_node or () for size in parse_added(text))
     scenario = Scenario(without=parse_nodes(without_node or ()), added=added, load=parse_load(load))

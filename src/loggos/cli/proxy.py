@@ -26,8 +26,8 @@ from loggos.protocols.routes import parse_route
 from loggos.protocols.service_watch import Replica, ServiceListing
 
 if TYPE_CHECKING:
-    from loggos.balance.proxy.forwarding import Networks
     from loggos.local.proxy_process import Listener
+    from loggos.proxy.forwarding import Networks
 
 DEFAULT_PORT: Final = 8000
 BASE_MIB: Final = 52  # of the process without clients
@@ -91,8 +91,8 @@ def proxy(
 
     Example: loggos proxy --route '*=127.0.0.1:8001,127.0.0.1:8002'
     """
-    from loggos.balance.proxy.settings import Settings
     from loggos.local.proxy_process import run_proxy
+    from loggos.proxy.settings import Settings
 
     _check_policy(policy, route)
     listener = _listener("" if all_interfaces else host, port, cert, key, as_json)
@@ -132,8 +132,8 @@ def _listener(host: str, port: int, cert: Path | None, key: Path | None, as_json
 
 
 def _trusted_networks(networks: list[str], *, trusts_everyone: bool) -> Networks:
-    from loggos.balance.proxy.forwarding import EVERYONE
     from loggos.fleet.fleet_file.values import parse_network
+    from loggos.proxy.forwarding import EVERYONE
 
     return EVERYONE if trusts_everyone else tuple(map(parse_network, networks))
 

@@ -6,9 +6,9 @@ import time
 from pathlib import Path
 from typing import Any
 
+from loggos.backups.restore.recovery import RecoverySummary, recover, rejoin
 from loggos.base.errors import ConfigError
 from loggos.cli.options import is_confirmed
-from loggos.operations.restore.recovery import RecoverySummary, recover, rejoin
 
 PARTITIONS_SHOWN = 10
 REJOIN = (

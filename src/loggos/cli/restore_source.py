@@ -13,8 +13,8 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.passphrase import open_repository
 
 if TYPE_CHECKING:
-    from loggos.operations.backup.verify_and_prune import Progress
-    from loggos.operations.restore.from_backup import Restore
+    from loggos.backups.repository.verify_and_prune import Progress
+    from loggos.backups.restore.from_backup import Restore
 
 _NAMES_SHOWN: Final = 5
 
@@ -39,8 +39,8 @@ class RestoreSource:
 
     def open(self, progress: Progress) -> Restore:
         """Read the backup's manifest, and return its restore. Raises BackupError and ConfigError."""
-        from loggos.operations.restore.backup_choice import choose_restore
-        from loggos.operations.restore.resealing import saved_keys
+        from loggos.backups.restore.backup_choice import choose_restore
+        from loggos.backups.restore.resealing import saved_keys
 
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)

@@ -11,13 +11,13 @@ from loggos.admin.node_status import DOWN, UNREACHABLE
 from loggos.admin.status_report import fetch_databases
 from loggos.base.errors import LoggosError
 from loggos.base.plurals import counted
+from loggos.capacity.planning.resources_client import ask_resources
 from loggos.cli.fleet import text
 from loggos.cli.fleet.operator_choices import state_of
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import ApplicationListing, ApplicationView, Listing, Status
 from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.resources.records import Resource
-from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.problems.doubts import database_doubts, resource_doubts, workload_doubts
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import KINDS

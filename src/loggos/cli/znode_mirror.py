@@ -25,8 +25,8 @@ from loggos.host.signals import stop_signals
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:
-    from loggos.operations.migration.mirror import Mirror, MirrorReport
-    from loggos.operations.migration.mirror_tree import Endpoint
+    from loggos.migration.mirror import Mirror, MirrorReport
+    from loggos.migration.mirror_tree import Endpoint
 
 
 def mirror(
@@ -61,8 +61,8 @@ def mirror(
     """
     import asyncio
 
-    from loggos.operations.migration.mirror import Mirror
-    from loggos.operations.migration.mirror_pass import Policy
+    from loggos.migration.mirror import Mirror
+    from loggos.migration.mirror_pass import Policy
 
     if bool(source) == bool(target):
         raise ConfigError("give exactly one of --from and --to: the other end of the mirror is this cluster")
@@ -87,7 +87,7 @@ def mirror(
 
 
 def _relative_paths(excluded: list[str], root: str) -> tuple[bytes, ...]:
-    from loggos.operations.migration.mirror_tree import encode_path
+    from loggos.migration.mirror_tree import encode_path
 
     for path in excluded:
         check_path(path)
@@ -97,7 +97,7 @@ def _relative_paths(excluded: list[str], root: str) -> tuple[bytes, ...]:
 
 
 def _endpoint(addresses: str, path: str, auth: str, auth_option: str) -> Endpoint:
-    from loggos.operations.migration.mirror_tree import Endpoint, encode_path, is_within
+    from loggos.migration.mirror_tree import Endpoint, encode_path, is_within
 
     if auth and (":" not in auth or not auth.isprintable()):
         raise ConfigError(f"{auth_option} is not USER:PASSWORD")
@@ -124,7 +124,7 @@ def _tls(ca: Path | None, certificate: Path | None) -> ssl.SSLContext | None:
 async def _run(job: Mirror, rescan_s: int | None) -> MirrorReport:
     import asyncio
 
-    from loggos.operations.migration.mirror_tree import MirrorError, UnreachableError
+    from loggos.migration.mirror_tree import MirrorError, UnreachableError
 
     def finish() -> None:
         for number in stop_signals():
@@ -143,7 +143,7 @@ async def _run(job: Mirror, rescan_s: int | None) -> MirrorReport:
 
 
 def _describe(report: MirrorReport, *, has_copied: bool) -> str:
-    from loggos.operations.migration.mirror import NOT_KEPT
+    from loggos.migration.mirror import NOT_KEPT
 
     changes = f"Znodes created: {report.created:,}, updated: {report.updated:,}, deleted: {report.deleted:,}."
     lines = [f"{changes} Sequence counters advanced: {report.counters_advanced:,}.", NOT_KEPT] if has_copied else []

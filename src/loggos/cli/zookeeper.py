@@ -17,12 +17,12 @@ from loggos.cli.options import listen_option
 from loggos.local.engine_choice import choose_engine
 from loggos.local.node_files import format_toml
 from loggos.local.node_settings import MachineOptions
+from loggos.migration.import_checks import NOT_COMPARED, check_import
+from loggos.migration.import_record import is_first_start_after_import
+from loggos.migration.zoo_cfg import load_zoo_cfg
+from loggos.migration.zoo_cfg_checks import data_objections, security_objections
+from loggos.migration.zoo_cfg_keys import Notice
 from loggos.node.config import read
-from loggos.operations.migration.import_checks import NOT_COMPARED, check_import
-from loggos.operations.migration.import_record import is_first_start_after_import
-from loggos.operations.migration.zoo_cfg import load_zoo_cfg
-from loggos.operations.migration.zoo_cfg_checks import data_objections, security_objections
-from loggos.operations.migration.zoo_cfg_keys import Notice
 
 
 def zookeeper(

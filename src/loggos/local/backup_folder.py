@@ -8,13 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from loggos.backups.records.schedule import row_name
+from loggos.backups.records.schedule_folder import ID_FILE
 from loggos.base.errors import ConfigError
 from loggos.local import ownership
 from loggos.local.installation import SYSTEM_UNITS, delete
 from loggos.local.systemctl import NODE, is_systemd_running, show, systemctl
 from loggos.local.units import quoted
-from loggos.operations.backup.schedule import row_name
-from loggos.operations.backup.schedule_folder import ID_FILE
 from loggos.security.private_files import write_private
 
 _HEADER: Final = "# Written by `loggos backup schedule`.\n"

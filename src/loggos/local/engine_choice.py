@@ -9,8 +9,8 @@ from typing import Final
 
 from loggos.base.engine_names import HOW_TO_SWITCH, PAXOS
 from loggos.base.errors import ConfigError, DamageError
+from loggos.migration.import_record import PENDING, read_record
 from loggos.node.disaster_recovery import BEFORE_RECOVERY
-from loggos.operations.migration.import_record import PENDING, read_record
 from loggos.storage import identity, journal
 from loggos.storage.journal_format import MalformedError, find_owner
 

@@ -12,11 +12,11 @@ from loggos.local.node_files import INIT_PENDING, NodeFiles
 from loggos.local.node_process import make_data_directory
 from loggos.local.node_settings import MachineOptions, first_settings, validated
 from loggos.local.ports import check_ports_free
+from loggos.migration.import_checks import check_configuration
+from loggos.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import
 from loggos.node.config import NodeConfig
 from loggos.node.membership.saved_members import founder_record
 from loggos.node.membership.saved_members_store import SecretsRecordStore
-from loggos.operations.migration.import_checks import check_configuration
-from loggos.operations.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import
 from loggos.security.secrets_directory import SecretsDirectory
 
 FOUNDER: Final = 1  # the id of the node that `init` creates

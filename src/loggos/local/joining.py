@@ -39,10 +39,10 @@ from loggos.local.node_settings import STANDARD_PEER_PORT, MachineOptions, first
 from loggos.local.ports import check_ports_free
 from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import RESTART_LOCK, SEED_FILE
+from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, Ports, is_loopback, parse_address, parse_ip, read
 from loggos.node.membership.saved_members_store import SecretsRecordStore
 from loggos.node.ports import ADMIN, PEER
-from loggos.operations.migration.import_record import check_no_unused_import
 from loggos.security.join_tokens import ANOTHER_TOKEN, JoinToken
 from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory

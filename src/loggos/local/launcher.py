@@ -47,8 +47,8 @@ from loggos.local.engine_choice import choose_engine
 from loggos.local.fleet import end_runner
 from loggos.local.node_process import EXIT_FAILED, EXIT_OK, make_data_directory, prepare_to_fork, run_node
 from loggos.local.ports import assign_ports, listen_for_console, local_console_port, with_free_service_ports
+from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, is_host
-from loggos.operations.migration.import_record import check_no_unused_import
 from loggos.storage.identity import check_no_unfinished_restore
 from loggos.ui.settings import settings_of
 from loggos.ui.supervisor import ConsoleSupervisor
@@ -149,7 +149,7 @@ class ClusterSupervisor:
         check_no_unfinished_restore([path.name for path in self.data.glob("node*/*")])
         check_no_unused_import(self.data)
         if self.options.rehearsal:
-            from loggos.operations.restore.local_rehearsal import ensure_rehearsal
+            from loggos.backups.restore.local_rehearsal import ensure_rehearsal
 
             ensure_rehearsal(Path(self.children[0].config.data))
         make_data_directory(self.data)

@@ -39,6 +39,7 @@ from loggos.lib.sd_notify import Notifier
 from loggos.local.ports import check_ports_free, listen_for_console
 from loggos.local.readiness import report_readiness
 from loggos.local.relocation import EXIT_MOVED, AddressWatch, hold_restart_lock, locate, start_again
+from loggos.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, is_first_start_after_import
 from loggos.node.config import NodeConfig
 from loggos.node.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
 from loggos.node.disaster_recovery import has_retired_log
@@ -46,8 +47,7 @@ from loggos.node.http_server import HttpServer
 from loggos.node.membership.saved_members_store import record_store
 from loggos.node.origin_check import OriginCheck
 from loggos.node.startup import check_data_directory
-from loggos.operations.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, is_first_start_after_import
-from loggos.operations.runtime.monitor_supervisor import MonitorSupervisor
+from loggos.runtime.monitor_supervisor import MonitorSupervisor
 from loggos.ui.settings import reachable_host, settings_of
 from loggos.ui.supervisor import ConsoleSupervisor
 
@@ -56,7 +56,7 @@ EXIT_FAILED = ExitCode.FAILED
 EXIT_USAGE = ExitCode.USAGE
 POLL_S = 0.002
 # What the control process would import on first use. By then, pip may have replaced the files with those of another release.
-LATE_MODULES = ("loggos.admin.api.routes", "loggos.operations.monitor.child", "loggos.operations.runtime.problem_checks")
+LATE_MODULES = ("loggos.admin.api.routes", "loggos.operations.monitor.child", "loggos.runtime.problem_checks")
 MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the data directory and a handler for failed tasks
 
 
@@ -198,7 +198,7 @@ class NodeProcess:
 
     async def _start_node(self, node: Node) -> None:
         if is_first_start_after_import(Path(self.config.data)):
-            from loggos.operations.migration.first_start import start_after_import
+            from loggos.migration.first_start import start_after_import
 
             await start_after_import(node)
         else:

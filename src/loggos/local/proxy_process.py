@@ -18,10 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 import msgspec
 import uvloop
 
-from loggos.balance.proxy.https import Certificates, HttpsGate, server_context
-from loggos.balance.proxy.routing import Router
-from loggos.balance.proxy.server import Proxy, open_proxy
-from loggos.balance.proxy.settings import Settings
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.fleet.api import FleetClient, ProxyClient
@@ -40,6 +36,10 @@ from loggos.protocols.proxy_certificates import (
     SHARED_VARIABLE,
 )
 from loggos.protocols.service_watch import ServiceListing, Traffic
+from loggos.proxy.https import Certificates, HttpsGate, server_context
+from loggos.proxy.routing import Router
+from loggos.proxy.server import Proxy, open_proxy
+from loggos.proxy.settings import Settings
 from loggos.security.tls_contexts import client_context
 
 if TYPE_CHECKING:

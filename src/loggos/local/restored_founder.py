@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from loggos.backups.restore.from_backup import Restore, check_empty
 from loggos.base.errors import ConfigError
 from loggos.local.founder import founder_settings, write_founder
 from loggos.local.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
@@ -12,7 +13,6 @@ from loggos.local.node_settings import MachineOptions, validated, with_options
 from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import SEED_FILE
 from loggos.node.config import read
-from loggos.operations.restore.from_backup import Restore, check_empty
 from loggos.security.node_location import LOCATION_FILE
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.storage import identity

@@ -1,1 +1,1 @@
-"""What lets a cluster be left alone: its list of problems, alerts and backups."""
+"""What lets a cluster be left alone: its problems, alerts, certificates and DNS records, and the changes of its members."""

@@ -47,7 +47,7 @@ class Replica(msgspec.Struct, frozen=True, omit_defaults=True):
 class Shift(msgspec.Struct, frozen=True):
     """Asks a proxy to send `share` of a service's requests to the replica `task`, for `lease_ms` after it first sees `serial`.
 
-    With the share 0, it only reports that replica's requests. balance/proxy/shift.py has the rules by which it backs off.
+    With the share 0, it only reports that replica's requests. proxy/shift.py has the rules by which it backs off.
     """
 
     measurement: str

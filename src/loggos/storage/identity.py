@@ -39,7 +39,7 @@ from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
 RECOVERED: Final = "recovered"  # a staging directory whose contents are about to replace this one's (node/disaster_recovery.py)
-RESTORING: Final = "unfinished-restore"  # exists until a restore has filled this directory (operations/restore/from_backup.py)
+RESTORING: Final = "unfinished-restore"  # exists until a restore has filled this directory (backups/restore/from_backup.py)
 DAMAGED: Final = "damaged"
 FORMAT_VERSION: Final = 3
 PAXOS_FORMAT_VERSION: Final = 2

@@ -20,8 +20,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from loggos.fleet.postgres.programs import installed_versions, run
-from loggos.fleet.postgres.rules import VERSION_MIN
+from loggos.databases.postgres.programs import installed_versions, run
+from loggos.fleet.managed.postgres.rules import VERSION_MIN
 from loggos.testing.cluster import TESTING_START_TIMEOUT_MS, ClusterFailure
 
 _TIMEOUT_S: Final = TESTING_START_TIMEOUT_MS / 1000

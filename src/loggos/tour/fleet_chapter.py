@@ -25,10 +25,10 @@ import msgspec
 from loggos.base.limits import TOUR_WAIT_S
 from loggos.base.retrying import poll
 from loggos.bench.clusters import NODES
+from loggos.capacity.impact.results import Impact
+from loggos.capacity.impact.wording import verdict_sentence
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.history.pressure import IGNORE_VARIABLE
-from loggos.fleet.impact.results import Impact
-from loggos.fleet.impact.wording import verdict_sentence
 from loggos.testing.cluster import Cluster, Server
 from loggos.tour.fleet_checks import FleetHistory, Phase
 from loggos.tour.fleet_load import Customers, request

@@ -35,7 +35,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 def settings_of(config: NodeConfig, consoles: tuple[str, ...]) -> Settings:
     """Return the settings for a console on a node's machine, which first turns to the HTTP addresses `consoles`."""
-    from loggos.operations.runtime.access import certificate_hosts
+    from loggos.runtime.access import certificate_hosts
 
     return Settings(
         hosts=config.seen_locally(config.client_address),

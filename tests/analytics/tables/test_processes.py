@@ -14,9 +14,9 @@ from loggos.analytics.tables.pointers import Pointers
 from loggos.testing import start_cluster
 from tests.analytics.tables.kit import column, summary
 from tests.analytics.tables.test_sink import create_topic, new_sink, send
+from tests.backups.test_end_to_end import running
 from tests.cli.kit import LOGGOS, environment
 from tests.fleet.running import DEADLINE_S, running_fleet
-from tests.operations.backup.test_end_to_end import running
 from tests.streams.model.apache import apache_kafka
 from tests.waiting import wait_for
 

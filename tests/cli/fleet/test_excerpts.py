@@ -1,6 +1,6 @@
 """The lines of a log that are shown as the cause of a failure."""
 
-from loggos.operations.workloads.logs import excerpt
+from loggos.deployment.workloads.logs import excerpt
 
 TRACEBACK = ["Traceback (most recent call last):", '  File "app.py", line 3', "    import absent", "ImportError: absent"]
 SHUTDOWN = [f"Worker {number} exits" for number in range(20)]

@@ -2,12 +2,12 @@
 
 from types import SimpleNamespace
 
+from loggos.backups.partial_restore.files import restore_path
 from loggos.files.commands import MakeDirectories, SetPublicPrefixes
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.objects.public import Rules, encode_prefixes
 from loggos.node.startup import MemberComponents
 from loggos.node.state_machine_registry import StateMachineRegistry
-from loggos.operations.partial_restore.files import restore_path
 from tests.files.namespace.kit import STAMPS, SUPER, Joined
 from tests.files.s3.kit import s3_story
 from tests.files.s3.test_public_reads import DENIED, PUBLIC, policy, statement, visit

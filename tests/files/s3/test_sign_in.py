@@ -14,7 +14,7 @@ from loggos.files.context import FilesConfig
 from loggos.files.errors import FilesError
 from loggos.files.s3.errors import S3Error
 from loggos.files.s3.sign_in import S3Authenticator
-from loggos.operations.runtime.access import SimulatedSecrets
+from loggos.runtime.access import SimulatedSecrets
 from loggos.security.access import AccessControl
 from loggos.security.access_keys import TASK_KEY_GRACE_MS, AddAccessKey, AddTaskKey, RevokeAccessKey, seal_secret
 from loggos.security.credentials import Credential

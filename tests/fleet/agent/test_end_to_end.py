@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from loggos.backups.restore.recovery import offline_registry
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.specs.workloads import Kind
@@ -19,7 +20,6 @@ from loggos.host.child import lock_holders
 from loggos.host.environment import HostEnvironment
 from loggos.host.processes import child_environment
 from loggos.node.disaster_recovery import read_state
-from loggos.operations.restore.recovery import offline_registry
 from loggos.security.state_machine import USERS
 from loggos.streams.state_machine import STREAMS
 from tests.fleet.running import DEADLINE_S, RunningFleet, is_alive, running_fleet, service

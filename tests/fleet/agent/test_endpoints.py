@@ -17,8 +17,8 @@ from loggos.local.proxy_process import RouterFollower
 from loggos.node.api import Call
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
 from loggos.security.grants import ANONYMOUS, Principal
+from tests.capacity.planning.recorded_shop import ANSWERED
 from tests.fleet.machine.world import World, service
-from tests.operations.capacity.recorded_shop import ANSWERED
 
 
 class Agent:

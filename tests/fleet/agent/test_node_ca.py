@@ -7,7 +7,7 @@ import pytest
 
 from loggos.fleet.runner.containers import with_image_variables
 from loggos.fleet.runner.node_ca import NODE_CA_FILE, NODE_CA_VARIABLE
-from tests.fleet.postgres.kit import apply
+from tests.databases.postgres.kit import apply
 from tests.fleet.running import running_fleet
 
 FLEET_FILE = """

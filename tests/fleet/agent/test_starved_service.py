@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.fleet.postgres.kit import apply
+from tests.databases.postgres.kit import apply
 from tests.fleet.runner.harness import may_use_cgroups
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for

@@ -12,8 +12,8 @@ from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.client.grants import make_grants
 from loggos.client.transport import API_PATH, NOT_READY, exchange, open_connection
+from loggos.deployment.artifacts.uploads import upload_folder
 from loggos.fleet.specs.workloads import Kind, QueueSpec, SecretRef, VolumeSpec
-from loggos.operations.artifacts.uploads import upload_folder
 from loggos.security.basic_auth import format_basic
 from loggos.security.fleet_token import read_token
 from tests.fleet.running import running_fleet, service

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.deployment.artifacts.code_launch import variable_versions
 from loggos.fleet.code.builds import BuildFailedError, run_build
 from loggos.fleet.code.downloads import using
 from loggos.fleet.code.environments import Environments
@@ -18,7 +19,6 @@ from loggos.fleet.code.request import Request
 from loggos.fleet.code.trees import make_movable, pack_tree, regular_files, unpack_tree
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.specs.workloads import SecretRef
-from loggos.operations.artifacts.code_launch import variable_versions
 from tests.fleet.code.projects import write_files
 from tests.fleet.running import service
 

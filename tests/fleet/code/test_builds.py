@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.deployment.artifacts.uploads import upload_folder, upload_sources
 from loggos.fleet.code.builds import Builds, run_build
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.specs.workloads import Kind
-from loggos.operations.artifacts.uploads import upload_folder, upload_sources
 from tests.fleet.code.projects import write_files, write_wheel
 from tests.fleet.running import RunningFleet, service
 from tests.waiting import wait_for

@@ -10,6 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.backups.test_restored_fleet import PASSPHRASE, running
 from tests.cli.kit import loggos
 from tests.fleet.code.machines import serving
 from tests.fleet.code.projects import write_files, write_wheel
@@ -17,7 +18,6 @@ from tests.fleet.runner.harness import managed_runner, may_change_users
 from tests.fleet.runner.test_accounts import CAPABILITIES, NODE, reachable
 from tests.fleet.running import RunningFleet
 from tests.keys.nodes import http, running_node
-from tests.operations.backup.test_restored_fleet import PASSPHRASE, running
 from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
 

@@ -18,13 +18,13 @@ from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.fleet.api import FleetClient
+from loggos.deployment.artifacts.code_launch import CodeStep
+from loggos.deployment.artifacts.uploads import CHUNK_BYTES, upload_folder, upload_sources
 from loggos.fleet.code.prepare import prepare
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.specs.workloads import Code, Kind
-from loggos.operations.artifacts.code_launch import CodeStep
-from loggos.operations.artifacts.code_store import SWEEP_S, StoredArchives, archive_path, sweep_downloads
-from loggos.operations.artifacts.uploads import CHUNK_BYTES, upload_folder, upload_sources
+from loggos.operations.code_store import SWEEP_S, StoredArchives, archive_path, sweep_downloads
 from loggos.security.profile import load_profile
 from tests.fleet.code.projects import write_files, write_wheel
 from tests.fleet.running import RunningFleet, running_fleet, service

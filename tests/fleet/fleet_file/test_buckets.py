@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.deployment.workloads.bucket_launch import with_defaults
 from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.operations.workloads.bucket_launch import with_defaults
 from loggos.protocols.s3_variables import s3_variables
 
 

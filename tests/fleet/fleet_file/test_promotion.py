@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.deployment.artifacts.promotion import promoted_specs
 from loggos.fleet.api.views import Promotable
 from loggos.fleet.code.request import BUILD
 from loggos.fleet.specs.workloads import Code, Image, Pinned
 from loggos.fleet.state.applications import GitCommit, is_released
-from loggos.operations.artifacts.promotion import promoted_specs
 from tests.fleet.fleet_file.test_environments import SHOP, STAGING, read
 
 TEXT = SHOP.replace('release = "migrate"', 'release = "migrate"\nbuild = "make"')

@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.autoscaling.decisions import Demand, Measurements, ScalingWindow, demand_of
+from loggos.capacity.autoscaling.decisions import Demand, Measurements, ScalingWindow, demand_of
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, Workload

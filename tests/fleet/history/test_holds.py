@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import msgspec
 
+from loggos.capacity.autoscaling.autoscaler import LASTING_S, Autoscaler
 from loggos.fleet.agent.holds import HOLDS
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.workloads import WorkloadApi
-from loggos.fleet.autoscaling.autoscaler import LASTING_S, Autoscaler
 from loggos.fleet.history.recent import RecentSamples
 from loggos.fleet.history.recorder import RECENT, SAMPLE
 from loggos.fleet.history.series import Key, Sample

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from loggos.deployment.workloads.history import OFFLINE_PARTITIONS, SERIES, reading_of
 from loggos.files.metrics import METRICS as FILES_METRICS
 from loggos.fleet.history.recorder import read_host
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
@@ -12,7 +13,6 @@ from loggos.fleet.history.series import QUEUE_METRICS, TEMPORARY, Key
 from loggos.fleet.runner.interface import Usage
 from loggos.fleet.state.table_rows import Task, TaskState
 from loggos.node.metrics import Metric
-from loggos.operations.workloads.history import OFFLINE_PARTITIONS, SERIES, reading_of
 from loggos.protocols.service_watch import Traffic
 from loggos.streams.metrics import METRICS as STREAMS_METRICS
 from tests.fleet.machine.world import batch, service

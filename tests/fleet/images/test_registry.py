@@ -8,12 +8,12 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.deployment.artifacts.image_api import ImageHost, ImageTargets
+from loggos.deployment.artifacts.image_sources import check_hosts
+from loggos.deployment.artifacts.uploads import upload_sources
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.images.registry import parse_reference, pin, read_configuration
 from loggos.fleet.runner.interface import ContainerSupport
-from loggos.operations.artifacts.image_api import ImageHost, ImageTargets
-from loggos.operations.artifacts.image_sources import check_hosts
-from loggos.operations.artifacts.uploads import upload_sources
 from tests.fleet.image_archives import busybox_layer, digest_of, docker_members, entry, oci_members, write_archive
 from tests.fleet.nginx_image import has_registry, push, registry
 from tests.fleet.runner.harness import may_run_containers

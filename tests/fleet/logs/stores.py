@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import asdict, replace
 
+from loggos.deployment.workloads.log_search import LogSearch
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.logs.entries import Filter, Page, Query, packed
 from loggos.fleet.logs.messages import Pages, Read
@@ -17,7 +18,6 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.log_pages import PageReader
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.logs import LogWriter
-from loggos.operations.workloads.log_search import LogSearch
 
 WEEK_MS = 7 * 24 * 3_600_000
 T0 = 1_700_000_000_000_000

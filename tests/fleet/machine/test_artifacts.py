@@ -11,7 +11,7 @@ from loggos.fleet.state.applications import Deploy, StopApplication
 from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact, pinned_code, pinned_variables, with_last_rebuild
 from loggos.fleet.state.commands import Report
 from loggos.fleet.state.table_rows import Cause, Exit, TaskState
-from loggos.operations.artifacts.code_store import needed_archives
+from loggos.operations.code_store import needed_archives
 from tests.fleet.machine.world import World, batch, service
 
 ONE, TWO, INPUTS = "1" * 64, "2" * 64, "f" * 64

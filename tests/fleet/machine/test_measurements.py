@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
+from loggos.capacity.measure.gauges import MeasurementError
+from loggos.capacity.measure.limits import CpuUse, own_limit, shared_by_cpu
+from loggos.capacity.measure.live import why_not_live
+from loggos.capacity.measure.spare import spare_spec, why_no_spare
 from loggos.fleet.machine.state_machine import FleetStateMachine
-from loggos.fleet.measure.gauges import MeasurementError
-from loggos.fleet.measure.limits import CpuUse, own_limit, shared_by_cpu
-from loggos.fleet.measure.live import why_not_live
-from loggos.fleet.measure.spare import spare_spec, why_no_spare
 from loggos.fleet.specs.workloads import Resources, VolumeSpec
 from loggos.fleet.state.commands import AddSpare, Apply, BeginMeasurement, EndMeasurement, Stop
 from loggos.fleet.state.measurements import Measurement, Measuring

@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
+from loggos.deployment.workloads.public_buckets import PublicBuckets
 from loggos.files.commands import Delete, MakeDirectories, Rename
 from loggos.files.objects.public import exposures
 from loggos.fleet.rules.buckets import CREATOR
 from loggos.fleet.state.applications import Deploy, StopApplication
 from loggos.fleet.state.commands import Apply, Stop
 from loggos.node.api import ApiError
-from loggos.operations.workloads.public_buckets import PublicBuckets
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
 from tests.files.namespace.kit import STAMPS, SUPER, Joined
 from tests.fleet.api.test_lent_rights import call

@@ -15,7 +15,7 @@ from loggos.fleet.specs.workloads import Code, SecretRef
 from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
 from loggos.fleet.state.commands import Apply, Evict, Explain, RemoveSecret, Revert, Scale, SetSecret, StartRun, Stop
 from loggos.fleet.state.table_rows import Cause, Exit, TaskState
-from loggos.operations.artifacts.code_store import needed_archives
+from loggos.operations.code_store import needed_archives
 from loggos.operations.problems.workloads import with_release_problems, workload_problems
 from tests.fleet.machine.world import WALL_MS, World, batch, service
 

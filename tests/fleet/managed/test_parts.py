@@ -1,4 +1,4 @@
-"""Each managed service has the parts that its traits promise. mypy checks their types, through fleet/conformance.py."""
+"""Each managed service has the parts that its traits promise. mypy checks their types, through databases/conformance.py."""
 
 import inspect
 from importlib import import_module
@@ -7,7 +7,7 @@ from typing import get_type_hints
 
 import pytest
 
-from loggos.fleet import conformance
+from loggos.databases import conformance
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.managed.registry import MANAGED, WITH_TABLES
 
@@ -44,7 +44,7 @@ def test_each_part_fits_its_protocol(part):
     load = LOADERS[f"{part}_part"]
     protocol = get_type_hints(load, localns={"Managed": Managed})["return"]
     modules = [load(managed) for managed in MANAGED if NEEDS[part](managed)]
-    assert set(modules) == set(getattr(conformance, part.upper())), "list the module in fleet/conformance.py"
+    assert set(modules) == set(getattr(conformance, part.upper())), "list the module in databases/conformance.py"
     for module in modules:
         for name in (name for name in dir(protocol) if not name.startswith("_")):
             wanted, found = getattr(protocol, name), getattr(module, name)

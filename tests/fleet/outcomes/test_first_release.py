@@ -6,9 +6,9 @@ import sys
 import httpx
 import pytest
 
+from tests.databases.postgres.kit import needs_postgres
 from tests.fleet.code.projects import write_files
 from tests.fleet.fleet_file.test_commit import git
-from tests.fleet.postgres.kit import needs_postgres
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 

@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
+from loggos.capacity.impact.inputs import ClusterState, Member
+from loggos.capacity.impact.release import release_fit
+from loggos.capacity.planning.plan import make_plan
+from loggos.capacity.planning.report import answer
 from loggos.cli.fleet.fit import fit_lines
-from loggos.fleet.impact.inputs import ClusterState, Member
-from loggos.fleet.impact.release import release_fit
 from loggos.fleet.specs.workloads import Kind, LabelConstraint, QueueSpec
-from loggos.operations.capacity.plan import make_plan
-from loggos.operations.capacity.report import answer
+from tests.capacity.planning.months import tables, usage
 from tests.fleet.running import service
-from tests.operations.capacity.months import tables, usage
 
 VOTERS = tuple(Member(node, is_voter=True) for node in (1, 2, 3))  # the third runs no tasks
 

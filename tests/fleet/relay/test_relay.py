@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.agent.probes import UNSTEADY, Check, NetworkProbe, parse_check
-from loggos.fleet.postgres.service import POSTGRES
+from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, TIMEOUTS_MAX, UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop

@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from loggos.deployment.workloads.destruction import Destroyer
+from loggos.deployment.workloads.stored_data import CREATOR, provide_bucket
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.postgres.names import authority_file
+from loggos.fleet.managed.postgres.names import authority_file
 from loggos.fleet.state.applications import Deploy
 from loggos.fleet.state.removal_commands import SHARED, DestroyApplication
-from loggos.operations.artifacts.code_store import StoredArchives
-from loggos.operations.workloads.destruction import Destroyer
-from loggos.operations.workloads.stored_data import CREATOR, provide_bucket
+from loggos.operations.code_store import StoredArchives
 from tests.fleet.machine.world import service
 from tests.fleet.removal.test_rules import World, report
 

@@ -19,8 +19,8 @@ from loggos.client.transport import API_PATH
 from loggos.fleet.specs.workloads import VolumeSpec
 from loggos.security.basic_auth import format_basic
 from tests.cli.forked import run_loggos
+from tests.databases.postgres.kit import needs_postgres
 from tests.fleet.images.test_registry import needs_runc, page_of, web_archive
-from tests.fleet.postgres.kit import needs_postgres
 from tests.fleet.running import running_fleet, service
 from tests.waiting import wait_for
 

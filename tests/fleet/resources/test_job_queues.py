@@ -3,18 +3,18 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.impact.engine import what_if
-from loggos.fleet.impact.inputs import Scenario
+from loggos.capacity.impact.engine import what_if
+from loggos.capacity.impact.inputs import Scenario
+from loggos.capacity.planning.state import state_of
 from loggos.fleet.resources.consumers import consumer_of
 from loggos.fleet.resources.records import Needs, Resource, Resources
 from loggos.fleet.resources.wording import remedy
 from loggos.fleet.specs.workloads import Autoscale, Signal
-from loggos.operations.capacity.state import state_of
 from loggos.operations.checks.resources import resource_problems
-from tests.fleet.impact.test_engine import cluster, fates, printed
+from tests.capacity.impact.test_engine import cluster, fates, printed
+from tests.capacity.planning import months
 from tests.fleet.resources.kit import assessed, machine, service
 from tests.fleet.running import service as spec_of
-from tests.operations.capacity import months
 
 GROWS = "The queue celery of jobs keeps growing"
 STALLED = "No worker takes jobs from the queue celery of jobs"

@@ -5,9 +5,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from loggos.balance.proxy.bodies import BadMessageError
-from loggos.balance.proxy.routing import Router
-from loggos.balance.proxy.settings import Settings
 from loggos.fleet.agent.endpoints import Endpoints
 from loggos.fleet.export.manifests import manifests
 from loggos.fleet.fleet_file.levels import later_setting
@@ -15,6 +12,9 @@ from loggos.fleet.rules.route_owners import route_conflicts
 from loggos.fleet.state.applications import Deploy, StopApplication
 from loggos.fleet.state.commands import Stop
 from loggos.operations.certificates.hosts import routed_hosts
+from loggos.proxy.bodies import BadMessageError
+from loggos.proxy.routing import Router
+from loggos.proxy.settings import Settings
 from tests.fleet.machine.test_releases import SETTLE, Shop
 from tests.fleet.machine.world import service
 

@@ -12,12 +12,12 @@ from pathlib import Path
 import httpx
 import psycopg
 
-from tests.balance.proxy.test_command import write_certificate
 from tests.chaos.volumes import ext4_volume
+from tests.databases.postgres.kit import query, url_of
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.notes import HOST, NOTES, PASSWORD, steady_load, submit
-from tests.fleet.postgres.kit import query, url_of
 from tests.fleet.test_notes_example import NotesApp
+from tests.proxy.test_command import write_certificate
 from tests.waiting import wait_for
 
 DISK_MIB = 2_500

@@ -24,9 +24,9 @@ import pytest
 
 from loggos.fleet.history.pressure import IGNORE_VARIABLE
 from loggos.operations.problems.waits import RECOVERING
+from tests.databases.postgres.kit import query
 from tests.fleet import databases
 from tests.fleet.notes import HOST, steady_load
-from tests.fleet.postgres.kit import query
 from tests.fleet.scarcity.site import DISK_MIB, REPORT_S, running_site
 from tests.waiting import wait_for
 

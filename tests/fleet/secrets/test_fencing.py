@@ -19,7 +19,7 @@ from loggos.fleet.state.controller_commands import CreateTasks, NewTask
 from loggos.fleet.state.table_rows import Cause, Exit, NodeOffer, TaskState
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.state_machine_registry import StateMachineRegistry
-from loggos.operations.runtime.access import SimulatedSecrets
+from loggos.runtime.access import SimulatedSecrets
 from loggos.security.access import AccessControl, Client
 from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant, Operation, ResourceType

@@ -13,8 +13,8 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+from tests.databases.postgres import programs
 from tests.fleet import notes
-from tests.fleet.postgres import programs
 from tests.guest.image import CACHE, DEBIAN_13, PIP, ROOT, call
 
 PYTHON = "3.13"  # that of Debian 13

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.fleet.postgres.kit import apply, needs_postgres
-from tests.fleet.postgres.test_recovery import explained
-from tests.fleet.redis.group import needs_redis
+from tests.databases.postgres.kit import apply, needs_postgres
+from tests.databases.postgres.test_recovery import explained
+from tests.databases.redis.group import needs_redis
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 

@@ -13,9 +13,9 @@ import pytest
 
 from tests.cli.forked import LOGGOS
 from tests.cli.kit import DEADLINE_S, environment
+from tests.databases.postgres import programs
+from tests.databases.postgres.kit import needs_postgres
 from tests.fleet import notes
-from tests.fleet.postgres import programs
-from tests.fleet.postgres.kit import needs_postgres
 from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
 

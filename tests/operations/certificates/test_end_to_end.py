@@ -10,12 +10,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.balance.proxy.test_command import refuses
-from tests.balance.proxy.test_https import self_signed
+from tests.backups.test_restored_fleet import PASSPHRASE, loggos, running
 from tests.fleet.api.test_rights import add_user, refusal
 from tests.fleet.pebble import HAS_PEBBLE, HOST, running_pebble
 from tests.fleet.running import DEADLINE_S, running_fleet, service
-from tests.operations.backup.test_restored_fleet import PASSPHRASE, loggos, running
+from tests.proxy.test_command import refuses
+from tests.proxy.test_https import self_signed
 from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
 

@@ -8,18 +8,18 @@ from contextlib import ExitStack
 
 import pytest
 
-from loggos.fleet.api.forecasts import DAY_S, PlanInputs
+from loggos.capacity.api.forecasts import DAY_S, PlanInputs
+from loggos.capacity.planning.usage import Usage
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key
-from loggos.operations.artifacts.code_store import SWEEP_S
-from loggos.operations.capacity.usage import Usage
 from loggos.operations.checks.capacity import capacity_problems
 from loggos.operations.checks.duty import FAILURES_TOLERATED, FINDINGS_MAX, SlowCheck
 from loggos.operations.checks.groups import GroupLagCheck, Position, Sample
 from loggos.operations.checks.tables import check_tables, unreadable
 from loggos.operations.checks.target import Target
+from loggos.operations.code_store import SWEEP_S
+from tests.capacity.planning.months import GIB, tables
 from tests.fleet.running import RunningFleet
-from tests.operations.capacity.months import GIB, tables
 from tests.operations.monitored import CAUSES, monitored, table_errors
 from tests.waiting import wait_for
 

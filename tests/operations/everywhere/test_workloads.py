@@ -5,9 +5,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.backups.test_restored_fleet import machine_at
 from tests.cli.kit import LOGGOS, environment, loggos
 from tests.fleet.running import running_fleet
-from tests.operations.backup.test_restored_fleet import machine_at
 from tests.operations.everywhere.harness import until_passes, watching
 from tests.operations.everywhere.remedies import follow
 from tests.operations.everywhere.test_backups import cluster_of

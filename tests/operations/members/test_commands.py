@@ -19,7 +19,7 @@ from loggos.node.membership.saved_members_store import SecretsRecordStore
 from loggos.security.join_tokens import JoinToken, parse_token
 from loggos.security.profile import load_profile
 from tests.cli.kit import DEADLINE_S, error_line, loggos
-from tests.operations.erasure.kit import files_in
+from tests.erasure.kit import files_in
 from tests.operations.members.machines import Machine
 from tests.reserved_ports import reserved_base
 from tests.security.secured import secured_cluster

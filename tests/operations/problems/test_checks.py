@@ -30,8 +30,8 @@ from loggos.security.grants import ANONYMOUS, CLUSTER_NAME, Grant, Operation, Pr
 from loggos.security.sealing import seal
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import NodeContexts, OperatorCertificate
+from tests.capacity.planning.test_filling import half_hour
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, READY, RUNNING, ended, rows
-from tests.operations.capacity.test_filling import half_hour
 
 PROJECT = Path(__file__).parents[3]
 NIGHTLY = replace(BATCH, cron="0 3 * * *")

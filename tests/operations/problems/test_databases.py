@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.events import NodeReplaced
-from loggos.fleet.postgres.service import POSTGRES
-from loggos.fleet.postgres.status import view as database_view
+from loggos.databases.postgres.status import view as database_view
+from loggos.fleet.managed.postgres.service import POSTGRES
 from loggos.operations.problems.databases import database_problems, waiting_problems
 from tests.fleet.machine.test_volumes import running
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.fleet.postgres.disk_record import DatabaseUsage
+from loggos.fleet.managed.postgres.disk_record import DatabaseUsage
 from loggos.node.metrics import Metric
 from loggos.operations.problems.disks import REFERRING_MAX, Contents, all_parts, beneath_full_disks, disk_problems
 from loggos.operations.problems.grouping import Found, grouped

@@ -10,9 +10,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from loggos.testing import start_cluster
+from tests.backups.test_end_to_end import running, send
 from tests.cli.kit import loggos, loggos_json
 from tests.interop import kafka
-from tests.operations.backup.test_end_to_end import running, send
 from tests.streams.clients.test_tools import DEADLINE_S, said
 
 pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.full]

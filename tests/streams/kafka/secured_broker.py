@@ -17,9 +17,9 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.limits import CONNECTIONS_MAX
 from loggos.node.config import NodeConfig, SecurityConfig
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
-from loggos.operations.runtime.access import SimulatedSecrets, UsersListener
 from loggos.protocols.kafka.codec import reader, writer
 from loggos.protocols.kafka.schema import messages
+from loggos.runtime.access import SimulatedSecrets, UsersListener
 from loggos.security.access import AccessControl
 from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant

@@ -8,21 +8,21 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from loggos.admin.api.calls import AdminCall, Right
+from loggos.backups.capture.preparation import prepare
+from loggos.backups.capture.rehearsal import is_rehearsal
+from loggos.backups.capture.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
+from loggos.backups.messages import AnyDataRequest, Begun
+from loggos.backups.offsite.positions import present_positions
+from loggos.backups.offsite.status import OFFSITE_LEVEL, Loss, Survey
+from loggos.backups.offsite.survey import all_losses, take_survey
+from loggos.backups.records.drills import Drill
+from loggos.backups.records.schedule import Result, Step
+from loggos.backups.records.schedule_health import Destination
+from loggos.backups.repository.tail import is_interim
 from loggos.base.errors import NotReadyError
 from loggos.fleet.agent.calls import FleetRight, allows
 from loggos.node.api import ApiError, Arguments, Route
-from loggos.operations.backup.drills import Drill
-from loggos.operations.backup.messages import AnyDataRequest, Begun
-from loggos.operations.backup.preparation import prepare
-from loggos.operations.backup.rehearsal import is_rehearsal
-from loggos.operations.backup.schedule import Result, Step
-from loggos.operations.backup.schedule_health import Destination
-from loggos.operations.backup.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
-from loggos.operations.backup.tail import is_interim
-from loggos.operations.offsite.positions import present_positions
-from loggos.operations.offsite.status import OFFSITE_LEVEL, Loss, Survey
-from loggos.operations.offsite.survey import all_losses, take_survey
-from loggos.operations.runtime.backup_results import record_drill, record_result
+from loggos.runtime.backup_results import record_drill, record_result
 from loggos.streams.topics.changes import PublishTopic
 
 

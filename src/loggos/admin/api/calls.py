@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from loggos.node.api import Call
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 
 
 class Right(Enum):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.admin.api.calls import AdminCall, Right
+from loggos.erasure.messages import Erasure
 from loggos.node.api import Arguments, Route
-from loggos.operations.erasure.messages import Erasure
 
 
 class TopicKey(Arguments, frozen=True):

@@ -20,7 +20,7 @@ from loggos.node.config_keys import with_current_keys
 from loggos.node.membership.messages import MemberStatus
 from loggos.node.membership.planner import address_in_use
 from loggos.node.membership.saved_members import MemberRecord
-from loggos.operations.runtime.running_node import RunningNode
+from loggos.runtime.running_node import RunningNode
 from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
 from loggos.security.join_tokens import ANOTHER_TOKEN, ClaimToken, IssuedToken

@@ -17,8 +17,8 @@ from loggos.admin.directory import describe_nodes
 from loggos.node.api import ApiError, Arguments, Route
 from loggos.node.config import parse_address
 from loggos.node.feature_levels import level_not_active_error
-from loggos.operations.runtime.access import NodeTls
-from loggos.operations.runtime.security_reports import CONTROL, OutdatedTask, ProcessId, ProcessReport
+from loggos.runtime.access import NodeTls
+from loggos.runtime.security_reports import CONTROL, OutdatedTask, ProcessId, ProcessReport
 from loggos.security.authority import Authority
 from loggos.security.grants import ADMIN_ROLE
 from loggos.security.state_machine import Enforce, UsersStateMachine

@@ -7,9 +7,9 @@ from typing import Any, Final
 import msgspec
 
 from loggos.admin.api.calls import AdminCall, Right
+from loggos.backups.capture.rehearsal import is_rehearsal
+from loggos.backups.records.schedule import SCHEDULE
 from loggos.node.api import ApiError, Arguments, Route
-from loggos.operations.backup.rehearsal import is_rehearsal
-from loggos.operations.backup.schedule import SCHEDULE
 from loggos.operations.settings import SettingRow
 from loggos.security.access import MONITOR
 from loggos.security.sealing import protection_of

@@ -31,10 +31,10 @@ from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.child_process import NodeChild
+    from loggos.backups.capture.source import BackupSource
     from loggos.coordination.lock_binder import LockBinder
+    from loggos.erasure.worker import ErasureWorker
     from loggos.node.remote.client import RemoteLog
-    from loggos.operations.backup.source import BackupSource
-    from loggos.operations.erasure.worker import ErasureWorker
 
 
 @dataclass(frozen=True, slots=True)

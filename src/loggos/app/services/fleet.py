@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from loggos.app.services.base import ChildService
+from loggos.deployment.workloads.public_buckets import PublicBuckets
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.agent.config import API, FleetConfig, fleet_section
 from loggos.fleet.controller.plan import FleetPlanner
@@ -18,7 +19,6 @@ from loggos.node.config import Ports
 from loggos.node.controller import Controller
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
-from loggos.operations.workloads.public_buckets import PublicBuckets
 
 if TYPE_CHECKING:
     from loggos.app.agent_process import AgentProcess

@@ -15,6 +15,7 @@ from loggos.base.errors import ConfigError, DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
 from loggos.base.state_machine import Command
+from loggos.deployment.logs.retention import log_topic_changes
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.state.commands import FLEET
 from loggos.node.config import Ports, is_host, parse_address
@@ -23,7 +24,6 @@ from loggos.node.ports import DATA, KAFKA, ZOOKEEPER, is_free
 from loggos.node.registrations.data_directory import reset_directory_id
 from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
-from loggos.operations.logs.retention import log_topic_changes
 from loggos.streams import diagnostics
 from loggos.streams.broker_racks import REPLICAS, broker_layout
 from loggos.streams.log.file_cache import files_max

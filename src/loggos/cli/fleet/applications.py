@@ -20,9 +20,9 @@ from loggos.cli.fleet.standing import caveat, failing_services, print_standings,
 from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, waits_json
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
+from loggos.deployment.workloads.logs import last_lines
 from loggos.fleet.api.views import ApplicationListing, ApplicationView, ReleaseView
 from loggos.operations.problems.waits import Waits
-from loggos.operations.workloads.logs import last_lines
 
 if TYPE_CHECKING:
     from loggos.cli.cluster_choice import ClusterChoice

@@ -65,9 +65,9 @@ def apply(
 
     Example: loggos fleet apply fleet.toml
     """
+    from loggos.deployment.artifacts.uploads import upload_sources
     from loggos.fleet.fleet_file.commit import commit_of
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.operations.artifacts.uploads import upload_sources
 
     read = read_chosen(file, env, preview, host, expires)
     read = without_shared_tables(read, options.as_json) if read.environment else read
@@ -137,8 +137,8 @@ def try_file(
     api: FleetClient, file: Path, env: str | None = None
 ) -> tuple[Sequence[WorkloadSpec], Sequence[QueueSpec], Submission]:
     """Return a fleet file's workloads and queues, and what applying them would do. Raises what `apply --dry-run` raises."""
+    from loggos.deployment.artifacts.uploads import upload_sources
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.operations.artifacts.uploads import upload_sources
 
     read = read_chosen(file, env)
     read = without_shared_tables(read, as_json=True) if read.environment else read

@@ -37,7 +37,7 @@ def promote(
 
     Example: loggos fleet promote staging --release 12
     """
-    from loggos.operations.artifacts.promotion import promoted_specs
+    from loggos.deployment.artifacts.promotion import promoted_specs
 
     if not environment or to in ("", environment):
         raise InputError("name an environment, and another one or none with --to")

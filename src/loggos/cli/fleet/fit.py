@@ -10,6 +10,13 @@ from http import HTTPStatus
 import msgspec
 from msgspec.structs import replace
 
+from loggos.capacity.api.fit import with_proxy
+from loggos.capacity.impact.connections import UNIT, connection_warnings
+from loggos.capacity.impact.release import ReleaseFit, release_fit
+from loggos.capacity.impact.results import Impact
+from loggos.capacity.impact.wording import ONE_NODE, summary
+from loggos.capacity.planning.changes import WorkloadChange, read_changes, with_peaks
+from loggos.capacity.planning.state import read_state
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.impact import admin_client
@@ -18,16 +25,9 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.text import print_json, wrapped
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.fit import with_proxy
 from loggos.fleet.api.views import Applied, Submission
-from loggos.fleet.impact.connections import UNIT, connection_warnings
-from loggos.fleet.impact.release import ReleaseFit, release_fit
-from loggos.fleet.impact.results import Impact
-from loggos.fleet.impact.wording import ONE_NODE, summary
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
-from loggos.operations.capacity.changes import WorkloadChange, read_changes, with_peaks
-from loggos.operations.capacity.state import read_state
 
 
 def finish_dry_run(

@@ -5,6 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from loggos.capacity.impact import wording
+from loggos.capacity.impact.engine import answer
+from loggos.capacity.impact.inputs import ClusterState, Holdings, Scenario
+from loggos.capacity.impact.results import FAILURES, Answer, Impact
+from loggos.capacity.planning.state import read_holdings, state_of, with_entrances
+from loggos.capacity.planning.usage import read_usage
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import admin_addresses
 from loggos.cli.exit_codes import warn
@@ -13,13 +19,7 @@ from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
 from loggos.client.fleet.api import FleetClient
 from loggos.client.membership import Member
-from loggos.fleet.impact import wording
-from loggos.fleet.impact.engine import answer
-from loggos.fleet.impact.inputs import ClusterState, Holdings, Scenario
-from loggos.fleet.impact.results import FAILURES, Answer, Impact
 from loggos.fleet.placement.tables import Tables
-from loggos.operations.capacity.state import read_holdings, state_of, with_entrances
-from loggos.operations.capacity.usage import read_usage
 
 LIMITS_SHOWN: Final = 5
 _HEADINGS: Final = {

@@ -27,10 +27,10 @@ def init(
 
     Example: loggos fleet init --host shop.example.org
     """
+    from loggos.deployment.init.compose import draft_fleet_file
     from loggos.fleet.fleet_file.application import parse_application_name
     from loggos.fleet.fleet_file.reader import FILE_NAME
     from loggos.fleet.fleet_file.values import parse_route
-    from loggos.fleet.init.compose import draft_fleet_file
 
     path = folder / FILE_NAME
     if not folder.is_dir():

@@ -9,6 +9,7 @@ import msgspec
 from typer import Argument, Option
 
 from loggos.base.durations import time_left
+from loggos.capacity.planning.headroom_client import ask_headroom
 from loggos.cli.connection import fleet_client
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, explain_application, failed_applications, find_application, show_application
@@ -18,11 +19,10 @@ from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
 from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, wait_paragraphs, waits_json
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
+from loggos.deployment.workloads.logs import last_lines
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Status, TaskView
 from loggos.fleet.state.headroom import Headroom
-from loggos.operations.capacity.headroom_client import ask_headroom
-from loggos.operations.workloads.logs import last_lines
 
 if TYPE_CHECKING:
     from loggos.cli.cluster_choice import ClusterChoice

@@ -20,9 +20,9 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.text import warn_if_stale
 from loggos.cli.moments import parse_moment
+from loggos.deployment.workloads.log_search import LogSearch, Select, moment
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, TEXTS_MAX, Entry, Filter
-from loggos.operations.workloads.log_search import LogSearch, Select, moment
-from loggos.operations.workloads.logs import read_logs
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

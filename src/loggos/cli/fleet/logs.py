@@ -19,8 +19,8 @@ from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.releasing import application_details
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import ApplicationView, Listing, LogCursor, Logs, Output
-from loggos.operations.workloads.logs import read_logs
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

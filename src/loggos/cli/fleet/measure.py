@@ -22,8 +22,8 @@ from loggos.cli.options import WHOLE_SECONDS, as_typed
 from loggos.host.signals import stop_signals
 
 if TYPE_CHECKING:
+    from loggos.capacity.measure.api import Progress
     from loggos.client.fleet.api import FleetClient
-    from loggos.fleet.measure.api import Progress
     from loggos.fleet.state.headroom import Headroom
     from loggos.fleet.state.measurements import Measurement
 
@@ -46,7 +46,7 @@ def measure(
 
     Example: loggos plan measure shop.web --path / --path /products
     """
-    from loggos.operations.capacity.headroom import read_headroom
+    from loggos.capacity.planning.headroom import read_headroom
 
     if wrong := [each for each in path or () if not each.startswith("/")]:
         raise InputError(f"--path: {one_line(wrong[0])!r} is not a path: begin it with /, and leave out the host")
@@ -63,7 +63,7 @@ def measure(
 
 def _run(api: FleetClient, service: str, paths: list[str], duration_s: int, as_json: bool) -> Progress:
     """Print a measurement's progress, and return its end. Raises CommandError if it has no result."""
-    from loggos.fleet.measure.api import Progress
+    from loggos.capacity.measure.api import Progress
 
     names: dict[str, Any] = {"name": service, "id": os.urandom(4).hex()}
     lines = 0

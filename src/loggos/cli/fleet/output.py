@@ -13,8 +13,8 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.text import print_json
 from loggos.client.fleet.api import FleetClient
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import LogCursor, Logs, Output
-from loggos.operations.workloads.logs import read_logs
 
 WAIT_MS: Final = 10_000  # of one long poll
 OUTAGE_S: Final = 30.0  # how long a command that waits outlasts the loss of all agents: longer than a node's restart

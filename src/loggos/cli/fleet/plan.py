@@ -7,17 +7,17 @@ from functools import partial
 from math import ceil
 
 from loggos.base.errors import InputError
+from loggos.capacity.planning.filling_reader import read_fillings
+from loggos.capacity.planning.plan import ClusterPlan, add_fillings, make_plan
+from loggos.capacity.planning.prices import parse_prices, spending
+from loggos.capacity.planning.state import read_holdings, state_of
+from loggos.capacity.planning.usage import read_sizing, read_usage
 from loggos.cli.cluster_choice import ClusterChoice
 from loggos.cli.connection import fleet_client
 from loggos.cli.fleet.impact import admin_client
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
-from loggos.operations.capacity.filling_reader import read_fillings
-from loggos.operations.capacity.plan import ClusterPlan, add_fillings, make_plan
-from loggos.operations.capacity.prices import parse_prices, spending
-from loggos.operations.capacity.state import read_holdings, state_of
-from loggos.operations.capacity.usage import read_sizing, read_usage
 from loggos.planner.fit.fit import RANGE_FACTOR
 
 

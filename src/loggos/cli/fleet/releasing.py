@@ -17,12 +17,12 @@ from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS, Printer
 from loggos.cli.fleet.rollout import Progress
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
+from loggos.deployment.workloads.logs import last_lines, read_logs
 from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Details, Finding, LogCursor, ReleaseView
 from loggos.fleet.code.request import BUILD
 from loggos.fleet.managed.views import LOCKS
 from loggos.fleet.specs import lock_timeout
 from loggos.fleet.specs.workloads import RELEASE, scoped
-from loggos.operations.workloads.logs import last_lines, read_logs
 
 OUTPUT_WAIT_MS: Final = 300  # between two reads of a running command's output
 READS_MAX: Final = 100  # in a row: enough for all that a node keeps, and a command that floods its log cannot outlast --timeout

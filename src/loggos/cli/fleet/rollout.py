@@ -19,9 +19,9 @@ from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, OptionGroup
 from loggos.cli.options import SECONDS, as_typed
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
+from loggos.deployment.workloads.logs import last_lines
 from loggos.fleet.api.views import Finding, Listing, Status
 from loggos.fleet.managed.registry import BUILT_IN
-from loggos.operations.workloads.logs import last_lines
 
 GOOD: Final = ("ready", "succeeded", "scheduled")
 _FINAL: Final = (*GOOD, "failed", "reverted", "stopped", "stopping")

@@ -127,7 +127,7 @@ def _environment(words: Sequence[str]) -> Pairs:
 
 
 def _with_folder(api: FleetClient, spec: WorkloadSpec, folder: Path) -> WorkloadSpec:
-    from loggos.operations.artifacts.uploads import upload_folder
+    from loggos.deployment.artifacts.uploads import upload_folder
 
     submit(api, spec, is_dry_run=True)  # A refusal should come before the upload.
     return msgspec.structs.replace(spec, code=upload_folder(folder, api, report=warn))

@@ -18,8 +18,8 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.run import parsed
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption
 from loggos.cli.options import RESERVED_MIB
+from loggos.deployment.workloads.session_client import SessionClient, is_in_foreground
 from loggos.fleet.fleet_file import values
-from loggos.operations.workloads.session_client import SessionClient, is_in_foreground
 
 
 def exec_command(

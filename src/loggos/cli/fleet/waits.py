@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from loggos.base.errors import LoggosError
+from loggos.capacity.planning.resources_client import ask_resources
 from loggos.cli.db_views import status_client
 from loggos.cli.fleet import text
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView
-from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
 
 if TYPE_CHECKING:

@@ -26,10 +26,10 @@ def whatif(
     Example: loggos fleet whatif --trace ./trace --policy all
     """
     from loggos.cli.tables import show
+    from loggos.fleet.replay.replay import replay
+    from loggos.fleet.replay.report import as_data, html, table, title
+    from loggos.fleet.replay.trace import read_trace
     from loggos.fleet.scheduler import scores
-    from loggos.fleet.whatif.replay import replay
-    from loggos.fleet.whatif.report import as_data, html, table, title
-    from loggos.fleet.whatif.trace import read_trace
 
     if report is not None:
         check_report_path(report)

@@ -24,6 +24,15 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.run import follow_run, parsed
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
+from loggos.deployment.workloads.job_workloads import (
+    WORKERS_SUFFIX,
+    apply_workloads,
+    check_not_running,
+    find_workload,
+    restart_job,
+    start_workloads,
+    workload_name,
+)
 from loggos.fleet.api.views import Details
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
@@ -33,15 +42,6 @@ from loggos.jobs.ledger.local import LocalBackend
 from loggos.jobs.records import JobError
 from loggos.jobs.runner import check_id
 from loggos.jobs.submitted import JOB_VARIABLE, KEY_VARIABLE
-from loggos.operations.workloads.job_workloads import (
-    WORKERS_SUFFIX,
-    apply_workloads,
-    check_not_running,
-    find_workload,
-    restart_job,
-    start_workloads,
-    workload_name,
-)
 
 OVERHEAD_MIB: Final = 192  # of a task's memory, for the coordinator or the Dask worker; the attempts share the rest
 ATTEMPT_MIB_MIN: Final = 128  # a worker process needs about half of this before it has read any input
@@ -166,7 +166,7 @@ def job_specs(job: str, code: str, options: Sequence[str], room: Reservation) ->
 
 def submit(api: FleetClient, job: str, specs: Sequence[WorkloadSpec], folder: Path | None) -> None:
     """Upload the job's folder, store its key, and start it. A job that has run before continues from its ledger."""
-    from loggos.operations.artifacts.uploads import upload_folder
+    from loggos.deployment.artifacts.uploads import upload_folder
 
     check_id(job)
     with closing(LocalBackend()) as local:

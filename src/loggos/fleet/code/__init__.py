@@ -33,5 +33,5 @@ On both:
 An agent may import lock.py, installer.py and environments.py after Loggos was upgraded under it. So these three use nothing from
 each other or from archive.py.
 
-The upload and the download need the files client, and are in operations/workloads/.
+The upload and the download need the files client, and are in deployment/workloads/.
 """

@@ -1,8 +1,8 @@
 """The traits of a managed service (docs/decisions/fleet.md).
 
-A managed service is a package. Its `service.py` has a subclass of `Managed`, which is pure, because the state machine uses it.
-The modules that need the machine are its *parts*. Each is loaded by the process that needs it, and fits a protocol in the
-`managed_parts.py` of agent/, export/, fleet_file/ or rules/.
+A managed service has a `service.py` with a subclass of `Managed`, which is pure, because the state machine uses it. The modules
+that need the machine are its *parts*, and are in a higher layer. Each is loaded by the process that needs it, and fits a protocol
+in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 class Managed:
     """The traits of one kind of service. The values here are those of a workload that Loggos does not manage."""
 
-    table = ""  # in a fleet file; also the name of its package
+    table = ""  # in a fleet file
+    package = ""  # of its parts
     noun = "service"
     level = 0  # the feature level that added its field to the specification, if that is above SPEC_LEVEL
     # A database keeps an application's data. It is no member of releases, which wait for it. It has an account of its own, only
@@ -97,4 +98,4 @@ class Managed:
 
     def load_part(self, name: str) -> object:
         """Import and return a module of its package. The functions in each `managed_parts.py` give it a type."""
-        return import_module(f"loggos.fleet.{self.table}.{name}")
+        return import_module(f"{self.package}.{name}")

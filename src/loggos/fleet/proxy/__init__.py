@@ -1,1 +1,1 @@
-"""The built-in proxy as a managed service. The program that it runs is in balance/proxy/."""
+"""The built-in proxy as a managed service. The program that it runs is in proxy/."""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 class _Proxy(Managed):
     table = PROXY
+    package = "loggos.fleet.proxy"
     own_command = PROXY_COMMAND
     serves_routes = True
     has_node_port = True

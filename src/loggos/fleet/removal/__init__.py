@@ -1,1 +1,1 @@
-"""What the removal of an application would delete. operations/workloads/destruction.py does the work."""
+"""What the removal of an application would delete. deployment/workloads/destruction.py does the work."""

@@ -7,9 +7,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, installed_versions, run
-from loggos.fleet.redis.connection import RedisError
-from loggos.fleet.redis.programs import check_version, find_server
+from loggos.databases.postgres.programs import DatabaseError, find_programs, installed_versions, run
+from loggos.databases.redis.connection import RedisError
+from loggos.databases.redis.programs import check_version, find_server
 from loggos.local.doctor.finding import Finding
 
 

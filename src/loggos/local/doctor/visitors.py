@@ -8,16 +8,16 @@ from typing import Final
 import msgspec
 
 from loggos.base.errors import LoggosError
+from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.impact.inputs import Entrance
+from loggos.capacity.impact.visitors import dead_share, misdirected, why_unknown
+from loggos.capacity.planning.entrances import read_entrances
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.forecasts import PlanInputs
-from loggos.fleet.impact.inputs import Entrance
-from loggos.fleet.impact.visitors import dead_share, misdirected, why_unknown
 from loggos.fleet.placement.tables import Tables
 from loggos.local.doctor.finding import Finding, listed
 from loggos.local.doctor.subject import RESPONSE_S, Subject
 from loggos.local.node_settings import as_seen_locally
 from loggos.node.config import is_loopback
-from loggos.operations.capacity.entrances import read_entrances
 
 CHECK: Final = "visitors"
 _KEEP_RECORDS: Final = "Name the host in [proxy.dns], or use a floating address or a load balancer"

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+from loggos.backups.stores.store import without_credentials
 from loggos.base.errors import ConfigError
 from loggos.local.remote.facts import Facts
 from loggos.local.remote.installing import with_extras
 from loggos.local.remote.wheel import Wheel
-from loggos.operations.backup.store import without_credentials
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,12 +9,12 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.api.forecasts import DAY_S, Resource
-from loggos.operations.capacity.filling import FULL, REMEDIES, Filling, node_fillings, span
-from loggos.operations.capacity.filling_reader import TrendHistory, explained
-from loggos.operations.capacity.peaks import Daily, cluster_use, daily_peaks
-from loggos.operations.capacity.trend import earliest_trend
-from loggos.operations.capacity.usage import Usage
+from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.planning.filling import FULL, REMEDIES, Filling, node_fillings, span
+from loggos.capacity.planning.filling_reader import TrendHistory, explained
+from loggos.capacity.planning.peaks import Daily, cluster_use, daily_peaks
+from loggos.capacity.planning.trend import earliest_trend
+from loggos.capacity.planning.usage import Usage
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem

@@ -7,13 +7,13 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.api.forecasts import PlanInputs
+from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.planning.leaks import Leak
+from loggos.capacity.planning.sizing import leak_of
+from loggos.capacity.planning.sizing_history import read_history
 from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.history.series import NearLimit
 from loggos.fleet.specs.workloads import Kind
-from loggos.operations.capacity.leaks import Leak
-from loggos.operations.capacity.sizing import leak_of
-from loggos.operations.capacity.sizing_history import read_history
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem

@@ -11,12 +11,12 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
+from loggos.capacity.planning.resources_client import ask_resources
 from loggos.fleet.objectives.burn import HOUR_S
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Resource, Resources
 from loggos.fleet.resources.wording import headline
-from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem, Severity

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from loggos.capacity.planning.resources_client import ask_resources
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Needs, Resource, Resources
 from loggos.fleet.resources.wording import evidence, headline, remedy
-from loggos.operations.capacity.resources_client import ask_resources
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem

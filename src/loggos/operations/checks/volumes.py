@@ -8,11 +8,11 @@ from functools import partial
 from typing import Final
 
 from loggos.base.sizes import format_size
+from loggos.capacity.planning.filling import Filling, volume_fillings
+from loggos.capacity.planning.filling_reader import TrendHistory, read_volumes
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.managed.views import PAGE
 from loggos.fleet.volumes.views import VolumeView
-from loggos.operations.capacity.filling import Filling, volume_fillings
-from loggos.operations.capacity.filling_reader import TrendHistory, read_volumes
 from loggos.operations.checks.limits import WARNING_SHARE
 from loggos.operations.checks.target import Target
 from loggos.operations.problems.kinds import problem

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from loggos.capacity.impact.inputs import Copies, Holdings, Member
 from loggos.files.blocks.placement import live_holders
 from loggos.files.blocks.table_rows import AdminState
 from loggos.files.context import paced
 from loggos.files.limits import MIN_REPLICATION
-from loggos.fleet.impact.inputs import Copies, Holdings, Member
 from loggos.node.membership.messages import MemberStatus
 from loggos.operations.members.drain import PlacementService
 from loggos.operations.members.spare_check import in_sync_minimum

@@ -38,8 +38,8 @@ class Duty(msgspec.Struct, frozen=True):
 
 DUTIES: Final = (
     Duty("alerts", "loggos.operations.alerts.duty:run", ("alert", "heartbeat", "alert-test"), 300),
-    Duty("backups", "loggos.operations.scheduled_backups.duty:run", ("backup-schedule",), 3600),
-    Duty("offsite", "loggos.operations.offsite.duty:run", ("backup-schedule", "backup-offsite"), 3600),
+    Duty("backups", "loggos.backups.scheduled.duty:run", ("backup-schedule",), 3600),
+    Duty("offsite", "loggos.backups.offsite.duty:run", ("backup-schedule", "backup-offsite"), 3600),
 )
 # It runs only on the leader, and also without a setting if there is something to check.
 SLOW_CHECKS: Final = Duty("checks", "loggos.operations.checks.duty:run", ("checks",), 900)

@@ -17,8 +17,8 @@ from loggos.base.disk_ladder import DiskLadder
 from loggos.base.plurals import counted
 from loggos.base.sizes import format_size
 from loggos.fleet.code.request import CACHES
-from loggos.fleet.postgres.disk_record import SPACE_ZNODE, DatabaseUsage, Stage, marker_name
-from loggos.fleet.postgres.names import namespace_of
+from loggos.fleet.managed.postgres.disk_record import SPACE_ZNODE, DatabaseUsage, Stage, marker_name
+from loggos.fleet.managed.postgres.names import namespace_of
 from loggos.operations.problems.grouping import Found
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.visibility import FREE_SPACE, WHAT_FILLS

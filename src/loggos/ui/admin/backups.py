@@ -7,8 +7,8 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from loggos.operations.backup.schedule_health import Destination, backup_problems, summarize, usual_interval_ms
-from loggos.operations.backup.state_machine import BackupRow
+from loggos.backups.capture.state_machine import BackupRow
+from loggos.backups.records.schedule_health import Destination, backup_problems, summarize, usual_interval_ms
 from loggos.ui.actions import command_words
 from loggos.ui.admin.caller import require_api
 from loggos.ui.area import View

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from loggos.client.admin_api import AdminError
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import (
     ApplicationDetails,
     ApplicationListing,
@@ -26,7 +27,6 @@ from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.views import CertificateList
 from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
-from loggos.operations.workloads.logs import read_logs
 from loggos.protocols.routes import split_route
 from loggos.security.grants import Operation, ResourceType
 from loggos.ui.admin.caller import may_view

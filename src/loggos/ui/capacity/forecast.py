@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from loggos.fleet.api.forecasts import DAY_S, Resource
-from loggos.operations.capacity.plan import ClusterPlan, Deadline, ResourcePlan, make_plan
-from loggos.operations.capacity.report import forecast_sections, forecast_sentences
-from loggos.operations.capacity.usage import Usage
+from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.planning.plan import ClusterPlan, Deadline, ResourcePlan, make_plan
+from loggos.capacity.planning.report import forecast_sections, forecast_sentences
+from loggos.capacity.planning.usage import Usage
 from loggos.planner.report.blocks import Section
 from loggos.ui.history import Chart, Limit, Series, Unit, with_gaps
 

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.base.extras import require_extra
-from loggos.fleet.impact import wording
-from loggos.fleet.impact.engine import answer
-from loggos.fleet.impact.inputs import ClusterState, Miss, Scenario
-from loggos.fleet.impact.results import FAILURES, Answer
-from loggos.operations.capacity import outlook
-from loggos.operations.capacity.filling import Filling
-from loggos.operations.capacity.filling_reader import read_fillings
-from loggos.operations.capacity.usage import read_usage
+from loggos.capacity.impact import wording
+from loggos.capacity.impact.engine import answer
+from loggos.capacity.impact.inputs import ClusterState, Miss, Scenario
+from loggos.capacity.impact.results import FAILURES, Answer
+from loggos.capacity.planning import outlook
+from loggos.capacity.planning.filling import Filling
+from loggos.capacity.planning.filling_reader import read_fillings
+from loggos.capacity.planning.usage import read_usage
 from loggos.ui.area import View
 from loggos.ui.capacity.sizes import size_variables
 from loggos.ui.capacity.what_if import HISTORY_AGE_S, TABLES_AGE_S, WITHOUT, nodes_of, read_known, read_scenario

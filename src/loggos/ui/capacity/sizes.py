@@ -6,10 +6,10 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.api.forecasts import PlanInputs
+from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.planning.sizing import METHOD, Sizing
+from loggos.capacity.planning.usage import read_sizing
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.operations.capacity.sizing import METHOD, Sizing
-from loggos.operations.capacity.usage import read_sizing
 from loggos.ui.clients import Clients
 from loggos.ui.fleet.reads import apart
 from loggos.ui.request import Request

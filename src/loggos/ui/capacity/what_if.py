@@ -8,15 +8,15 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.api.forecasts import PlanInputs
-from loggos.fleet.impact.engine import each_loss, what_if
-from loggos.fleet.impact.inputs import ClusterState, Holdings, Scenario
-from loggos.fleet.impact.results import Impact
-from loggos.fleet.impact.wording import summary
-from loggos.operations.capacity.prices import Spending, spending
-from loggos.operations.capacity.scenario_text import parse_added, parse_load
-from loggos.operations.capacity.state import read_holdings, state_of, with_entrances
-from loggos.operations.capacity.usage import Usage, read_usage
+from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.impact.engine import each_loss, what_if
+from loggos.capacity.impact.inputs import ClusterState, Holdings, Scenario
+from loggos.capacity.impact.results import Impact
+from loggos.capacity.impact.wording import summary
+from loggos.capacity.planning.prices import Spending, spending
+from loggos.capacity.planning.scenario_text import parse_added, parse_load
+from loggos.capacity.planning.state import read_holdings, state_of, with_entrances
+from loggos.capacity.planning.usage import Usage, read_usage
 from loggos.security.grants import CLUSTER_NAME, ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.area import Hint

@@ -13,9 +13,9 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import msgspec
 
 from loggos.base.errors import InputError
+from loggos.deployment.workloads.log_search import LogSearch
 from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, Entry, Filter
 from loggos.fleet.logs.messages import Cursor
-from loggos.operations.workloads.log_search import LogSearch
 from loggos.ui.request import DEADLINE_S, NO_QUORUM, Request
 
 LAST_LINES: Final = 500  # without a start time: a few screens

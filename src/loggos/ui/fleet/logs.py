@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
+from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import LogCursor, Logs
-from loggos.operations.workloads.logs import read_logs
 from loggos.ui.area import View
 from loggos.ui.fleet.log_search import BAD_CURSOR, search_logs
 from loggos.ui.fleet.reads import details_of

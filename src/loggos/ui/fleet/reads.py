@@ -5,10 +5,10 @@ from __future__ import annotations
 import copy
 from typing import Final
 
+from loggos.deployment.workloads.logs import read_excerpt
 from loggos.fleet.api.views import Details, Listing, Status
 from loggos.fleet.history.series import Scope
 from loggos.fleet.resources.records import ROUTE, Resources
-from loggos.operations.workloads.logs import read_excerpt
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S
 from loggos.ui.request import Request

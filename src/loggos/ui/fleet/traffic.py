@@ -8,12 +8,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from loggos.capacity.planning.headroom import read_headroom
 from loggos.fleet.api.views import Details, ReleaseView
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
-from loggos.operations.capacity.headroom import read_headroom
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Limit, Mark, Plot, read_charts
 from loggos.ui.request import Request

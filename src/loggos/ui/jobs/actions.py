@@ -8,13 +8,13 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from loggos.deployment.workloads.job_workloads import restart_job
 from loggos.jobs.coordinator import kill
 from loggos.jobs.ledger.cluster import LedgerAccessError, SessionBackend
 from loggos.jobs.ledger.entries import JobStatus
 from loggos.jobs.ledger.ledger import Ledger
 from loggos.jobs.records import JobError
 from loggos.jobs.runner import check_id
-from loggos.operations.workloads.job_workloads import restart_job
 from loggos.ui.actions import Action, Done, Input
 from loggos.ui.clients import CALL_TIMEOUT_S, Clients
 from loggos.ui.failures import EXPECTED_ERRORS, describe

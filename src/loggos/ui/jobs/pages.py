@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from loggos.deployment.workloads.job_workloads import WORKERS_SUFFIX, workload_name
 from loggos.fleet.api.views import Status
 from loggos.jobs.ledger.cluster import ROOT
 from loggos.jobs.runner import check_id
-from loggos.operations.workloads.job_workloads import WORKERS_SUFFIX, workload_name
 from loggos.security.grants import ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.area import REFRESH_S, Hint, View

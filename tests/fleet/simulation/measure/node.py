@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from loggos.balance.balancer import Balancer
 from loggos.balance.policies import make
-from loggos.balance.proxy.meter import Meter
-from loggos.balance.proxy.shift import Shifter
 from loggos.balance.types import Endpoint
 from loggos.base.addresses import split_address
+from loggos.capacity.measure.api import MeasureApi
+from loggos.capacity.measure.host import NodeCpu
 from loggos.fleet.agent.agent import Agent
 from loggos.fleet.agent.endpoints import Endpoints, Watch
-from loggos.fleet.measure.api import MeasureApi
-from loggos.fleet.measure.host import NodeCpu
 from loggos.protocols.service_watch import Listing, usable_addresses
+from loggos.proxy.meter import Meter
+from loggos.proxy.shift import Shifter
 from tests.fleet.simulation.node import SITES, SimAgent, SimFleet, SimMachine
 from tests.fleet.simulation.proxy import Proxy
 from tests.fleet.simulation.runner import Process

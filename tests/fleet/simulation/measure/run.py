@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.measure.api import CLIENT_SILENCE_S, Measure, OfMeasurement, Progress
-from loggos.fleet.measure.live import LEASE_MS
+from loggos.capacity.measure.api import CLIENT_SILENCE_S, Measure, OfMeasurement, Progress
+from loggos.capacity.measure.live import LEASE_MS
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
 from loggos.fleet.specs.workloads import Objective
 from loggos.fleet.state.commands import Scale, Stop
@@ -35,7 +35,7 @@ from tests.fleet.simulation.runner import Process
 from tests.fleet.simulation.user import API
 
 SPEC: Final = replace(API, name=WEB, count=3, routes=("web.test",), objective=Objective(latency_ms=1_000))
-CAPACITY_PER_S: Final = 10.2  # of such a queue: see "M/D/1, lenient" in tests/fleet/measure/queues.py
+CAPACITY_PER_S: Final = 10.2  # of such a queue: see "M/D/1, lenient" in tests/capacity/measure/queues.py
 CHANGES: Final = ("command", "interrupt", "rollout", "scale", "removal")
 MISHAPS: Final = (*Run.FAULTS, *CHANGES)
 MISHAPS_PER_SEED: Final = 2

@@ -1,0 +1,237 @@
+"""Reads the databases' archives from a backup and its tail, for restores, drills and verifications."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.backups.messages import BackupError
+from loggos.backups.offsite import status
+from loggos.backups.offsite.survey import DRILL_PREFIX, buckets_in
+from loggos.backups.partial_restore.files import BackedUpFiles
+from loggos.backups.partial_restore.source import BackupReader
+from loggos.backups.repository.manifest import Manifest
+from loggos.backups.repository.repository import Repository
+from loggos.backups.repository.tail import TailFile, tail_files
+from loggos.backups.repository.verify_and_prune import Progress, Verifier, no_progress
+from loggos.backups.stores.store import StoreError, StoreUnavailableError
+from loggos.backups.stores.transfers import in_order
+from loggos.coordination.state_machine import CoordinationStateMachine
+from loggos.databases.postgres.archive import Contents
+from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
+from loggos.databases.postgres.recovery_plan import RecoveryPlan, choose_generation, plan_recovery
+from loggos.databases.postgres.wal import key_of, wal_keys
+from loggos.files.namespace.inodes import Directory, File
+from loggos.files.namespace.tree import InodeTree
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
+from loggos.fleet.managed.postgres.names import NAMESPACES, archive_bucket, namespace_of
+from loggos.operations.settings import SettingsStateMachine
+
+STAMP: Final = struct.Struct(">Q")  # begins a file of the tail: the time up to which it has all commits, or 0 if unknown
+_MISSING: Final = "the next segment or timeline history is missing"
+
+
+def latest_backup(repository: Repository, progress: Progress = no_progress) -> tuple[Manifest, list[str]]:
+    """Return the newest backup, and a warning for each later interim one that is damaged. Raises BackupError.
+
+    An interim backup is chosen only after the data that it adds has been read, so it cannot spoil a restore.
+    """
+    regular = repository.existing_names()[-1]
+    warnings: list[str] = []
+    shared: set[str] = set()
+    later = [name for name in reversed(repository.all_names()) if name > regular]
+    with suppress(BackupError):
+        shared = {piece.sha256 for piece in repository.manifest(regular).pieces()} if later else shared
+    verifier = Verifier(repository, progress)
+    for name in later:
+        try:
+            manifest = repository.manifest(name)
+            added = [piece for piece in manifest.pieces() if piece.sha256 not in shared]
+            if not (problems := verifier.problems(msgspec.structs.replace(manifest, state=added, partitions=[], blocks=[]))):
+                return manifest, warnings
+        except StoreUnavailableError:
+            raise
+        except BackupError as error:
+            repository.check_passphrase()  # or a wrong one would look like damage
+            problems = [str(error)]
+        warnings.append(f"the interim backup {name} cannot be restored: {problems[0]}")
+    return repository.manifest(regular), warnings
+
+
+class _Files(BackedUpFiles):
+    @property
+    def tree(self) -> InodeTree:
+        return self._machine.tree
+
+
+class _Record(NamedTuple):
+    """What a backup's znodes say about a database. `flushed` is the text of FLUSHED_ZNODE."""
+
+    database: str
+    founded: int = 0
+    flushed: str = ""
+
+
+def _records(backup: BackupReader) -> dict[str, _Record]:
+    """Return the record of each database, by the bucket of its archive."""
+    znodes = backup.load(CoordinationStateMachine()).tree.nodes
+
+    def data(name: str, znode: str) -> bytes:
+        found = znodes.get(f"{namespace_of(name)}/{znode}".encode())
+        return (found.data or b"") if found else b""
+
+    parent = znodes.get(NAMESPACES.encode())
+    children = parent.children if parent else None
+    names = [path.rpartition(b"/")[2].decode() for path in children or ()]
+    return {
+        archive_bucket(name): _Record(name, founded_generation(data(name, GENERATION_ZNODE)), data(name, FLUSHED_ZNODE).decode())
+        for name in names
+    }
+
+
+class StoredArchive:
+    """A database's archive in a backup. `sizes` has the keys of its files, without those of the tail.
+
+    Once `tail` has ended, a recovery reaches `last_segment` of `generation` and about the time `until_ms`. `gap` says why it
+    does not reach what the store has beyond that, and `obstacle` why it cannot succeed at all.
+    """
+
+    def __init__(self, files: BackedUpFiles, repository: Repository, bucket: str, record: _Record) -> None:
+        self.database = record.database
+        self.flushed = record.flushed
+        self.gap = ""
+        self.obstacle = ""
+        self.last_segment = ""
+        self.until_ms = 0
+        self.following: dict[TailFile, int] = {}
+        self.known_ms: dict[str, int] = {}  # what the cluster had recorded as `Shipped.safe_ms`, by segment
+        self._files = files
+        self._repository = repository
+        found = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
+        self.inodes = {key: node for key, node in found.items() if isinstance(node, File)}
+        self.sizes = {key: node.length for key, node in self.inodes.items()}
+        self.contents = Contents(self.sizes, self._read_from)
+        self.generation = choose_generation(self.contents, record.founded)
+        folders = {int(key): node.id for key, node in found.items() if key.isdecimal() and isinstance(node, Directory)}
+        self.folder = folders.get(self.generation, 0)
+        self.folders = {folder for generation, folder in folders.items() if generation <= self.generation}
+
+    def _read_from(self, key: str, start: int) -> bytes:
+        return b"".join(self._files.read(self.inodes[key], start))
+
+    def read(self, key: str) -> Iterator[bytes]:
+        """Yield the content of one of the backup's files. Raises BackupError."""
+        return self._files.read(self.inodes[key])
+
+    def _fetch(self, file: TailFile) -> tuple[int, bytes] | str:
+        """Return the time and the content of a file of the tail, or why it cannot be used."""
+        try:
+            data = self._repository.read_checked(file.path)
+        except StoreUnavailableError:
+            raise
+        except BackupError as error:
+            return str(error)
+        return STAMP.unpack_from(data)[0], data[STAMP.size :]
+
+    def _plan(self, segments: Iterable[str], histories: Mapping[str, bytes]) -> RecoveryPlan:
+        """Return the plan for the archive with these files of the tail. A plan does not read segments."""
+        added = dict.fromkeys([*segments, *histories], 0)
+        read = lambda key, start: histories[key][start:] if key in histories else self._read_from(key, start)
+        return plan_recovery(Contents(self.sizes | added, read), self.generation)
+
+    def _key(self, name: str) -> str:
+        return f"{self.generation}/{key_of(name)}"
+
+    def tail(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the key and the content of each file that continues the WAL. Raises BackupError, but not for a gap."""
+        later = {key: file for file in sorted(self.following) if (key := self._key(file.name)) not in self.sizes}
+        fetched = {key: self._fetch(file) for key, file in later.items() if not file.name.isalnum()}
+        histories = {key: each[1] for key, each in fetched.items() if not isinstance(each, str)}
+        plan = self._plan(later.keys() - fetched.keys(), histories)
+        self.obstacle = plan.obstacle
+        files = [later[key] for name in plan.wal if (key := self._key(name)) in later]
+        contents = in_order(self._fetch, files, self.following.__getitem__)
+        reason = next((each for each in fetched.values() if isinstance(each, str)), _MISSING)
+        waiting = []  # A history without a segment of its timeline would end a recovery at the fork.
+        for name in plan.wal:
+            key = self._key(name)
+            until_ms = 0
+            if key in later:
+                if isinstance(content := next(contents), str):
+                    reason = content
+                    break
+                until_ms = content[0]
+                waiting.append((key, content[1]))
+            elif name.isalnum():
+                # The time of archiving is later than the segment's last commit if the archiving was behind.
+                until_ms = self.known_ms.get(name) or self.inodes[key].modified_ms
+            if name.isalnum():
+                self.last_segment = name
+                self.until_ms = until_ms or self.until_ms
+                yield from waiting
+                waiting = []
+        stored = wal_keys([*self.contents.of(self.generation).sizes, *later])
+        if (newest := max(filter(str.isalnum, stored), default="")) > self.last_segment:
+            self.gap = (
+                f"the WAL of {self.database} has a gap between {self.last_segment or 'its base backup'} and {newest}: {reason}"
+            )
+
+
+def stored_archives(repository: Repository, manifest: Manifest, *, with_tail: bool = True) -> dict[str, StoredArchive]:
+    """Return the archives in a backup, by their buckets. Raises BackupError."""
+    return read_archives(repository, manifest, with_tail=with_tail)[0]
+
+
+def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool) -> tuple[dict[str, StoredArchive], list[str]]:
+    """Like `stored_archives`, but also return warnings about WAL in the store that belongs to none of them."""
+    backup = BackupReader(repository, manifest)
+    rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
+    progresses = [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
+    files = _Files(backup)
+    buckets = [bucket for bucket in buckets_in(files.tree) if not bucket.startswith(DRILL_PREFIX)]
+    known = _records(backup) if buckets else {}
+    archives = {
+        bucket: StoredArchive(files, repository, bucket, known.get(bucket) or _Record(bucket.removeprefix(ARCHIVE_PREFIX)))
+        for bucket in buckets
+    }
+    try:
+        later = {file: size for file, size in tail_files(repository).items() if file.after >= manifest.name} if with_tail else {}
+    except StoreUnavailableError:
+        raise
+    except StoreError as error:
+        return archives, [f"the commits after backup {manifest.name} are left out: {error}"]
+    own = {file: size for file, size in later.items() if any(file.cluster_id == each.cluster_id for each in progresses)}
+    for archive in archives.values():
+        archive.following = {file: size for file, size in own.items() if file.folder == archive.folder}
+        records = (shipped for each in progresses for shipped in each.databases.values() if shipped.folder == archive.folder)
+        archive.known_ms = {shipped.segment: shipped.safe_ms for shipped in records}
+    warnings = []
+    if {file.folder for file in own}.difference(*(each.folders for each in archives.values())):
+        warnings.append(f"the commits of a database that was created, recovered or upgraded after {manifest.name} are left out")
+    if other := max((file.after for file in later.keys() - own.keys()), default=""):
+        warnings.append(f"another cluster has stored commits here since {other}, which are left out")
+    return archives, warnings
+
+
+def tail_problems(repository: Repository, progress: Progress = no_progress) -> list[str]:
+    """Read what follows the newest backup, and return a line for each defect. Raises StoreError and PassphraseError."""
+    regular = repository.existing_names()[-1]
+    if repository.all_names()[-1] == regular and not any(file.after >= regular for file in tail_files(repository)):
+        return []
+    try:
+        manifest, problems = latest_backup(repository, progress)
+        for archive in [each for each in stored_archives(repository, manifest).values() if each.following]:
+            for _ in archive.tail():
+                progress(f"verifying the WAL of {archive.database}", 0, 0)
+            problems += filter(None, [archive.gap])
+    except StoreError:
+        raise
+    except BackupError as error:
+        problems = [str(error)]
+    is_superseded = repository.names()[-1] != regular  # so a prune may have deleted what was being read
+    return [] if is_superseded else problems

@@ -1,0 +1,95 @@
+"""Adds the tail to the archives in a restore, before the first node starts. Each database then recovers from its archive."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import cast
+
+from msgspec.structs import replace
+
+from loggos.backups.messages import BackupError
+from loggos.backups.offsite.archives import StoredArchive, read_archives
+from loggos.backups.offsite.survey import buckets_in
+from loggos.backups.repository.manifest import Manifest
+from loggos.backups.repository.repository import Repository
+from loggos.backups.repository.verify_and_prune import Progress
+from loggos.backups.stores.store import StoreError
+from loggos.databases.postgres.wal import key_of, segments_in
+from loggos.files.blocks import extents
+from loggos.files.blocks.table_rows import Block
+from loggos.files.commands import Caller
+from loggos.files.namespace.inodes import File
+from loggos.files.restore import write_block
+from loggos.files.state_machine import FilesStateMachine
+from loggos.files.store import block_format
+
+
+class TailRestore:
+    """After `add`, `until_ms` has the time as of which each database returns, and `warnings` what is left out."""
+
+    def __init__(self, repository: Repository, manifest: Manifest, progress: Progress, *, with_tail: bool) -> None:
+        self.until_ms: dict[str, int] = {}
+        self.warnings: list[str] = []
+        self._repository = repository
+        self._manifest = manifest
+        self._progress = progress
+        self._with_tail = with_tail
+
+    def add(self, files: FilesStateMachine, directory: Path) -> None:
+        """Put the tail into the restored namespace, and its blocks into a node's data `directory`. Raises StoreError."""
+        try:
+            if buckets_in(files.tree):
+                self._add(files, directory)
+        except StoreError:
+            raise
+        except BackupError as error:  # The rest of the cluster is worth restoring.
+            self.warnings.append(f"the archives of the databases cannot be read, so their latest commits may be missing: {error}")
+
+    def _add(self, files: FilesStateMachine, directory: Path) -> None:
+        archives, self.warnings = read_archives(self._repository, self._manifest, with_tail=self._with_tail)
+        for bucket, archive in archives.items():
+            if archive.generation:
+                self._add_tail(files, directory, bucket, archive)
+
+    def _add_tail(self, files: FilesStateMachine, directory: Path, bucket: str, archive: StoredArchive) -> None:
+        model = next((node for key, node in archive.inodes.items() if key.startswith(f"{archive.generation}/base/")), None)
+        done_bytes = 0
+        total_bytes = sum(archive.following.values())
+        for key, content in archive.tail():
+            assert model is not None, "no WAL follows without a base backup"
+            _add_file(files, directory, [bucket, *key.split("/")], content, replace(model, modified_ms=archive.until_ms))
+            done_bytes += len(content)
+            self._progress(f"restoring the WAL of {archive.database}", done_bytes, total_bytes)
+        if archive.obstacle:
+            advice = "See `loggos backup ls`, and name an earlier backup with --backup"
+            self.warnings.append(f"database {archive.database} cannot be recovered: {archive.obstacle}. {advice}")
+            return
+        if archive.until_ms:
+            self.until_ms[archive.database] = archive.until_ms
+        if archive.gap:
+            self.warnings.append(f"{archive.gap}. The commits after the gap are lost")
+            if archive.last_segment:
+                _end_at_gap(files, bucket, archive, self._manifest.wall_ms)
+
+
+def _add_file(files: FilesStateMachine, directory: Path, names: list[str], content: bytes, model: File) -> None:
+    """Create a file with a block of its own, and the owner, permissions and time of `model`."""
+    piece = block_format.IoSizes().pack_piece
+    block = Block(files.ids.next(), piece, model.replication, (), len(content), is_sealed=True)
+    stored = block_format.encode(block.id, piece, 0, [content], lambda size: memoryview(bytearray(size)))
+    write_block(directory, block.id, [cast(bytes, stored)])
+    files.blocks.all.put(block)
+    extent = extents.pack(block.id, 0, len(content))
+    file = replace(model, id=files.ids.next(), length=len(content), extents=extent, xattrs=(), truncations=0)
+    resolved = files.tree.resolve(names)
+    mode = resolved.directories[-1].mode
+    files.tree.put(files.names.make_parents(Caller(model.owner, is_super=True), resolved, mode, None, model.modified_ms), file)
+    files.tree.share(file)
+
+
+def _end_at_gap(files: FilesStateMachine, bucket: str, archive: StoredArchive, now_ms: int) -> None:
+    """Remove the WAL beyond a gap, with which the database would not start. The store keeps it."""
+    prefix = f"{archive.generation}/"
+    for segment in segments_in([key.removeprefix(prefix) for key in archive.sizes]):
+        if segment > archive.last_segment:
+            files.names.remove(files.tree.resolve([bucket, *(prefix + key_of(segment)).split("/")]), now_ms)

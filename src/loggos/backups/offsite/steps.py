@@ -1,0 +1,220 @@
+"""The program that ships WAL, or takes an interim backup. job.py starts it."""
+
+from __future__ import annotations
+
+import math
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.backups.capture.session import BackupSession
+from loggos.backups.capture.take_backup import take_backup
+from loggos.backups.messages import BackupError
+from loggos.backups.offsite.archives import STAMP
+from loggos.backups.offsite.job import Job, Report
+from loggos.backups.offsite.status import Progress, Shipped, Source, Survey, Task, has_wal_to_ship, needs_judging, safe_ms
+from loggos.backups.records.schedule import REASON_CHARS_MAX
+from loggos.backups.records.schedule_folder import require_folder
+from loggos.backups.repository.repository import Repository
+from loggos.backups.repository.repository_lock import LockedError
+from loggos.backups.repository.tail import TailFile, is_interim
+from loggos.backups.scheduled.schedule_process import STOP_S
+from loggos.backups.stores.transfers import in_order
+from loggos.base.errors import LoggosError
+from loggos.client.admin_api import AdminClient
+from loggos.client.files.failover import NodeSelector
+from loggos.client.files.limits import TIMEOUT_S
+from loggos.client.files.webhdfs import WebHdfs
+from loggos.databases.postgres.archive import Contents
+from loggos.databases.postgres.recovery_plan import plan_recovery
+from loggos.databases.postgres.wal import key_of, replay_path, segments_in
+from loggos.host.process_role import show_role
+from loggos.lib.niceness import BATCH_NICENESS, yield_to_parent
+from loggos.security.profile import node_profile
+from loggos.security.secrets_directory import SecretsDirectory
+
+_FILES_MAX: Final = 64  # of one database in one task, so that a backlog does not hold up the others
+
+
+class _Steps:
+    """`done` has what is safe in the store, also after an error. Methods raise LoggosError or OSError."""
+
+    def __init__(self, job: Job, done: dict[str, Shipped]) -> None:
+        self._job = job
+        self._done = done
+        self._api = AdminClient(job.consoles, job.profile, job.authorization)
+        self._checked_s = 0.0
+        self._require_folder()
+        self._repository = Repository(job.access.url, options=job.access.options, passphrase=job.access.passphrase)
+        self._survey = self._take_survey()
+        hosts = list(self._survey.hosts)
+        profile = node_profile(SecretsDirectory(job.secrets), hosts, ()) if job.secrets else None
+        # Without TLS, a node believes a user's name only from loopback, and the archives are readable by all.
+        self._files = WebHdfs(NodeSelector(",".join(hosts), "", TIMEOUT_S, profile), profile.user if profile else "")
+
+    def _take_survey(self) -> Survey:
+        return msgspec.convert(self._api.call("backup/survey"), Survey)
+
+    def _require_folder(self, *progress: object) -> None:
+        if progress and time.monotonic() - self._checked_s < 1:
+            return
+        self._checked_s = time.monotonic()
+        if self._job.schedule.folder_id:
+            require_folder(Path(self._job.schedule.location), self._job.schedule.folder_id)
+        os.write(sys.stdout.fileno(), b"\n")
+
+    def _keys(self, source: Source, folder: str, since: str = "", until_ms: float = math.inf) -> dict[str, int]:
+        """Return the sizes of the files in a folder of a generation.
+
+        The folders of WAL before the segment `since` are left out, and so are the files that were written after `until_ms`.
+        """
+        keys: dict[str, int] = {}
+        for path, status in self._files.listing(f"{source.path}/{folder}"):
+            key = path.removeprefix(f"{source.path}/")
+            if status["type"] == "DIRECTORY":
+                if key[-16:] >= since[:16]:
+                    keys |= self._keys(source, key, until_ms=until_ms)
+            elif status["modificationTime"] <= until_ms:
+                keys[key] = status["length"]
+        return keys
+
+    def _read(self, source: Source, key: str) -> bytes:
+        return self._files.content(f"{source.path}/{key}")
+
+    def _contents(self, source: Source, began_ms: float = math.inf) -> Contents:
+        """Return what a backup that began at `began_ms` has of a generation, with the WAL that can follow that backup."""
+        bucket = source.path.rpartition("/")[0]
+        keys = self._keys(source, "base", until_ms=began_ms) | self._keys(source, "wals")
+        sizes = {f"{source.generation}/{key}": size for key, size in keys.items()}
+        return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
+
+    def ship(self) -> Report:
+        """Continue the tail of each database. Without a check of the store, each file takes one request."""
+        repository = self._repository
+        if self._job.key_id is None:
+            repository.prepare_to_write()
+        else:
+            repository.use_key(self._job.key_id)
+        newest = self._newest_backup() if self._job.checks_store else ""
+        errors = []
+        for source in self._survey.sources:
+            if (shipped := self._job.progress.of(source)) is None:
+                continue
+            try:
+                if needs_judging(shipped, self._survey.newest_backup(self._job.schedule.location)):
+                    shipped = self._done[source.database] = self._judged(source, shipped)
+                if has_wal_to_ship(source, shipped):
+                    self._ship(source, shipped)
+            except OSError as error:  # of this archive alone
+                errors.append(f"cannot read the archive of {source.database}: {error}")
+        if errors:
+            raise BackupError(errors[0])
+        rival = newest if newest and not self._is_own(newest) else ""
+        return Report(Progress(rival=rival), key_id=repository.key_id)
+
+    def _judged(self, source: Source, shipped: Shipped) -> Shipped:
+        """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
+        name = self._survey.newest_backup(self._job.schedule.location)
+        began_ms = next((row.began_wall_ms for row in self._survey.backups if row.name == name), 0)
+        plan = plan_recovery(self._contents(source, began_ms), source.generation)
+        obstacle = plan.obstacle
+        if not obstacle and plan.last_segment < shipped.segment:
+            obstacle = f"its archive has lost the WAL after the segment {plan.last_segment}"
+        return replace(shipped, judged=name, obstacle=obstacle)
+
+    def _ship(self, source: Source, shipped: Shipped) -> None:
+        keys = self._keys(source, "wals", shipped.segment) | {key_of(shipped.segment): 0}
+        path = replay_path(keys, shipped.segment, partial(self._read, source))
+        names = [name for name in path if name != shipped.segment]
+        # Asked after the listing, so a backup that begins later has all of these files.
+        after = max(row.name for row in self._take_survey().backups)
+        samples = self._job.samples.get(source.folder, {})
+
+        def upload(name: str) -> tuple[str, int]:
+            until_ms = safe_ms(samples, name) if name.isalnum() else 0
+            content = STAMP.pack(until_ms) + self._read(source, key_of(name))
+            self._repository.write_checked(TailFile(self._job.progress.cluster_id, after, source.folder, name).path, content)
+            return name, until_ms
+
+        shipped = replace(shipped, gap_at=0)
+        for name, until_ms in in_order(upload, names[:_FILES_MAX], lambda name: keys[key_of(name)]):
+            self._require_folder()
+            if name.isalnum():
+                shipped = self._done[source.database] = replace(shipped, segment=name, safe_ms=until_ms or shipped.safe_ms)
+        if len(names) <= _FILES_MAX and shipped.segment != segments_in(keys)[-1]:
+            self._done[source.database] = replace(shipped, gap_at=source.wal_files)
+
+    def _newest_backup(self) -> str:
+        names = self._repository.all_names()
+        if all(map(is_interim, names)):
+            self._repository.existing_names()  # which raises: without a backup, nothing that follows one is of any use
+        return max(names, default="")
+
+    def _is_own(self, name: str) -> bool:
+        return any(row.name == name for row in self._take_survey().backups)
+
+    def take_interim(self) -> Progress:
+        """Take an interim backup. It has at least what the survey shows, which was taken before."""
+        newest = self._newest_backup()
+        for row in self._survey.backups:  # The cluster's short history is for the other backups.
+            is_here = row.location == self._job.schedule.location
+            if is_here and is_interim(row.name) and row.name != newest and not row.expires_ms:
+                self._api.call("backup/end", name=row.name, is_complete=False, is_empty=True)
+        if not self._is_own(newest):
+            raise BackupError(f"another cluster has taken the newest backup there, {newest}")
+        found = {source.database: self._start_of_tail(source) for source in self._survey.sources}
+        take_backup(BackupSession(self._api, is_interim=True), self._repository, self._require_folder)
+        self._require_folder()
+        self._done |= found
+        return Progress(files=self._survey.files)
+
+    def _start_of_tail(self, source: Source) -> Shipped:
+        """A tail that works continues where it is, so that it also follows the earlier backups without a gap."""
+        shipped = self._job.progress.of(source)
+        if shipped is not None and shipped.segment and not shipped.gap_at:
+            return replace(shipped, revision=source.revision, chance=source.chance)
+        segment = plan_recovery(self._contents(source), source.generation).last_segment
+        until_ms = safe_ms(self._job.samples.get(source.folder, {}), segment)
+        return Shipped(source.folder, source.revision, source.chance, segment, until_ms)
+
+
+def _end_without_monitor() -> None:
+    while os.read(0, 4096):
+        pass
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(STOP_S)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def main() -> None:
+    """Read a job from standard input, and write its report to standard output."""
+    job = msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)
+    if job.task is Task.INTERIM:  # shipping keeps its priority, since it bounds what a disaster loses
+        yield_to_parent(BATCH_NICENESS)
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # unwinding releases the repository's lock
+    threading.Thread(target=_end_without_monitor, daemon=True).start()
+    done: dict[str, Shipped] = {}
+    try:
+        steps = _Steps(job, done)
+        report = steps.ship() if job.task is Task.SHIP else Report(steps.take_interim())
+    except (LoggosError, OSError) as error:
+        report = Report(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
+    except Exception as error:  # its text may quote credentials, so only its place is reported
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        report = Report(error=f"{type(error).__name__} in {frame.filename}, line {frame.lineno}")
+    report = replace(report, progress=replace(report.progress, databases=done))
+    sys.stdout.buffer.write(b"\n" + msgspec.json.encode(report) + b"\n")
+
+
+if __name__ == "__main__":
+    show_role("offsite")
+    main()

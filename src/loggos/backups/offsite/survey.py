@@ -1,0 +1,152 @@
+"""Reads a `Survey` and each schedule's `Progress` from a node's replicated state. The cost does not grow with an archive."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.backups.capture.state_machine import BACKUPS, BackupsStateMachine
+from loggos.backups.offsite import status
+from loggos.backups.offsite.status import OFFSITE, Loss, Progress, Source, Survey
+from loggos.backups.records.records import read_destinations
+from loggos.backups.records.schedule import row_name
+from loggos.coordination.commands import MACHINE_ID
+from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
+from loggos.databases.postgres.wal import SEGMENT_BYTES, segments_in
+from loggos.files.ids import ROOT
+from loggos.files.namespace.inodes import Directory
+from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.fleet.managed.names import ARCHIVE_PREFIX
+from loggos.fleet.managed.postgres.names import namespace_of
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.state.commands import FLEET
+from loggos.operations.settings import SETTINGS, SettingsStateMachine
+
+if TYPE_CHECKING:
+    from loggos.coordination.state_machine import CoordinationStateMachine
+    from loggos.coordination.tree import Znode
+    from loggos.files.namespace.tree import InodeTree
+    from loggos.fleet.state.table_rows import Workload
+    from loggos.fleet.state.tables import FleetTables
+    from loggos.node.state_machine_registry import StateMachineRegistry
+    from loggos.operations.problems.model import Problem
+
+DRILL_PREFIX: Final = f"{ARCHIVE_PREFIX}drill--"
+_ARCHIVES_MAX: Final = 256  # so that a `Progress` fits into a setting
+_LAST_FOLDERS: Final = 64  # of WAL, among which the newest segment is looked for
+_IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that may follow a switch
+_IDLE_MS: Final = 30_000  # A commit can be as short as that list, but PostgreSQL logs another list within 25 s after it.
+
+
+def buckets_in(tree: InodeTree) -> list[str]:
+    """Return the names of the buckets that look like archives."""
+    found = tree.page(tree.root, ARCHIVE_PREFIX, _ARCHIVES_MAX) if ROOT in tree.directories else []
+    return [name for name, node in found if name.startswith(ARCHIVE_PREFIX) and isinstance(node, Directory)]
+
+
+def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
+    """Return the present state of the archives, the files and the backups."""
+    backups = list(cast(BackupsStateMachine, registry.machines[BACKUPS]).backups)
+    files = cast("FilesStateMachine | None", registry.machines.get(FILES))
+    if files is None or ROOT not in files.tree.directories:
+        return Survey([], backups)
+    fleet = cast("FleetTables | None", registry.machines.get(FLEET))
+    owners = {managed_of(fleet.spec_of(row)).archive(row.name): row for row in fleet.workloads} if fleet else {}
+    buckets = buckets_in(files.tree)
+    found = (_source(registry, files.tree, each, owners.get(each), now_ms) for each in buckets)
+    # Each batch of changes replaces the receipt of its node.
+    changes = zlib.crc32(msgspec.json.encode(sorted((each.node, each.done) for each in files.receipts)))
+    is_drilling = any(each.startswith(DRILL_PREFIX) for each in buckets)
+    return Survey(list(filter(None, found)), backups, changes if files.tree.root.children else 0, is_drilling)
+
+
+def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
+    database, revision = (owner.name, owner.stable) if owner else (bucket.removeprefix(ARCHIVE_PREFIX), 0)
+    namespace = namespace_of(database)
+    generation = founded_generation(_znode(registry, f"{namespace}/{GENERATION_ZNODE}"))
+    folder, wals, base = (tree.resolve([bucket, str(generation), *below]).node for below in ([], ["wals"], ["base"]))
+    if not (isinstance(folder, Directory) and isinstance(wals, Directory) and isinstance(base, Directory)):
+        return None
+    newest = _newest(tree, wals)
+    is_stopped = owner is None or owner.is_stopped
+    scope = f"{namespace}/{generation}"
+    recorded = _znodes(registry).get(f"{scope}/status".encode())  # Patroni writes it only when it changes.
+    age_ms = now_ms - recorded.mtime if recorded else 0
+    lsn = primary_position(lambda name: _znode(registry, f"{scope}/{name}"), newest, is_stopped=is_stopped, age_ms=age_ms)
+    source = Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
+    recorded_lsn = _number(_znode(registry, f"{scope}/status"), "optime")
+    return replace(source, recorded_lsn=recorded_lsn, recorded_ms=now_ms - age_ms, is_running=not is_stopped)
+
+
+def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool, age_ms: int) -> int:
+    """Return the LSN in Patroni's znodes, or 0 if it may be outdated or is on a later timeline than the segment `newest`.
+
+    The LSN has not changed for `age_ms`. If that shows its segment to have no commit, the result is the segment's start.
+    """
+    timeline = 1
+    with suppress(msgspec.MsgspecError, UnicodeError, IndexError, TypeError):
+        timeline += msgspec.json.decode(znode("history"), type=list[list[Any]])[-1][0]
+    is_current = is_stopped or znode("leader")  # A primary that is cut off can still commit.
+    lsn = _number(znode("status"), "optime") if is_current and newest[:8] >= f"{timeline:08X}" else 0
+    offset = lsn % SEGMENT_BYTES
+    return lsn - offset if offset <= _IDLE_BYTES and age_ms >= _IDLE_MS else lsn
+
+
+def _newest(tree: InodeTree, wals: Directory) -> str:
+    for prefix, folder in reversed(tree.page(wals, "", wals.children)[-_LAST_FOLDERS:]):
+        names = tree.page(folder, "", folder.children) if isinstance(folder, Directory) else []
+        if segments := segments_in([f"wals/{prefix}/{name}" for name, _ in names]):
+            return segments[-1]
+    return ""
+
+
+def _znodes(registry: StateMachineRegistry) -> Mapping[bytes, Znode]:
+    return cast("CoordinationStateMachine", registry.machines[MACHINE_ID]).tree.nodes
+
+
+def _znode(registry: StateMachineRegistry, path: str) -> bytes:
+    znode = _znodes(registry).get(path.encode())
+    return znode.data or b"" if znode else b""
+
+
+def _number(data: bytes, key: str) -> int:
+    """Return a field of a znode's JSON, or 0."""
+    with suppress(msgspec.MsgspecError, UnicodeError):
+        value = msgspec.json.decode(data, type=dict).get(key)
+        return value if isinstance(value, int) else 0
+    return 0
+
+
+def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]]:
+    """Yield the progress and the location of each schedule."""
+    for schedule in filter(None, (each.schedule for each in read_destinations(registry))):
+        row = cast(SettingsStateMachine, registry.machines[SETTINGS]).rows.get((OFFSITE, row_name(schedule.location)))
+        progress = Progress()
+        with suppress(msgspec.DecodeError):
+            progress = msgspec.json.decode(row.value if row else b"{}", type=Progress)
+        yield progress if progress.schedule_ms == schedule.created_ms else Progress(), schedule.location
+
+
+def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool, positions: Mapping[str, int] = {}) -> list[Loss]:
+    """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded.
+
+    `positions` has the answers of the primaries that were asked for their LSN just before, with 0 for those that gave none.
+    """
+    survey = take_survey(registry, now_ms)
+    sources = []
+    for source in survey.sources:
+        position = positions.get(source.database)
+        is_recorded = position is None or 0 < position <= source.recorded_lsn
+        sources.append(source if has_leader and is_recorded else replace(source, lsn=0))
+    survey = replace(survey, sources=sources)
+    return [loss for each in _progresses(registry) for loss in status.losses(survey, *each, now_ms)]
+
+
+def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
+    """Return the problems of all schedules."""
+    return [found for each in _progresses(registry) for found in status.problems(take_survey(registry, now_ms), *each, now_ms)]

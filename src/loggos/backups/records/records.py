@@ -1,0 +1,55 @@
+"""A node's view of the backups, their schedules and their statuses."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.backups.capture.rehearsal import is_rehearsal
+from loggos.backups.capture.state_machine import BACKUPS, BackupsStateMachine
+from loggos.backups.records.drills import drilled_databases
+from loggos.backups.records.schedule import SCHEDULE, STATUS, Schedule, Status, row_name
+from loggos.backups.records.schedule_health import Destination, destinations
+from loggos.backups.repository.tail import is_interim
+from loggos.fleet.state.commands import FLEET
+from loggos.node.state_machine_registry import StateMachineRegistry
+from loggos.operations.settings import SETTINGS, SettingsStateMachine
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.tables import FleetTables
+
+Row = TypeVar("Row", Schedule, Status)
+
+
+def decoded_rows(settings: SettingsStateMachine, kind: str, row_type: type[Row]) -> list[Row]:
+    """Return the rows that are named after their location, which those of a trial are not."""
+    found = []
+    for row in settings.of(kind):
+        with suppress(msgspec.DecodeError):  # `settings/put` accepts any JSON; the monitor's duty reports a bad schedule
+            value = msgspec.json.decode(row.value, type=row_type)
+            if row.name == row_name(value.location):
+                found.append(value)
+    return found
+
+
+def read_destinations(registry: StateMachineRegistry) -> list[Destination]:
+    """Return what the cluster knows of each location. A rehearsal has none, since they belong to its original."""
+    if is_rehearsal(registry) or BACKUPS not in registry.machines:
+        return []
+    backups = [row for row in cast(BackupsStateMachine, registry.machines[BACKUPS]).backups if not is_interim(row.name)]
+    settings = cast(SettingsStateMachine, registry.machines.get(SETTINGS) or SettingsStateMachine())
+    found = destinations(backups, decoded_rows(settings, SCHEDULE, Schedule), decoded_rows(settings, STATUS, Status))
+    fleet = cast("FleetTables | None", registry.machines.get(FLEET))
+    databases = sorted(drilled_databases(fleet)) if found and fleet else []
+    return [each.with_databases(databases) for each in found]
+
+
+def withdraw_full_requests(registry: StateMachineRegistry) -> None:
+    """Remove `--full` from the requests in a restored state, where it would let a schedule supersede and prune later backups."""
+    settings = cast(SettingsStateMachine, registry.machines[SETTINGS])
+    for status in decoded_rows(settings, STATUS, Status):
+        row = settings.rows[STATUS, row_name(status.location)]
+        settings.rows.put(replace(row, value=msgspec.json.encode(replace(status, wants_full=False))))

@@ -1,0 +1,79 @@
+"""The route by which `apply --dry-run` learns whether its workloads would fit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from loggos.capacity.impact.inputs import ClusterState, Member
+from loggos.fleet.agent.calls import FleetRight, Routes, allows, require
+from loggos.fleet.managed.registry import BUILT_IN, built_in, proxy_among
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.proxy.table import default_proxy
+from loggos.fleet.rules.releases import declared_replicas
+from loggos.fleet.rules.validation import queue_problem, spec_problem
+from loggos.fleet.specs.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
+from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.membership.nodes import current_nodes
+
+if TYPE_CHECKING:
+    from loggos.capacity.impact.release import ReleaseFit
+    from loggos.fleet.agent.agent import Agent
+
+
+class Proposal(Arguments, frozen=True):
+    """The arguments of "plan.release". `changed` names the workloads that would get fresh tasks."""
+
+    specs: Annotated[tuple[WorkloadSpec, ...], msgspec.Meta(max_length=APPLY_SPECS_MAX)]
+    queues: tuple[QueueSpec, ...] = ()
+    changed: frozenset[str] = frozenset()
+
+
+class FitApi:
+    """Serves `routes`. The scheduler runs in the agent, so that the user needs no right to view other workloads."""
+
+    def __init__(self, context: Agent) -> None:
+        self._context = context
+        self._scheduling = asyncio.Lock()
+        self.routes: Routes = {"plan.release": Route(FleetRight.DEPLOY, Proposal, self._fit)}
+
+    async def _fit(self, call: Call, proposal: Proposal) -> ReleaseFit:
+        from loggos.capacity.impact.release import masked, release_fit
+
+        machine = self._context.machine
+        self._check(call, proposal)
+        state = ClusterState(Tables.of(machine), known_members(self._context), is_current=call.is_current)
+        specs = with_proxy(state.tables, proposal.specs)
+        async with self._scheduling:
+            fit = await asyncio.to_thread(release_fit, state, specs, proposal.queues, proposal.changed)
+        if all(allows(call.principal, FleetRight.VIEW, workload.name) for workload in machine.workloads):
+            return msgspec.structs.replace(fit, may_view_all=True)
+        return masked(fit, lambda name: name in BUILT_IN or allows(call.principal, FleetRight.VIEW, name))
+
+    def _check(self, call: Call, proposal: Proposal) -> None:
+        for spec in proposal.specs:
+            require(self._context.access, call, FleetRight.DEPLOY, spec.name)
+        queues = {queue.name: queue for queue in (*self._context.machine.queues, *proposal.queues)}
+        problems = [*map(spec_problem, proposal.specs), *(queue_problem(queue, queues) for queue in proposal.queues)]
+        if sum(map(declared_replicas, proposal.specs)) > OPEN_TASKS_MAX:
+            problems.append(f"a cluster has at most {OPEN_TASKS_MAX:,} tasks")
+        if problem := next(filter(None, problems), ""):
+            raise ApiError(f"the workloads cannot be placed: {problem}")
+
+
+def with_proxy(tables: Tables, specs: Sequence[WorkloadSpec]) -> tuple[WorkloadSpec, ...]:
+    """Return the specifications with that of the proxy, if applying them would start it."""
+    has_proxy = any(built_in(task.workload).serves_routes for task in tables.tasks) or proxy_among(specs)
+    return tuple(specs) if has_proxy or not any(spec.proxied for spec in specs) else (*specs, default_proxy())
+
+
+def known_members(context: Agent) -> tuple[Member, ...]:
+    """Return the cluster's nodes. One counts as down if all of its registered processes are fenced."""
+    registrations = list(context.members.registrations)
+    down = {each.node for each in registrations} - {each.node for each in registrations if not each.is_fenced}
+    nodes = current_nodes(context.config, context.members)
+    return tuple(Member(each.node, each.is_voter, each.node not in down, each.wants_vote) for each in nodes)

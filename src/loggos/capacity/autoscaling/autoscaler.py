@@ -1,0 +1,255 @@
+"""The scheduling agent's loop that scales services by the nodes' samples. decisions.py makes the decisions.
+
+A second loop reads the proxies' counts between the samples, so that a surge is met within seconds.
+
+Why it holds a count is kept only in memory, since that may change with each sample. Other agents ask for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from loggos.capacity.autoscaling.connections import ConnectionBudget
+from loggos.capacity.autoscaling.decisions import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
+from loggos.capacity.autoscaling.limits import behind, limit_of
+from loggos.capacity.autoscaling.loads import counted_load, load_of
+from loggos.capacity.autoscaling.objective import LoadWatch
+from loggos.capacity.autoscaling.surge import FACTOR_MAX, READING_S
+from loggos.capacity.measure.estimate import from_measurement
+from loggos.fleet.agent.holds import HOLDS, Hold
+from loggos.fleet.choices.rules import is_in_maintenance
+from loggos.fleet.history.merge import merge_samples
+from loggos.fleet.history.recorder import TRAFFIC, ask_all, latest_samples, sleep_until_sample
+from loggos.fleet.history.resources_api import read_resources
+from loggos.fleet.history.series import Key
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.resources.records import Resources
+from loggos.fleet.specs.goal import goal_of
+from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
+from loggos.fleet.state.commands import Scale
+from loggos.fleet.state.headroom import Headroom, figure
+from loggos.fleet.state.table_rows import Workload
+from loggos.node.registrations.state_machine import RegistrationState
+from loggos.protocols.service_watch import Traffic
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+
+SETTLE_S: Final = 0.25  # from the time of a sample until all nodes have taken it
+GAP_S: Final = 20.0  # by which a check may be late; after a longer pause the windows have a hole, and start again
+LASTING_S: Final = 60.0  # without a known demand; a start or a restart takes less
+LIMIT_GAP_S: Final = 30.0  # for which a limit is still shown after it was last seen, so that it does not flicker
+LAG_S: Final = 120.0  # over which the lag must have grown; a consumer that commits rarely makes it rise and fall
+DATA: Final = "data"  # the kind of a data process's registration
+
+
+class _Scaled:
+    """What the autoscaler remembers about one revision of a service."""
+
+    def __init__(self, spec: WorkloadSpec) -> None:
+        self.window = ScalingWindow()
+        self.watch = LoadWatch(goal_of(spec)) if spec.routes else None
+        self.hold: Hold | None = None
+        self._lags: deque[tuple[float, float]] = deque()
+        self._limit_s = (0.0, 0.0)  # when a limit was first seen, and last
+
+    def note_limit(self, limit: Unknown | None, lag: float | None, now_s: float) -> None:
+        """Update `hold` by what keeps the autoscaler from helping."""
+        if lag is not None:
+            self._lags.append((now_s, lag))
+        while self._lags and self._lags[0][0] < now_s - LAG_S:
+            self._lags.popleft()
+        if limit is not None:
+            self._limit_s = (self._limit_s[0] if self.hold else now_s, now_s)
+            self.hold = Hold(*limit, is_lasting=now_s - self._limit_s[0] >= LIMIT_GAP_S, is_limit=True, harm=self._harm())
+        elif now_s - self._limit_s[1] >= LIMIT_GAP_S:
+            self.hold = None
+
+    def _harm(self) -> str:
+        if self.watch is not None and self.watch.is_suffering:
+            return "Its requests miss the objective."
+        lags = [lag for _, lag in self._lags]
+        half = len(lags) // 2
+        is_growing = half >= 2 and min(lags[half:]) > min(lags[:half]) and max(lags[half:]) > max(lags[:half])
+        return "Its lag grows." if is_growing else ""
+
+
+class Autoscaler:
+    """Checks the services that have an `autoscale` rule after each sample. Without such a service it sends no message."""
+
+    def __init__(self, context: Agent) -> None:
+        self._context = context
+        self._scaled: dict[tuple[str, int], _Scaled] = {}  # by service and revision
+        self._checked_s = 0.0
+        self._resources = Resources()  # read only while a service is at a limit
+        self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
+        self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
+        self._read_s = 0.0
+        self._connections = ConnectionBudget(context)
+        context.answer(HOLDS, str, self._answer_holds)
+        context.env.spawner.spawn(self._run(), "autoscaler")
+        context.env.spawner.spawn(self._keep_reading(), "autoscaler readings")
+
+    async def _run(self) -> None:
+        while True:
+            await sleep_until_sample(self._context)
+            if self._services():
+                await asyncio.sleep(SETTLE_S)
+                await self._check()
+            else:
+                self._scaled.clear()
+                self._unknown.clear()
+
+    async def _answer_holds(self, name: str) -> dict[str, Hold]:
+        """Return the hold of the named service, or with "" those of all."""
+        holds = {service: one.hold for (service, _), one in self._scaled.items() if one.hold}
+        holds |= {
+            service: Hold(*unknown, is_lasting=self._checked_s - since_s >= LASTING_S, may_rise=may_rise)
+            for service, (since_s, unknown, may_rise) in self._unknown.items()
+        }
+        return {service: hold for service, hold in holds.items() if name in ("", service)}
+
+    def _services(self) -> list[tuple[Workload, Autoscale]]:
+        machine = self._context.machine
+        if not self._context.is_scheduler:
+            return []
+        return [(one, rule) for one in machine.workloads if not one.is_stopped and (rule := machine.spec_of(one).autoscale)]
+
+    async def _check(self) -> None:
+        context = self._context
+        await self._connections.refresh(workload for workload, _ in self._services())
+        samples, missing = await latest_samples(context)
+        is_limited = any(each.hold for each in self._scaled.values())
+        self._resources = await read_resources(context) if is_limited else Resources()
+        agents = [row.node for row in context.machine.nodes if row.is_live]
+        brokers = [one.node for one in context.members.registrations if one.kind == DATA and one.state is RegistrationState.LIVE]
+        measured = Measurements(samples, agents, brokers, missing)
+        values = merge_samples(samples.values())
+        now_s = context.env.clock.monotonic()
+        earlier = self._scaled if now_s - self._checked_s < context.section.sample_s + GAP_S else {}
+        self._checked_s = now_s
+        self._scaled = {}
+        unknown_since_s = {name: since_s for name, (since_s, _, _) in self._unknown.items()}
+        self._unknown = {}
+        commands: list[Scale] = []
+        for workload, rule in self._services():
+            key = (workload.name, workload.revision)
+            scaled = self._scaled[key] = earlier.get(key) or _Scaled(context.machine.spec_of(workload))
+            tasks = context.machine.open_tasks_of(workload.name)
+            demand = demand_of(workload.name, rule, tasks, measured, self._used_redis(workload))
+            if pause := self._pause(workload):
+                demand = pause
+                self._unknown[workload.name] = now_s, demand, False
+            elif gap := demand.gap if isinstance(demand, Demand) else demand:
+                self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)
+            known = self._follow(workload, rule, demand, measured, values) if isinstance(demand, Demand) else None
+            if command := scaled.window.decide(workload, self._connections.narrowed(workload, rule, commands), known, now_s):
+                commands.append(command)
+        await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
+
+    def _used_redis(self, workload: Workload) -> list[str]:
+        machine = self._context.machine
+        used = filter(None, map(machine.workloads.get, machine.spec_of(workload).uses))
+        return [each.name for each in used if managed_of(machine.spec_of(each)).has_job_queues]
+
+    def _pause(self, workload: Workload) -> Unknown | None:
+        """Return why a service's count must not change at present, or None."""
+        machine = self._context.machine
+        if is_rolling(workload):
+            return Unknown("a rollout is in progress")
+        if workload.name in machine.measuring:
+            return Unknown("its capacity is being measured")
+        if is_in_maintenance(machine, machine.spec_of(workload)):  # its visitors return all at once
+            return Unknown("its application is in maintenance mode")
+        return None
+
+    def _follow(
+        self, workload: Workload, rule: Autoscale, demand: Demand, measured: Measurements, values: Mapping[Key, float]
+    ) -> Demand:
+        """Record the service's sample and what limits its scaling, and return the demand by which it is scaled."""
+        machine = self._context.machine
+        scaled = self._scaled[workload.name, workload.revision]
+        spec = machine.spec_of(workload)
+        tasks = machine.open_tasks_of(workload.name)
+        headroom = self._measured_headroom(workload)
+        if scaled.watch is not None:
+            load = load_of(spec.name, list(measured.samples.values()), goal_of(spec), self._context.section.sample_s)
+            scaled.watch.observe(load, tasks, self._checked_s)
+            if rule.signal is Signal.OBJECTIVE:
+                inputs = {
+                    "requests/s": load.requests / load.seconds,
+                    "in flight": load.in_flight,
+                    "late or failed": load.bad_share,
+                }
+                inputs |= {"measured": headroom.replica_per_s or 0} if headroom else {}
+                shown = tuple((label, figure(value)) for label, value in inputs.items())
+                demand = demand._replace(total=scaled.watch.needed(workload.replicas, headroom), inputs=shown)
+            elif rule.signal is Signal.CPU and load.has_excess and load.served:  # full replicas cannot use the CPU that it needs
+                factor = min(load.arrived / load.served, FACTOR_MAX)
+                demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
+        limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
+        limit = self._connections.limit(workload, rule, demand) or limit
+        if limit is not None and (obstacle := self._resources.obstacle(spec.name)):
+            limit = behind(limit, obstacle, spec.name)
+        scaled.note_limit(limit, demand.total if rule.signal is Signal.LAG else None, self._checked_s)
+        return demand
+
+    def _measured_headroom(self, workload: Workload) -> Headroom | None:
+        """Return what was measured, even on an earlier revision: if this one is slower, the strain adds replicas."""
+        machine = self._context.machine
+        if (measurement := machine.measurements.get(workload.name)) is None:
+            return None
+        return from_measurement(measurement, machine.spec_of(workload), None, workload.replicas)
+
+    # --- surges -----------------------------------------------------------------------------------------------------------------
+
+    async def _keep_reading(self) -> None:
+        while True:
+            await asyncio.sleep(READING_S)
+            await self._read()
+
+    def _by_objective(self) -> list[tuple[Workload, Autoscale]]:
+        return [(workload, rule) for workload, rule in self._services() if rule.signal is Signal.OBJECTIVE]
+
+    async def _read(self) -> None:
+        """Read the proxies' counts, and scale the services that have a surge.
+
+        A node that does not answer, like one of an earlier release, lowers both the arrivals and the responses.
+        """
+        context = self._context
+        names = [workload.name for workload, _ in self._by_objective()]
+        earlier, earlier_s = self._counts, self._read_s
+        self._counts = {}
+        if not names:
+            return
+        self._read_s = context.env.clock.monotonic()
+        self._counts, _ = await ask_all(context, lambda node: context.ask(node, TRAFFIC, names, dict[str, Traffic]))
+        commands: list[Scale] = []
+        for workload, rule in self._by_objective():
+            added = Traffic()
+            for node, counts in self._counts.items():
+                before = earlier.get(node, {}).get(workload.name)
+                if before is not None and workload.name in counts and before.has_queue:
+                    added = added.plus(counts[workload.name].since(before))
+            narrowed = self._connections.narrowed(workload, rule, commands)
+            if command := self._meet_surge(workload, narrowed, added, self._read_s - earlier_s):
+                commands.append(command)
+        await asyncio.gather(*map(context.propose, commands))
+
+    def _meet_surge(self, workload: Workload, rule: Autoscale, added: Traffic, seconds: float) -> Scale | None:
+        """Record what the proxies have counted within `seconds`, and return the command that raises the count, if any."""
+        machine = self._context.machine
+        scaled = self._scaled.get((workload.name, workload.revision))
+        if scaled is None or scaled.watch is None or seconds <= 0 or self._pause(workload):
+            return None
+        load = counted_load(added, goal_of(machine.spec_of(workload)), seconds)
+        serving = sum(task.is_published for task in machine.open_tasks_of(workload.name))
+        found = scaled.watch.needed_for_surge(load, serving, self._measured_headroom(workload))
+        if found is None or found[0] <= workload.replicas:
+            return None
+        needed, surge = found
+        inputs = (("arrived/s", figure(surge.arrived_per_s)), ("a full replica served/s", figure(surge.replica_per_s)))
+        return scaled.window.decide(workload, rule, Demand(needed * rule.target, inputs=inputs), self._read_s)

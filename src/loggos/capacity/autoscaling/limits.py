@@ -1,0 +1,74 @@
+"""Finds why an autoscaler cannot give a service what it needs. This module is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import ceil
+
+from loggos.base.plurals import counted
+from loggos.capacity.autoscaling.decisions import Demand, Unknown
+from loggos.capacity.autoscaling.objective import LoadWatch
+from loggos.fleet.history.series import Key
+from loggos.fleet.resources.records import Resource
+from loggos.fleet.resources.wording import headline
+from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
+from loggos.fleet.state.headroom import Headroom, rate
+from loggos.fleet.state.table_rows import Task, TaskState
+
+
+def limit_of(
+    spec: WorkloadSpec,
+    tasks: Sequence[Task],
+    demand: Demand,
+    values: Mapping[Key, float],
+    watch: LoadWatch | None,
+    measured: Headroom | None,
+) -> Unknown | None:
+    """Return why more replicas will not come, or do not help. `values` is the sum of the latest samples."""
+    rule = spec.autoscale
+    assert rule is not None
+    active = [task for task in tasks if task.is_active]
+    needed = ceil(round(demand.total / rule.target, 6))
+    partitions = round(values.get(Key("group", rule.group, "partitions"), 0))
+    if rule.signal is Signal.LAG and not demand.is_lower_bound and 0 < partitions < needed and partitions <= len(active):
+        reason = f"the group {rule.group} reads {counted(partitions, 'partition')}, so any further consumer is idle"
+        return Unknown(reason, "Add partitions with `loggos topic alter`, or make the consumers faster.")
+    if watch is not None and watch.is_strained and (shared := _shared(spec, values, watch, measured)):
+        return shared
+    if waiting := next((task for task in active if task.state is TaskState.PENDING and task.reason), None):
+        return Unknown(f"a replica finds no node: {waiting.reason.rstrip('.')}", "Add a node, or lower the reservations.")
+    if needed > rule.replicas_max <= len(active):
+        return Unknown(f"it is at its `max` of {counted(rule.replicas_max, 'replica')}, and needs more", "Raise `max`.")
+    if rule.signal is Signal.CPU and (throttled := _throttled(spec, rule, demand, sum(task.is_published for task in active))):
+        return throttled
+    is_queueing = values.get(Key("service", spec.name, "in_flight"), 0) >= 2 * len(active)
+    if rule.signal is Signal.CPU and watch and watch.is_strained and watch.is_suffering and is_queueing and needed <= len(active):
+        return Unknown("its requests wait, while its replicas use less CPU than `cpu`", "Scale by `objective = true` instead.")
+    return None
+
+
+def behind(limit: Unknown, obstacle: Resource, service: str) -> Unknown:
+    """Return a limit of a service that waits for `obstacle`. Its own advice, such as a higher `max`, would then mislead."""
+    return Unknown(limit.reason, f"{headline(obstacle)}, so end that first: `loggos fleet why {service}` shows how.")
+
+
+def _shared(spec: WorkloadSpec, values: Mapping[Key, float], watch: LoadWatch, measured: Headroom | None) -> Unknown | None:
+    load_per_s = values.get(Key("service", spec.name, "requests"), 0)
+    if measured is not None and measured.shared_per_s and load_per_s >= 0.8 * measured.shared_per_s:
+        reason = f"{measured.shared}, which its replicas share, limits it to {rate(measured.shared_per_s)}"
+        return Unknown(reason, f"Give {measured.shared} more resources, or ask less of it.")
+    if (futile := watch.futility) is None:
+        return None
+    reason = f"{futile.after} replicas served its requests no better than {futile.before}"
+    suspects = f", such as {' or '.join(spec.uses)}" * bool(spec.uses)
+    return Unknown(reason, f"Look for errors in `loggos fleet logs {spec.name}`, and at what the replicas share{suspects}.")
+
+
+def _throttled(spec: WorkloadSpec, rule: Autoscale, demand: Demand, ready: int) -> Unknown | None:
+    limit = spec.resources.cpu_limit_milli
+    if not (0 < limit <= rule.target and ready and demand.total >= 0.85 * limit * ready):
+        return None
+    reason = (
+        f"its replicas are throttled at a `cpu_limit` of {limit / 1000:g}, and never exceed the target {rule.target / 1000:g}"
+    )
+    return Unknown(reason, "Set `autoscale.cpu` below `cpu_limit`, or raise the limit.")

@@ -1,0 +1,101 @@
+"""A routed service's requests within some time, from the nodes' samples or from the proxies' counts. This module is pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from math import log2
+from typing import Final, NamedTuple
+
+from loggos.capacity.measure.estimate_steps import quantile
+from loggos.fleet.history.merge import merge_samples
+from loggos.fleet.history.series import Histogram, Key, Sample
+from loggos.fleet.specs.goal import Goal
+from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, Traffic
+
+EARLY: Final = 0.7  # of the objective's latency, so that replicas start before it is missed
+BAD_MIN: Final = 3  # requests; fewer are chance
+EXCESS_MIN: Final = 0.2  # the share of the arrivals that must be left over, so that the replicas are plainly too few
+
+
+class Load(NamedTuple):
+    """The requests that ended within some time. `late` ones took over EARLY, and `missed` ones count against the objective.
+
+    `arrived` requests began in that time, and `waiting` is the mean length of the proxies' queues. Without a queue both are 0.
+    """
+
+    seconds: float
+    requests: float
+    errors: float
+    abandoned: float
+    late: float
+    missed: float
+    in_flight: float
+    p50_s: float
+    arrived: float = 0.0
+    refused: float = 0.0
+    waiting: float = 0.0
+
+    @property
+    def served(self) -> float:
+        """The responses without an error."""
+        return max(self.requests - self.errors - self.abandoned, 0)
+
+    @property
+    def served_per_s(self) -> float:
+        """The rate of responses without an error."""
+        return self.served / self.seconds
+
+    @property
+    def bad_share(self) -> float:
+        """The share of the requests that were late or failed."""
+        return min((self.late + self.errors) / (self.requests or 1), 1)
+
+    @property
+    def has_excess(self) -> bool:
+        """Whether requests waited in the proxies, and clearly more arrived than the replicas answered."""
+        answered = self.requests - self.refused - self.abandoned
+        return self.waiting >= 1 and self.arrived - answered >= max(BAD_MIN, EXCESS_MIN * self.arrived)
+
+
+def load_of(name: str, samples: Sequence[Sample], goal: Goal, sample_s: float) -> Load:
+    """Return a service's load in the nodes' latest samples."""
+    values = merge_samples(samples)
+    requests, errors, abandoned, slow, arrived, refused = (
+        sample_s * values.get(Key("service", name, metric), 0.0)
+        for metric in ("requests", "errors", "abandoned", "slow", "arrived", "refused")
+    )
+    in_flight, p50_s, waiting = (
+        values.get(Key("service", name, metric), 0.0) for metric in ("in_flight", "latency_p50", "waiting")
+    )
+    late = _late((sample.latency.get(name, {}) for sample in samples), goal)
+    missed = errors + (slow + abandoned if goal.latency_s else 0)
+    return Load(sample_s, requests, errors, abandoned, late, missed, in_flight, p50_s, arrived, refused, waiting)
+
+
+def counted_load(added: Traffic, goal: Goal, seconds: float) -> Load:
+    """Return the load that the proxies have counted within `seconds`."""
+    return Load(
+        seconds,
+        added.requests,
+        added.errors,
+        added.abandoned,
+        late=_late([added.latency], goal),
+        missed=added.errors + (added.slow + added.abandoned if goal.latency_s else 0),
+        in_flight=added.busy_us / 1e6 / seconds,
+        p50_s=added.quantile_s(0.5) or 0.0,
+        arrived=added.arrived,
+        refused=added.refused,
+        waiting=added.queued_us / 1e6 / seconds,
+    )
+
+
+def _late(latencies: Iterable[Histogram], goal: Goal) -> int:
+    edge = BUCKETS_PER_DOUBLING * log2(EARLY * goal.planning_latency_s * 1e6)
+    return sum(count for latency in latencies for bucket, count in latency.items() if bucket > edge + 1)
+
+
+def total(loads: Sequence[Load]) -> Load:
+    """Return one load for several of about the same length."""
+    sums = Load(*map(sum, zip(*loads, strict=True)))
+    p50_s = quantile((one.p50_s for one in loads), 0.5)
+    return sums._replace(in_flight=sums.in_flight / len(loads), waiting=sums.waiting / len(loads), p50_s=p50_s)

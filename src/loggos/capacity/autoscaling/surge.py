@@ -1,0 +1,59 @@
+"""Recognises that a service gets more requests than its replicas can answer, from the proxies' queues. This module is pure.
+
+The counts are read every READING_S, whatever the history's sampling interval is. A surge begins somewhere within the first
+reading that has an excess, so that one understates the arrivals and what a full replica serves. The following ones show both.
+A burst has an excess in one reading at most, because the next one works it off.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, NamedTuple
+
+from loggos.capacity.autoscaling.loads import BAD_MIN, Load, total
+
+READING_S: Final = 5.0
+READINGS_MAX: Final = 12  # that are added up until enough slow requests have ended
+MEAN_WAIT_S_MIN: Final = 0.5  # two bursts in a row may both have an excess, but their requests wait less
+UTILISATION: Final = 0.7  # at which replicas are to run; the rest absorbs bursts, the backlog, and the chance in one reading
+FACTOR_MAX: Final = 15  # of one rise, which is enough for ten times the load
+
+
+class Surge(NamedTuple):
+    """A load during which `replicas` were full throughout."""
+
+    load: Load
+    replicas: int
+
+    @property
+    def arrived_per_s(self) -> float:
+        """The rate that the visitors want."""
+        return self.load.arrived / self.load.seconds
+
+    @property
+    def replica_per_s(self) -> float:
+        """What a full replica served."""
+        return self.load.served_per_s / self.replicas
+
+
+class SurgeWatch:
+    """Follows one service's readings."""
+
+    def __init__(self) -> None:
+        self._full: deque[Load] = deque(maxlen=READINGS_MAX)
+        self._had_excess = False
+        self._replicas = 0
+
+    def observe(self, load: Load, replicas: int) -> Surge | None:
+        """Record a reading at whose end `replicas` served, and return the surge that it shows, if any."""
+        is_full = self._had_excess and load.has_excess and replicas == self._replicas > 0
+        self._had_excess = load.has_excess
+        self._replicas = replicas
+        if not is_full:
+            self._full.clear()
+            return None
+        self._full.append(load)
+        whole = load if load.served >= BAD_MIN else total(self._full)
+        have_waited = whole.waiting * whole.seconds >= MEAN_WAIT_S_MIN * whole.arrived
+        is_working = whole.served >= max(BAD_MIN, whole.errors - whole.refused)  # replicas that hang or fail show no capacity
+        return Surge(whole, replicas) if have_waited and is_working else None

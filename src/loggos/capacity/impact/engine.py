@@ -1,0 +1,278 @@
+"""The what-if engine. `what_if` plays a scenario on a copy of the tables, with the real scheduler, and judges what is left."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import InputError
+from loggos.capacity.impact.cluster import data_effects, drained, grown, lost_data, promoted, quorum_effect
+from loggos.capacity.impact.connections import connection_limits, rollout_limits
+from loggos.capacity.impact.evidence import fate_until_moved, load_fate
+from loggos.capacity.impact.inputs import ADDED_MAX, ClusterState, Member, NodeSize, Scenario
+from loggos.capacity.impact.limits import autoscaled, by_urgency, node_limits, service_limits
+from loggos.capacity.impact.results import FATES, Answer, Effect, Impact, Need
+from loggos.capacity.impact.services import Replicas, lost_volumes, service_effect, with_dependencies
+from loggos.capacity.impact.visitors import visitor_effects
+from loggos.fleet.placement.node_loss import Placed, place_without, wanted_replicas
+from loggos.fleet.placement.release import place_release
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.rules.constraints import is_open_to
+from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Task
+
+NAMES_MAX: Final = 5  # of services in one clause
+
+
+def what_if(state: ClusterState, scenario: Scenario) -> Impact:
+    """Return what a scenario would do to a cluster. Raises InputError if it names a node that the cluster does not have."""
+    return _impact(_prepared(state, scenario), scenario)
+
+
+def each_loss(state: ClusterState, scenario: Scenario) -> list[Impact]:
+    """Return the impact of losing each running node in turn, in addition to the scenario. Of equal added nodes, only one."""
+    first = _next_id(state)
+    state = _prepared(state, scenario)
+    voters = {each.node for each in state.members if each.is_voter}
+    added = [(node, size) for node, size in enumerate(scenario.added, first) if node not in scenario.without]
+    alike = {node for node, _ in added} - {*{(size, node in voters): node for node, size in added[::-1]}.values()}
+    running = {each.node for each in state.members if each.is_up} | {each.node for each in state.tables.nodes if each.is_live}
+    further = sorted(running - _down(state) - alike - set(scenario.without))
+    losses = []
+    for node in further:
+        before = _without_members(state, scenario.without, node) if scenario.is_removal else state
+        losses.append(_impact(before, replace(scenario, without=(*scenario.without, node), is_removal=False)))
+    return losses
+
+
+def answer(state: ClusterState, scenario: Scenario, *, with_losses: bool = True) -> Answer:
+    """Return the impact of a scenario, what its load needs, and, unless nodes fail in it, the loss of each node."""
+    impact = what_if(state, scenario)
+    losses = each_loss(state, scenario) if with_losses and (scenario.is_removal or not scenario.without) else []
+    needs = _needs(_prepared(state, scenario), scenario.load)
+    return Answer(impact, losses, needs, _more_nodes(state, scenario, needs))
+
+
+def _prepared(state: ClusterState, scenario: Scenario) -> ClusterState:
+    """Return the state once the scenario's nodes have joined, and its workloads have been applied."""
+    state = replace(state, carried=state.carried or _counts(state, 1))
+    state = _with_nodes(state, scenario.added) if scenario.added else state
+    known = sorted({each.node for each in state.members} | {each.node for each in state.tables.nodes})
+    for node in scenario.without:
+        if node not in known:
+            raise InputError(f"the cluster has no node {node}: its nodes are {', '.join(map(str, known))}")
+    if scenario.specs:
+        after = place_release(state.tables, scenario.specs, scenario.queues, scenario.changed).after
+        state = released(state, after, scenario.changed)
+    return state
+
+
+def released(state: ClusterState, after: Tables, changed: Collection[str]) -> ClusterState:
+    """Return the state once a release has led to the tables `after`, and has given the workloads in `changed` fresh tasks."""
+    before, now = (Counter(task.workload for task in wanted_replicas(tables, {})) for tables in (state.tables, after))
+    headrooms = {name: replace(one, is_outdated=one.is_outdated or name in changed) for name, one in state.headrooms.items()}
+    carried = state.carried or _counts(state, 1)
+    state = replace(state, rolled=frozenset(changed).intersection(before))
+    return replace(state, tables=after, changed=frozenset(changed).union(now - before), headrooms=headrooms, carried=carried)
+
+
+def _next_id(state: ClusterState) -> int:
+    return max([0, *(each.node for each in state.members), *(each.node for each in state.tables.nodes)]) + 1
+
+
+def _with_nodes(state: ClusterState, sizes: tuple[NodeSize, ...]) -> ClusterState:
+    tables = state.tables
+    largest = max((each.offer for each in tables.nodes), key=lambda offer: (offer.cpu_milli, offer.memory_mib), default=None)
+    first = _next_id(state)
+    nodes = []
+    for node, size in enumerate(sizes, first) if largest else ():
+        assert largest is not None
+        offer = NodeOffer("", size.cpu_milli or largest.cpu_milli, size.memory_mib or largest.memory_mib, largest.gpus)
+        nodes.append(FleetNode(node, 0, replace(offer, labels=largest.labels, disk_mib=largest.disk_mib), is_live=True))
+    tasks = list(tables.tasks)
+    last_id = max((task.id for task in tasks), default=0)
+    specs = _specs(tables)
+    for task in {task.workload: task for task in wanted_replicas(tables, {}) if task.wanted_node}.values():
+        for node in (each.node for each in nodes if is_open_to(each, specs[task.workload])):
+            last_id += 1
+            tasks.append(Task(last_id, task.workload, task.revision, term=0, wanted_node=node))
+    joined = [Member(node, is_voter=False) for node in range(first, first + len(sizes))]
+    members = promoted([*state.members, *joined]) if state.members else ()
+    tables = replace(tables, nodes=(*tables.nodes, *nodes), tasks=tuple(tasks))
+    return replace(state, tables=tables, members=members, added=tuple(each.node for each in joined))
+
+
+def _without_members(state: ClusterState, removed: tuple[int, ...], target: int = 0) -> ClusterState:
+    """Return the members and the data after a removal. Where data moves is not known, so `target` gets all that it can."""
+    staying = [each for each in state.members if each.node not in removed]
+    if not any(each.is_voter for each in staying) or quorum_effect(state.members, ()).fate == "stops":
+        return state  # the removal is refused
+    holdings = state.holdings
+    if holdings is not None:
+        targets = sorted((each.node for each in staying if each.is_up), key=lambda node: node != target)
+        holdings = drained(holdings, removed, targets)
+    return replace(state, members=promoted(staying), holdings=holdings)
+
+
+def _specs(tables: Tables) -> dict[str, WorkloadSpec]:
+    """Return the latest specification of each service that wants replicas, sorted by name."""
+    used = {(task.workload, task.revision) for task in wanted_replicas(tables, {})}
+    revisions = sorted((each for each in tables.revisions if (each.workload, each.number) in used), key=lambda each: each.number)
+    return dict(sorted({each.workload: each.spec for each in revisions}.items()))
+
+
+def _down(state: ClusterState) -> set[int]:
+    if state.members:
+        return {each.node for each in state.members if not each.is_up}
+    return {each.node for each in state.tables.nodes if not each.is_live}
+
+
+def _counts(state: ClusterState, load: float) -> dict[str, int]:
+    """Return the replicas of each service after autoscaling."""
+    counts = Counter(task.workload for task in wanted_replicas(state.tables, {}))
+    return {name: autoscaled(state, spec, counts[name], load) for name, spec in _specs(state.tables).items()}
+
+
+def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] | None = None) -> Impact:
+    without = scenario.without
+    absent = _down(state).union(without)
+    state = _without_members(state, without) if scenario.is_removal else state
+    quorum = quorum_effect(state.members, without)
+    has_quorum = quorum.fate != "stops"
+    specs = _specs(state.tables)
+    counts = counts or (_counts(state, scenario.load) if has_quorum else {})
+    placed = place_without(state.tables, absent, counts, has_quorum=has_quorum)
+    services = _replicas(placed, specs, _blocked(state.tables, absent, counts, placed) if has_quorum else Counter())
+    limits = node_limits(state, placed.after.nodes, services, scenario.load)
+    limits += rollout_limits(state, services, is_loss=bool(without))
+    own: dict[str, Effect] = {}
+    for name, replicas in services.items():
+        own[name] = service_effect(replicas, has_quorum=has_quorum, is_removal=scenario.is_removal)
+        if replicas.serving:
+            found = [*service_limits(state, replicas, scenario.load), *connection_limits(state, services, name)]
+            limits += found
+            fates = [(own[name].fate, own[name].why), load_fate(state, services, name, found, scenario.load)]
+            fates += [] if scenario.is_removal else [fate_until_moved(state, replicas, scenario.load)]
+            fate, why = max(fates, key=lambda each: FATES.index(each[0]))
+            own[name] = replace(own[name], fate=fate, why=why)
+    effects = [quorum, *with_dependencies(own, specs)]
+    effects += visitor_effects(state.entrances, absent, has_quorum=has_quorum, is_removal=scenario.is_removal)
+    lost = list(lost_volumes(state.tables, services, absent))
+    if state.holdings is not None:
+        holdings = grown(state.holdings, state.added, absent) if state.added else state.holdings
+        effects += data_effects(holdings, absent, has_quorum=has_quorum)
+        lost += lost_data(holdings, absent)
+    outcome = placed.outcome
+    impact = Impact(
+        without[-1] if without else 0,
+        outcome.fits,
+        outcome.unplaced,
+        outcome.evicted,
+        outcome.obstacles,
+        outcome.waiting,
+        effects=sorted(effects, key=lambda each: -FATES.index(each.fate)),
+        lost=lost,
+        limits=by_urgency(limits),
+        unknown=_missing_evidence(state, specs),
+        unmeasured=[name for name, spec in specs.items() if spec.routes and not _has_known_limit(state, name)],
+    )
+    if not outcome.fits or impact.failures or impact.exceeded:
+        return replace(impact, fits=False, verdict="fails")
+    is_known = state.holdings is not None and state.is_current and state.is_complete
+    is_known &= all(each.fate != "unknown" for each in effects)
+    is_known &= scenario.load <= 1 or not state.missing
+    return replace(impact, verdict="survives" if is_known else "unknown")
+
+
+def _blocked(tables: Tables, absent: Collection[int], counts: Mapping[str, int], placed: Placed) -> Counter[str]:
+    """Count the replicas that find room only once the running batch tasks have ended."""
+    names = {each.workload for each in tables.revisions if each.spec.kind is Kind.TASK}
+    if not (batch := [task for task in tables.tasks if task.workload in names and task.holds_room and task.is_active]):
+        return Counter()
+    return Counter(place_without(tables, absent, counts, beside=batch).outcome.unplaced) - Counter(placed.outcome.unplaced)
+
+
+def _replicas(placed: Placed, specs: Mapping[str, WorkloadSpec], blocked: Counter[str]) -> dict[str, Replicas]:
+    nodes = {task.id: task.node for task in placed.after.tasks if task.holds_room}
+    after: dict[str, list[Task]] = defaultdict(list)
+    for task in placed.after.tasks:
+        after[task.workload].append(task)
+    before: dict[str, list[Task]] = defaultdict(list)
+    for task in placed.wanted:
+        before[task.workload].append(task)
+    services = {}
+    for name, spec in specs.items():
+        kept = [task for task in before[name] if task.holds_room and nodes.get(task.id) == task.node]
+        ids = {task.id for task in kept}
+        gone = [task for task in before[name] if task.is_published and task.id not in ids]
+        started = [task for task in after[name] if task.holds_room and task.id not in ids]
+        waiting = placed.outcome.waiting.get(name, 0)
+        services[name] = Replicas(spec, len(after[name]) + waiting, kept, gone, started, waiting, blocked[name])
+    return services
+
+
+def _has_known_limit(state: ClusterState, name: str) -> bool:
+    headroom = state.headrooms.get(name)
+    return headroom is not None and bool(headroom.replica_per_s) and not headroom.is_lower_bound
+
+
+def _missing_evidence(state: ClusterState, specs: Mapping[str, WorkloadSpec]) -> list[str]:
+    found = [] if state.is_current else ["the node that responded has no quorum, so its view may be out of date"]
+    if not state.is_complete:
+        found.append("the services could not be read")
+    if state.holdings is None:
+        found.append("it was not checked on which nodes the partitions and files are")
+    if state.missing:
+        found.append(f"the history lacks the share of node {', '.join(map(str, state.missing))}, so the use may be higher")
+    if names := [name for name in specs if name not in state.use]:
+        listed = ", ".join(names[:NAMES_MAX]) + " and others" * (len(names) > NAMES_MAX)
+        found.append(f"there is no measured use of {listed}, so only reservations count")
+    return found
+
+
+def _needs(state: ClusterState, load: float) -> list[Need]:
+    counts = _counts(state, load)
+    specs = _specs(state.tables)
+    needs = []
+    for name, headroom in sorted(state.headrooms.items()):
+        if name in counts:
+            load_per_s = load * headroom.load_per_s
+            needed = headroom.replicas_for(load_per_s) if load_per_s else None
+            shared = (
+                (headroom.shared or "what its replicas share") if load_per_s > (headroom.shared_per_s or float("inf")) else ""
+            )
+            needs.append(Need(headroom, load_per_s, counts[name], needed, shared, _obstacle(specs[name], needed or 0)))
+    return needs
+
+
+def _obstacle(spec: WorkloadSpec, needed: int) -> str:
+    if spec.autoscale is not None and needed > spec.autoscale.replicas_max:
+        return f"its autoscaler's `max` is {spec.autoscale.replicas_max}"
+    if spec.autoscale is not None:
+        return "its autoscaler's signal calls for no more"
+    if spec.is_exclusive or spec.is_on_every_node:
+        return "it is a singleton" if spec.is_exclusive else "it has one replica on each node"
+    return "each replica has its own volumes" if spec.volumes else ""
+
+
+def _more_nodes(state: ClusterState, scenario: Scenario, needs: list[Need]) -> int | None:
+    """Return how many further nodes would give the needed replicas their reservations and their CPU."""
+    counts = _counts(_prepared(state, scenario), scenario.load)
+    counts |= {each.headroom.service: max(each.needed or 0, each.replicas) for each in needs}
+
+    def suffices(more: int) -> bool:
+        grown = replace(scenario, added=(*scenario.added, *[NodeSize()] * more))
+        impact = _impact(_prepared(state, grown), grown, counts)
+        return not impact.unplaced and not impact.evicted and not impact.exceeded
+
+    if sum(counts.values()) > OPEN_TASKS_MAX:
+        return None
+    if suffices(0):
+        return 0
+    most = min(sum(counts.values()) + 1, ADDED_MAX)  # a node for each replica
+    return bisect_left(range(most), True, lo=1, key=suffices) if suffices(most) else None

@@ -1,0 +1,182 @@
+"""Decides whether a service holds the load of a scenario.
+
+A service is *stressed* if each replica would get more work than it has at the busy load today. A stressed service keeps serving
+only on evidence: a routed one by its headroom, the proxy by its CPU, and another by the load that its users have tried.
+
+Replicas share backends, also some that Loggos does not know. So a total load that was never tried is unknown, however many
+replicas there are. A live measurement tries no higher total, because it only moves the present load to one replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import ceil, inf
+from typing import Final
+
+from loggos.base.plurals import counted
+from loggos.capacity.impact.inputs import ClusterState
+from loggos.capacity.impact.results import Fate, Limit
+from loggos.capacity.impact.services import Replicas
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.resources.records import Resource
+from loggos.fleet.resources.wording import headline
+from loggos.fleet.specs.workloads import Signal
+from loggos.fleet.state.headroom import Headroom, figure, rate
+
+ONE_PROCESS_CORES: Final = 1.1  # with its helper threads
+IDLE_CORES: Final = 0.001  # of a replica that has no work
+
+
+def load_fate(
+    state: ClusterState, services: Mapping[str, Replicas], name: str, limits: Sequence[Limit], load: float
+) -> tuple[Fate, str]:
+    """Return the fate of a service that has serving replicas, by its own `limits`, its present state and the evidence."""
+    replicas = services[name]
+    spec = replicas.spec
+    headroom = state.headrooms.get(name)
+    if (peak_mib := state.peaks_mib.get(name, 0)) > spec.resources.memory_mib:
+        return "stops", f"a replica has used {peak_mib:,} MiB, and would be killed at {spec.resources.memory_mib:,} MiB"
+    if headroom is not None and headroom.is_saturated and load * headroom.replicas >= replicas.serving:
+        return "overloaded", f"it is saturated already, at {rate(headroom.load_per_s)}"
+    if exceeded := [each for each in limits if each.share > 1]:
+        is_at_max = spec.autoscale is not None and replicas.wanted >= spec.autoscale.replicas_max
+        return (
+            "overloaded",
+            f"it exceeds the {max(exceeded, key=lambda each: each.share)}" + ", at its autoscale's max" * is_at_max,
+        )
+    if (miss := state.misses.get(name)) is not None:
+        if name in state.changed or load < 1:
+            return "unknown", f"this may or may not cure it: at present, {miss.summary}"
+        return "failing" if miss.is_grave else "unknown", f"at present, {miss.summary}"
+    if lacked := next((each for each in state.scarce if _lacks(services, name, each)), None):  # its users then fare no better
+        what = headline(lacked)
+        return "unknown", f"at present, {what[0].lower()}{what[1:]}: see `loggos fleet why {name}`"
+    if load > 1 and name not in state.use:
+        return "unknown", "its use is not known until it has run for a minute"
+    if spec.routes:
+        lacking = _routed_lack(state, replicas, load) or _total_lack(headroom, load) or _backend_lack(state, services, name, load)
+    else:
+        lacking = _unrouted_lack(state, services, name, load)
+    return ("unknown", lacking) if lacking else ("serves", "")
+
+
+def _lacks(services: Mapping[str, Replicas], name: str, resource: Resource) -> bool:
+    """Return whether a scarce resource holds up a service. A queue of jobs holds up its worker, if that is known and serves."""
+    if resource.is_of_node:
+        return any(str(task.node) == resource.owner for task in services[name].running)
+    has_consumer = resource.consumer in services and services[resource.consumer].serving > 0
+    return name == (resource.consumer if has_consumer else resource.owner)
+
+
+def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tuple[Fate, str]:
+    """Return the fate of a service between the loss of some replicas and the start of their successors."""
+    headroom = state.headrooms.get(replicas.spec.name)
+    left = sum(task.is_ready for task in replicas.kept)
+    if headroom is None or headroom.is_lower_bound or not (left and replicas.gone):
+        return "serves", ""
+    if load * headroom.load_per_s <= (most := headroom.capacity_of(left) or inf):
+        return "serves", ""
+    figures = f"it gets {rate(load * headroom.load_per_s)}, and {counted(left, 'replica')} can take {figure(most)}"
+    return "pauses", f"it is overloaded until its successors are ready: {figures}"
+
+
+def _stress(state: ClusterState, replicas: Replicas, load: float) -> float:
+    """Return how many times its busy load a replica would get."""
+    spec = replicas.spec
+    if replicas.has_one_worker or (spec.is_on_every_node and not spec.routes and not managed_of(spec).serves_routes):
+        return load
+    carried = state.carried.get(spec.name, 0)
+    is_by_lag = spec.autoscale is not None and spec.autoscale.signal is Signal.LAG  # further consumers may get no partition
+    return load * carried / (min(replicas.serving, carried or 1) if is_by_lag else replicas.serving)
+
+
+def _routed_lack(state: ClusterState, replicas: Replicas, load: float) -> str:
+    """Return the evidence that a routed service lacks, as a clause, or ""."""
+    name = replicas.spec.name
+    headroom = state.headrooms.get(name) or Headroom(service=name, basis="unknown", replicas=0)
+    if headroom.is_saturated:
+        return "it is saturated at present, so its visitors may want more than was counted: add replicas, and ask again"
+    if _stress(state, replicas, load) <= 1 or (load <= 1 and not headroom.load_per_s):
+        return ""
+    measure = f"run `loggos plan measure {name}`"
+    if not headroom.replica_per_s:
+        return f"the load that a replica can take is not known: {measure}"
+    if not headroom.load_per_s:
+        return "it has had no requests, so its busy load is not known"
+    if state.missing:
+        return f"the requests through node {state.missing[0]} are not counted, so its busy load is not known"
+    if headroom.is_outdated:
+        return f"the load that a replica can take is known only for other code or settings: {measure}"
+    if load * headroom.load_per_s > (headroom.capacity_of(replicas.serving) or 0):
+        return f"a replica was seen to take {rate(headroom.replica_per_s)}, and would get more: {measure}"
+    return ""
+
+
+def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: str, load: float) -> str:
+    """Return the evidence that a service without a route lacks, as a clause, or ""."""
+    replicas = services[name]
+    spec = replicas.spec
+    stress = _stress(state, replicas, load)
+    cores = state.use[name].cpu_milli / 1000 / replicas.workers if name in state.use else 0
+    if stress <= 1 or (load <= 1 and cores < IDLE_CORES):
+        return ""
+    if not managed_of(spec).uses_many_cores and load * cores / stress <= ONE_PROCESS_CORES < load * cores:
+        return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
+    if managed_of(spec).serves_routes:
+        return ""
+    if _routed_users(state, services, name):
+        return _backend_lack(state, services, name, load)
+    more = f"a replica would get {figure(stress)} times its busy load"
+    if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:
+        return f"{more}, unless there are partitions with lag for more consumers: try it with that load"
+    can_share = not (replicas.has_one_worker or spec.is_exclusive or spec.is_on_every_node or spec.volumes)
+    even = f", or run it with {counted(ceil(round(stress * replicas.serving, 6)), 'replica')}" * can_share
+    return f"{more}, and without a route Loggos cannot see whether it keeps up: try it with that load{even}"
+
+
+def _total_lack(headroom: Headroom | None, load: float) -> str:
+    """Return the evidence that is lacking for all replicas of a routed service together, as a clause, or ""."""
+    if headroom is None or _untried_share(headroom, load) <= 1:
+        return ""
+    total_per_s = load * headroom.load_per_s
+    untried = f"{rate(total_per_s)} have not been tried, and a backend that its replicas share may saturate first"
+    return f"{untried}: {_how_to_try(headroom, total_per_s)}"
+
+
+def _backend_lack(state: ClusterState, services: Mapping[str, Replicas], name: str, load: float) -> str:
+    """Return the evidence that a service lacks for the requests of the routed services that use it, as a clause, or ""."""
+    stress = _stress(state, services[name], load)
+    users = _routed_users(state, services, name)
+    # Each user was tried while the others had their usual load, so they cannot all use the margin that they have shown.
+    if sum(_untried_share(user, stress) for user in users) <= 1:
+        return ""
+    least_tried = max(users, key=lambda user: _untried_share(user, stress))
+    needed_per_s = least_tried.load_per_s * (1 + len(users) * (stress - 1))
+    more = f"a replica would get {figure(stress)} times its busy load"
+    return f"{more}, which has not been tried: {_how_to_try(least_tried, needed_per_s)}"
+
+
+def _routed_users(state: ClusterState, services: Mapping[str, Replicas], name: str) -> list[Headroom]:
+    """Return the headrooms of the routed services that use a service, directly or through others."""
+    names = [name]
+    for used in names:
+        names += [user for user, replicas in services.items() if used in replicas.spec.uses and user not in names]
+    return [state.headrooms[user] for user in names[1:] if user in state.headrooms]
+
+
+def _untried_share(user: Headroom, factor: float) -> float:
+    """Return the rise of a routed service's load by `factor`, as a share of the largest rise that was tried."""
+    added_per_s = (factor - 1) * user.load_per_s
+    if added_per_s <= 0:
+        return 0.0
+    margin_per_s = 0.0 if user.is_outdated else user.tried_per_s - user.load_per_s
+    return round(added_per_s / margin_per_s, 6) if margin_per_s > 0 else inf
+
+
+def _how_to_try(headroom: Headroom, total_per_s: float) -> str:
+    """Return the measurement that would show whether a routed service's backends take a total load."""
+    name = headroom.service
+    is_limit_known = headroom.basis == "measured" and not headroom.is_lower_bound and not headroom.is_outdated
+    if is_limit_known:  # `plan measure` would stop at that limit again
+        return f"send {name} {rate(total_per_s)} for a minute from a load generator"
+    return f"run `loggos plan measure {name} --path /`"

@@ -1,0 +1,109 @@
+"""Compares measured use and headroom with what the nodes and replicas of a scenario can take.
+
+All use of CPU is taken to grow in proportion to the load, and all services to peak at the same time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from math import ceil, inf
+
+from msgspec.structs import replace
+
+from loggos.capacity.impact.inputs import ClusterState, Use
+from loggos.capacity.impact.results import Limit
+from loggos.capacity.impact.services import Replicas
+from loggos.fleet.specs.workloads import Signal, WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode
+
+
+def autoscaled(state: ClusterState, spec: WorkloadSpec, replicas: int, load: float) -> int:
+    """Return the replicas that a service's own rule would give it at `load` times its busy load. It gives none back."""
+    rule = spec.autoscale
+    if rule is None:
+        return replicas
+    use = state.use.get(spec.name, Use(0))
+    headroom = state.headrooms.get(spec.name)
+    wanted: float = load * use.replicas  # nothing else says what a lag, or an objective without a headroom, would call for
+    if rule.signal is Signal.OBJECTIVE and headroom is not None:
+        wanted = headroom.replicas_for(min(load * headroom.load_per_s, headroom.shared_per_s or inf)) or wanted
+    elif rule.signal in (Signal.CPU, Signal.REQUESTS):
+        wanted = load * (use.cpu_milli if rule.signal is Signal.CPU else use.in_flight) / rule.target
+    return max(min(ceil(round(wanted, 6)), rule.replicas_max), replicas)
+
+
+def node_limits(state: ClusterState, nodes: Sequence[FleetNode], services: Mapping[str, Replicas], load: float) -> list[Limit]:
+    """Return the use of the busiest node and of all nodes, and the reservations, against what the nodes offer."""
+    if not nodes:
+        return []
+    cpu: dict[int, float] = dict.fromkeys((node.node for node in nodes), 0.0)
+    memory = dict(cpu)
+    reserved: Counter[str] = Counter()
+    all_milli = state.batch.cpu_milli
+    for name, replicas in services.items():
+        resources = replicas.spec.resources
+        use = state.use.get(name, Use(0))
+        sharing = min(len(replicas.running), 1) if replicas.has_one_worker else len(replicas.running)
+        each_milli = min(load * use.cpu_milli / max(sharing, 1), resources.cpu_limit_milli or inf)
+        all_milli += sharing * each_milli
+        primary = next((task for task in replicas.kept if task.is_primary and replicas.has_one_worker), None)
+        for task in replicas.running:
+            reserved.update(cpu=resources.cpu_milli, memory=resources.memory_mib)
+            cpu[task.node] += each_milli if primary in (None, task) else 0  # any replica may follow a lost primary
+            memory[task.node] += use.memory_mib
+    cores = sum(node.offer.cpu_milli for node in nodes) / 1000
+    memory_mib = sum(node.offer.memory_mib for node in nodes)
+    limits = [
+        Limit("reserved CPU", reserved["cpu"] / 1000, cores, "cores", grows=False),
+        Limit("reserved memory", reserved["memory"], memory_mib, "MiB", grows=False),
+    ]
+    if len(nodes) > 1 or state.batch.cpu_milli:
+        limits.append(_cpu_limit("all nodes", all_milli, nodes, state))
+    if state.batch.memory_mib:
+        limits.append(_memory_limit("all nodes", sum(memory.values()) + state.batch.memory_mib, nodes, state))
+    by_cpu = (_cpu_limit(f"node {node.node}", cpu[node.node], [node], state) for node in nodes)
+    by_memory = (_memory_limit(f"node {node.node}", memory[node.node], [node], state) for node in nodes)
+    limits += [max(by_cpu, key=lambda each: each.share), max(by_memory, key=lambda each: each.share)]
+    return [each for each in limits if each.used]
+
+
+def _cpu_limit(owner: str, used_milli: float, nodes: Sequence[FleetNode], state: ClusterState) -> Limit:
+    taken_milli = sum(state.taken.get(node.node, Use(0)).cpu_milli for node in nodes)
+    left_milli = sum(node.offer.cpu_milli for node in nodes) - taken_milli
+    name = f"CPU of {owner}"
+    if taken_milli:
+        name += f" (less {taken_milli / 1000:.2f} cores that are used outside Loggos)"
+    return Limit(name, used_milli / 1000, left_milli / 1000, "cores")
+
+
+def _memory_limit(owner: str, used_mib: float, nodes: Sequence[FleetNode], state: ClusterState) -> Limit:
+    taken_mib = sum(state.taken.get(node.node, Use(0)).memory_mib for node in nodes)
+    left_mib = sum(node.offer.memory_mib for node in nodes) - taken_mib
+    name = f"memory of {owner}"
+    if taken_mib:
+        name += f" (less {taken_mib:,.0f} MiB that are used outside Loggos)"
+    return Limit(name, used_mib, left_mib, "MiB", grows=False)
+
+
+def service_limits(state: ClusterState, replicas: Replicas, load: float) -> Iterator[Limit]:
+    """Yield the limits of a service's own: its replicas, what it shares, and its `cpu_limit`."""
+    name = replicas.spec.name
+    headroom = state.headrooms.get(name)
+    use = state.use.get(name)
+    if headroom is not None and headroom.replica_per_s and headroom.load_per_s:
+        load_per_s = load * headroom.load_per_s
+        if not headroom.is_lower_bound:
+            capacity = replace(headroom, shared_per_s=None).capacity_of(replicas.serving) or 0.0
+            yield Limit(f"replicas of {name}", load_per_s, capacity, "requests/s", workload=name)
+        if headroom.shared_per_s:
+            shared = f"{headroom.shared or 'resource'} that the replicas of {name} share"
+            yield Limit(shared, load_per_s, headroom.shared_per_s, "requests/s", workload=name)
+    if use is not None and use.cpu_milli and (quota := replicas.spec.resources.cpu_limit_milli):
+        most = max(quota, use.cpu_milli) if replicas.has_one_worker else replicas.serving * quota  # the use includes standbys
+        yield Limit(f"cpu_limit of {name}", load * use.cpu_milli / 1000, most / 1000, "cores", workload=name)
+
+
+def by_urgency(limits: Sequence[Limit]) -> list[Limit]:
+    """Sort limits so that the first binds first: those that are exceeded, then those that grow with the load."""
+    return sorted(limits, key=lambda each: (each.share <= 1, not each.grows, -each.share))

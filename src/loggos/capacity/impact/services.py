@@ -1,0 +1,175 @@
+"""What a scenario does to services, databases and volumes. docs/guides/fleet.md and docs/reference/postgres.md have the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from loggos.base.plurals import counted
+from loggos.capacity.impact.results import FATES, Effect, Fate, Loss
+from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import is_database, managed_of
+from loggos.fleet.placement.node_loss import replacement_ms
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import Task, VolumeState
+
+_DEPENDENT: Mapping[Fate, str] = {
+    "pauses": "pauses",
+    "unknown": "may not keep serving",
+    "failing": "fails its requests",
+    "overloaded": "is overloaded",
+    "read-only": "takes no writes",
+    "stops": "stops",
+}
+
+
+class Replicas(NamedTuple):
+    """A service's replicas in a scenario. Those that are `kept` are not disturbed, and those that are `gone` ran before."""
+
+    spec: WorkloadSpec
+    wanted: int
+    kept: Sequence[Task]
+    gone: Sequence[Task]
+    started: Sequence[Task]
+    waiting: int  # for the nodes with their volumes
+    blocked: int  # of the started ones, which get their room only when batch tasks end
+
+    @property
+    def running(self) -> list[Task]:
+        """The replicas that would run in the end."""
+        return [*self.kept, *self.started]
+
+    @property
+    def serving(self) -> int:
+        """The number of replicas that would take requests. One that is not ready at present is not expected to get ready."""
+        return sum(task.is_ready for task in self.running)
+
+    @property
+    def has_one_worker(self) -> bool:
+        """Whether the primary does all the work. A route leads to every replica."""
+        return bool(self.spec.primary) and not self.spec.routes
+
+    @property
+    def workers(self) -> int:
+        """The number of replicas that would share the work."""
+        return 1 if self.has_one_worker else self.serving
+
+    @property
+    def keeps_primary(self) -> bool:
+        """Whether the primary is known not to be disturbed."""
+        return not self.gone or any(task.is_primary for task in self.kept)
+
+
+def service_effect(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> Effect:
+    """Return the fate of a service or database by its own replicas."""
+    spec = replicas.spec
+    if managed_of(spec).is_synchronous and replicas.serving:
+        fate, why = _database_fate(replicas, has_quorum=has_quorum)
+    elif managed_of(spec).needs_majority and replicas.serving and replicas.serving < replicas.wanted:
+        fate, why = _majority_fate(replicas)
+    else:
+        fate, why = _service_fate(replicas, has_quorum=has_quorum, is_removal=is_removal)
+    return Effect("database" if is_database(spec) else "service", spec.name, fate, why, replicas.serving)
+
+
+def _service_fate(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> tuple[Fate, str]:
+    spec = replicas.spec
+    if not replicas.serving and replicas.running:
+        return "unknown", "none of its replicas is ready at present"
+    if not replicas.serving:
+        if spec.is_exclusive and not has_quorum:
+            return "stops", "a singleton is killed without a quorum"
+        return "stops", _why_missing(replicas, has_quorum=has_quorum)
+    if spec.primary and not replicas.keeps_primary:
+        return "unknown", "it loses its primary, and Loggos cannot tell whether it elects another"
+    if spec.bucket and not has_quorum:
+        return "read-only", "its bucket takes no writes without a quorum"
+    if replicas.blocked:
+        return "unknown", f"{counted(replicas.blocked, 'replica')} would wait until batch tasks end: give it a higher `priority`"
+    if replicas.serving < replicas.wanted:
+        why = _why_missing(replicas, has_quorum=has_quorum)
+        return "degraded", f"{replicas.serving} of {counted(replicas.wanted, 'replica')} would serve: {why}"
+    if replicas.gone and is_removal:
+        return ("pauses", "it stops, and then moves") if spec.is_exclusive else ("serves", "its successor starts first")
+    if replicas.gone and not any(task.is_ready for task in replicas.kept):
+        wait_ms = replacement_ms(spec)
+        errors = "its requests fail" if spec.routes else "it has no replica"
+        return "pauses", f"{errors} until a successor is ready, which takes at least {wait_ms / 1000:g} s"
+    if replicas.gone and replicas.started and not spec.is_on_every_node:
+        return "serves", f"{len(replicas.kept)} of {counted(replicas.wanted, 'replica')} would serve until the others have moved"
+    return "serves", ""
+
+
+def _why_missing(replicas: Replicas, *, has_quorum: bool) -> str:
+    if replicas.waiting:
+        return "a replica does not move, but waits for the node with its volume"
+    if len(replicas.running) >= max(replicas.wanted, 1):
+        return "the others are not ready at present"
+    return "no node can take a replica" if has_quorum else "nothing is placed without a quorum"
+
+
+def _database_fate(replicas: Replicas, *, has_quorum: bool) -> tuple[Fate, str]:
+    left = replicas.serving
+    missing = replicas.wanted - left
+    if not missing:
+        return "serves", ""
+    if not has_quorum:
+        return "stops", "without a quorum, the primary steps down once it misses a standby, and none is promoted"
+    has_primary = any(task.is_primary for task in replicas.kept)
+    if left == 1 and (has_primary or replicas.wanted == 2):
+        return "read-only", "a commit needs the primary and a standby, and one instance would run"
+    if left == 1:
+        return "stops", "one instance would run, which is promoted only if it is the synchronous standby, and cannot commit"
+    if not replicas.gone:
+        return "degraded", f"{left} of {replicas.wanted} instances would run"
+    if replicas.keeps_primary:
+        return "pauses", "commits wait for up to 10 s if the lost standby is the synchronous one"
+    if len(replicas.gone) > 1:
+        return "unknown", "it loses the primary and a standby, and fails over only if that is not the synchronous one"
+    return "pauses", "if it loses the primary, a standby takes over after about 20 s"
+
+
+def _majority_fate(replicas: Replicas) -> tuple[Fate, str]:
+    """Such a service elects its primary without the cluster's quorum. A replica that has never found a node has no vote."""
+    voters = len(replicas.running) + replicas.waiting
+    if 2 * replicas.serving <= voters:
+        return "stops", f"{replicas.serving} of {voters} instances would run, and its primary needs a majority"
+    if replicas.keeps_primary:
+        return "degraded", f"{replicas.serving} of {replicas.wanted} instances would run"
+    return "pauses", "if it loses the primary, a standby takes over after about 10 s"
+
+
+def with_dependencies(effects: Mapping[str, Effect], specs: Mapping[str, WorkloadSpec]) -> list[Effect]:
+    """Return the effects, where no service fares better than what it uses, or than the proxy that routes to it."""
+    found = dict(effects)
+    for _ in specs:  # as often as the longest chain may be long
+        before = dict(found)
+        for name, spec in specs.items():
+            for used in (*spec.uses, *[PROXY] * bool(spec.routes and not managed_of(spec).serves_routes and PROXY in found)):
+                fate = found[used].fate if used in found else "unknown"
+                if fate in _DEPENDENT and FATES.index(fate) > FATES.index(found[name].fate):
+                    why = f"it uses {used}, which {_DEPENDENT[fate] if used in found else 'has no replicas'}"
+                    found[name] = replace(found[name], fate=fate, why=why, cause=used)
+        if found == before:
+            break
+    return list(found.values())
+
+
+def lost_volumes(tables: Tables, services: Mapping[str, Replicas], absent: Collection[int]) -> Iterator[Loss]:
+    """Yield the volumes on absent nodes. A database loses nothing while the primary or its synchronous standby is left."""
+    created = [each for each in tables.volumes if each.state is VolumeState.CREATED]
+    for name in sorted({each.workload for each in created if each.node in absent}):
+        own = [each for each in created if each.workload == name]
+        gone = [each for each in own if each.node in absent]
+        replicas = services.get(name)
+        if replicas is not None and managed_of(replicas.spec).needs_majority and len(gone) < len(own):
+            continue  # as in any fail-over, it loses at most the last seconds of writes
+        if replicas is None or not managed_of(replicas.spec).is_synchronous:
+            yield from (Loss("volume", f"the volume {each.label} on node {each.node}", name) for each in gone)
+        elif len(gone) == len(own):
+            yield Loss("commits", f"the database {name}, except what its archive and backups have", name)
+        elif len({each.replica for each in gone}) > 1 and not any(task.is_primary for task in replicas.kept):
+            yield Loss("commits", f"the latest commits of {name}, if its synchronous standby is lost with its primary", name)

@@ -1,0 +1,235 @@
+"""The routes of `loggos plan measure`. The agent that a client has reached measures, for as long as that client keeps asking.
+
+What a measurement has set up ends without it:
+
+| what fails                | the shift                           | the spares                                          |
+|---------------------------|-------------------------------------|-----------------------------------------------------|
+| the command               | ends after CLIENT_SILENCE_S         | the same                                            |
+| the measuring agent       | its lease expires in each proxy     | the state machine stops them when it is fenced      |
+| the leader, or the quorum | this agent stops renewing it        | it stops them once it can; their shims do so anyway |
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from loggos.base.errors import LoggosError, NotReadyError
+from loggos.base.state_machine import CommandRejectedError
+from loggos.capacity.measure.gauges import MeasurementError, answer_gauges
+from loggos.capacity.measure.generated import GeneratedMeasurement
+from loggos.capacity.measure.live import LiveMeasurement, NotLiveError, why_not_live
+from loggos.capacity.measure.procedure import Procedure
+from loggos.capacity.measure.spare import answer_reads, why_no_spare
+from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.machine.handlers.measurements import why_changed
+from loggos.fleet.specs.levels import CAPACITY_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import BeginMeasurement, EndMeasurement
+from loggos.fleet.state.headroom import rate
+from loggos.fleet.state.measurements import Measurement, Measuring
+from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.routes import split_route
+
+if TYPE_CHECKING:
+    from loggos.capacity.measure.host import Host
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.agent.endpoints import Endpoints
+
+DURATION_S: Final = 150
+CLIENT_SILENCE_S: Final = 6.0
+CHECK_S: Final = 0.5  # between checks whether a measurement must end, and the length of a client's poll
+GENERATED_S_MIN: Final = 45.0  # that must be left after a live lower bound, for generated requests to be worth trying
+PATHS_MAX: Final = 20
+_EXPECTED: Final = (LoggosError, ApiError, CommandRejectedError)
+
+
+class OfMeasurement(Arguments, frozen=True):
+    """Names a measurement by its service, and by a random `id` that the client has chosen. `lines` are those that it has seen."""
+
+    name: str
+    id: Annotated[str, Meta(pattern=r"^[0-9a-f]{8}\Z")]
+    lines: Annotated[int, Meta(ge=0)] = 0
+
+
+class Measure(OfMeasurement, frozen=True):
+    """Starts a measurement."""
+
+    paths: Annotated[tuple[Annotated[str, Meta(pattern=r"^/[!-~]{0,499}\Z")], ...], Meta(max_length=PATHS_MAX)] = ()
+    duration_s: Annotated[float, Meta(ge=30, le=3_600)] = DURATION_S
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """Further lines of a measurement's progress. One that has ended has a `result` or a `failure`."""
+
+    lines: list[str]
+    result: Measurement | None = None
+    notes: list[str] = []
+    failure: str = ""
+
+
+class _Running:
+    """A measurement of this agent. After its end it is kept for its client, at least for CLIENT_SILENCE_S."""
+
+    def __init__(self, procedure: Procedure, heard_s: float) -> None:
+        self.procedure = procedure
+        self.heard_s = heard_s
+        self.result: Measurement | None = None
+        self.failure = ""
+
+
+class MeasureApi:
+    """Serves `routes`, and answers the requests of the agents that measure. Tests override `why_over` to plant bugs."""
+
+    def __init__(self, context: Agent, endpoints: Endpoints, host: Host) -> None:
+        self._context = context
+        self._host = host
+        self._running: dict[str, _Running] = {}  # by id
+        self.routes: Routes = {
+            "measure.start": Route(FleetRight.SUBMIT, Measure, self._start),
+            "measure.follow": Route(FleetRight.SUBMIT, OfMeasurement, self._follow),
+            "measure.stop": Route(FleetRight.SUBMIT, OfMeasurement, self._stop),
+        }
+        answer_gauges(context, endpoints, host)
+        answer_reads(context, host)
+        self._is_ending = False
+        context.on_change.append(self._end_leftovers)
+
+    def _now_s(self) -> float:
+        return self._context.env.clock.monotonic()
+
+    async def _start(self, call: Call, arguments: Measure) -> None:
+        context, machine, name = self._context, self._context.machine, arguments.name
+        if arguments.id in self._running:
+            return
+        if context.log.level < CAPACITY_LEVEL:
+            raise level_not_active_error("`loggos plan measure`", CAPACITY_LEVEL, context.log.level)
+        rows = find_rows(machine, call, name)
+        if not any(split_route(route).host for route in rows.spec.routes):
+            raise ApiError(f"{name} has no HTTP route, so it has no objective to measure against: name a service with one", 409)
+        if (why := why_not_live(machine, name)) and (refusal := _refusal(rows.spec, why, arguments.paths)):
+            raise ApiError(why_changed(machine, name, rows.workload.revision) or refusal, 409)
+        row = Measuring(name, arguments.id, rows.workload.revision, context.config.id, context.epoch, call.principal.name)
+        running = _Running(Procedure(context, row, self._now_s() + arguments.duration_s), self._now_s())
+        self._running = {key: each for key, each in self._running.items() if not _has_ended(each) or self._is_followed(each)}
+        self._running[row.id] = running
+        context.access.record_administration(call.principal, "plan measure", call.client, workload=name, paths=arguments.paths)
+        try:
+            await commit(context, BeginMeasurement(row))
+        except BaseException:
+            del self._running[row.id]
+            self._end_leftovers()
+            raise
+        running.heard_s = self._now_s()
+        context.env.spawner.spawn(self._run(running, arguments.paths), "measurement")
+
+    async def _follow(self, call: Call, arguments: OfMeasurement) -> Progress:
+        running = self._find(call, arguments)
+        running.heard_s = self._now_s()
+        if not _has_ended(running):
+            await asyncio.sleep(CHECK_S)
+        return Progress(running.procedure.lines[arguments.lines :], running.result, running.procedure.notes, running.failure)
+
+    async def _stop(self, call: Call, arguments: OfMeasurement) -> None:
+        """End a measurement of any agent. That agent stops once it sees that the row has gone."""
+        row = self._context.machine.measuring.get(arguments.name)
+        if row is not None and (row.id, row.user) == (arguments.id, call.principal.name):
+            await commit(self._context, EndMeasurement(row.service, row.id))
+
+    def _find(self, call: Call, arguments: OfMeasurement) -> _Running:
+        running = self._running.get(arguments.id)
+        row = running.procedure.row if running else self._context.machine.measuring.get(arguments.name)
+        if row is None or (row.service, row.id, row.user) != (arguments.name, arguments.id, call.principal.name):
+            raise ApiError("the measurement has ended without a result, because its agent was lost: measure again", 409)
+        if running is None:  # the client then tries the other agents
+            raise NotReadyError(f"the measurement runs on node {row.node}")
+        return running
+
+    def _is_followed(self, running: _Running) -> bool:
+        return self._now_s() - running.heard_s <= CLIENT_SILENCE_S
+
+    # --- a measurement's life ---------------------------------------------------------------------------------------------------
+
+    def why_over(self, running: _Running, leader: int) -> str:
+        """Return why a measurement that began under `leader` must end at once, or ""."""
+        context, row = self._context, running.procedure.row
+        if not self._is_followed(running):
+            return "the command has ended"
+        held = context.machine.measuring.get(row.service)
+        if context.log.leader != leader or not context.is_in_touch or held is None or held.id != row.id:
+            return "the leader changed, or the measuring node lost contact: measure again when `loggos status` shows no problem"
+        if running.procedure.left_s < 0:
+            return "its time was up: use a longer --duration"
+        return why_changed(context.machine, row.service, row.revision)
+
+    async def _run(self, running: _Running, paths: tuple[str, ...]) -> None:
+        context, row = self._context, running.procedure.row
+        leader = context.log.leader
+        try:
+            async with asyncio.TaskGroup() as group:
+                measuring = group.create_task(self._measure(running.procedure, paths))
+                while not (await asyncio.wait([measuring], timeout=CHECK_S))[0]:
+                    if why := self.why_over(running, leader):
+                        raise MeasurementError(why)
+            if not await commit(context, EndMeasurement(row.service, row.id, measuring.result())):
+                raise MeasurementError(f"a rollout of {row.service} has begun")
+            running.result = measuring.result()
+        except* _EXPECTED as errors:
+            first: BaseException = errors
+            while isinstance(first, BaseExceptionGroup):
+                first = first.exceptions[0]
+            running.failure = f"the measurement of {row.service} has no result: {first}"
+        self._end_leftovers()
+
+    async def _measure(self, procedure: Procedure, paths: tuple[str, ...]) -> Measurement:
+        await procedure.watch_usual()
+        try:
+            result = await LiveMeasurement(procedure).run()
+        except NotLiveError as why:
+            if refusal := _refusal(procedure.spec, str(why), paths):
+                raise MeasurementError(refusal) from None
+            procedure.lines.append(f"The visitors' requests are not used, because {why}.")
+        else:
+            if paths and not result.is_lower_bound:
+                procedure.notes.append("The visitors' requests were enough, so --path was not used.")
+            if not result.is_lower_bound or not paths or why_no_spare(procedure.spec) or procedure.left_s < GENERATED_S_MIN:
+                return result
+            procedure.lines.append(
+                f"A replica takes at least {rate(result.requests_per_s)}, which is all that the visitors send."
+            )
+            procedure.notes.clear()
+        return await GeneratedMeasurement(procedure, self._host, paths).run()
+
+    def _leftovers(self) -> list[Measuring]:
+        """Return this agent's rows that no measurement needs. A proposal with an unknown outcome can leave one."""
+        context = self._context
+        own = [row for row in context.machine.measuring if (row.node, row.epoch) == (context.config.id, context.epoch)]
+        return [row for row in own if row.id not in self._running or _has_ended(self._running[row.id])]
+
+    def _end_leftovers(self) -> None:
+        async def end() -> None:
+            while rows := self._leftovers():
+                if await self._context.propose(EndMeasurement(rows[0].service, rows[0].id)) is None:
+                    await asyncio.sleep(CHECK_S)
+            self._is_ending = False
+
+        if not self._is_ending and self._leftovers():
+            self._is_ending = True
+            self._context.env.spawner.spawn(end(), "end measurements")
+
+
+def _has_ended(running: _Running) -> bool:
+    return running.result is not None or bool(running.failure)
+
+
+def _refusal(spec: WorkloadSpec, why_not: str, paths: tuple[str, ...]) -> str:
+    """Return why a service whose visitors' requests cannot be used cannot be measured at all, or ""."""
+    reason = f"the visitors' requests to {spec.name} cannot be used, because {why_not}"
+    if unsafe := why_no_spare(spec):
+        return f"{reason}, and a replica without visitors is not safe, because {unsafe}: measure a copy of it in another cluster"
+    return "" if paths else f"{reason}: name pages that are safe to request many times, as in `--path /`"

@@ -1,0 +1,139 @@
+"""Reads, through all agents, how a service's visitors fare and how much CPU the tasks use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import log2, sqrt
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.capacity.measure.host import Host, NodeCpu
+from loggos.capacity.measure.limits import CpuUse
+from loggos.capacity.measure.queue_model import Request
+from loggos.fleet.history.recorder import ask_all
+from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, Shift, Traffic
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.agent.endpoints import Endpoints
+
+LOOK: Final = "measure.look"  # the names of the requests between agents
+CPU: Final = "measure.cpu"
+
+
+class MeasurementError(LoggosError):
+    """A measurement cannot continue, or has no result."""
+
+
+class _Look(msgspec.Struct, frozen=True):
+    service: str
+    shift: Shift | None
+
+
+class _Seen(msgspec.Struct, frozen=True):
+    traffic: Traffic
+    ended: list[tuple[int, int, bool]]
+    has_shift: list[bool]  # of each proxy
+
+
+class Visits(NamedTuple):
+    """The visitors' requests that have ended until `at_s`, or within that long. `delayed` ones waited in a proxy's queue."""
+
+    at_s: float
+    requests: int = 0
+    bad: int = 0
+    delayed: int = 0
+
+    def since(self, earlier: Visits) -> Visits:
+        """Return what was counted after `earlier`."""
+        return Visits(
+            self.at_s - earlier.at_s, self.requests - earlier.requests, self.bad - earlier.bad, self.delayed - earlier.delayed
+        )
+
+    @property
+    def per_s(self) -> float:
+        """The rate of a difference."""
+        return self.requests / self.at_s if self.at_s else 0.0
+
+    @property
+    def bad_share(self) -> float:
+        """The share of bad requests."""
+        return self.bad / self.requests if self.requests else 0.0
+
+    def exceeds(self, usual: Visits, share: float) -> bool:
+        """Return whether the bad requests are over `share` more than in `usual`. One, or as many as chance explains, are not."""
+        expected = usual.bad_share * self.requests
+        return self.bad > max(expected + 2 * sqrt(expected) + share * self.requests, 1)
+
+
+def answer_gauges(context: Agent, endpoints: Endpoints, host: Host) -> None:
+    """Answer the measuring agents' requests."""
+
+    async def look(request: _Look) -> _Seen:
+        if request.shift is not None:
+            endpoints.shifts.put(request.service, request.shift)
+        traffic = (await endpoints.collect_traffic()).get(request.service, Traffic())
+        has_shift = [each.shifted is not None for each in endpoints.reports(request.service)]
+        return _Seen(traffic, endpoints.shifts.take_ended(request.service), has_shift)
+
+    async def cpu(_: bool) -> NodeCpu:
+        return await host.cpu()
+
+    context.answer(LOOK, _Look, look)
+    context.answer(CPU, bool, cpu)
+
+
+class Gauges:
+    """One measurement's view of a service. All attributes are as of the last `look`."""
+
+    def __init__(self, context: Agent, service: str, latency_s: float) -> None:
+        self.visits = Visits(context.env.clock.monotonic())
+        self.by_node: dict[int, int] = {}  # the requests of each node's proxies
+        self.shifted: list[Request] = []  # those at the replica of a shift; the reader removes them
+        self.has_shift: dict[int, list[bool]] = {}  # of each proxy, by the node whose agent it follows
+        self._context = context
+        self._service = service
+        self._late_bucket = BUCKETS_PER_DOUBLING * log2(latency_s * 1e6) + 0.5
+        self._traffic: dict[int, Traffic] = {}
+
+    async def look(self, shifts: Mapping[int, Shift] | None = None) -> Visits:
+        """Give each node its shift, if any, and return `visits`. Raises MeasurementError if a live node does not answer."""
+        context = self._context
+
+        async def ask(node: int) -> tuple[_Seen, float]:
+            seen = await context.ask(node, LOOK, _Look(self._service, (shifts or {}).get(node)), _Seen)
+            return seen, context.env.clock.monotonic()
+
+        replies, missing = await ask_all(context, ask)
+        for node, why in missing.items():
+            if node in self._traffic or (node in context.machine.nodes and context.machine.nodes[node].is_live):
+                raise MeasurementError(f"the visitors of node {node} cannot be watched ({why}): measure again when it is back")
+        _, requests, bad, delayed = self.visits
+        for node, (seen, at_s) in replies.items():
+            added = seen.traffic.since(self._traffic.get(node, seen.traffic))
+            self._traffic[node] = seen.traffic if seen.traffic.requests else self._traffic.get(node, seen.traffic)
+            late = sum(count for bucket, count in added.latency.items() if bucket > self._late_bucket)
+            requests += added.requests
+            delayed += added.delayed
+            bad += min(added.errors + (added.slow + added.abandoned if added.is_timed else late), added.requests)
+            self.by_node[node] = self.by_node.get(node, 0) + added.requests
+            self.shifted += [Request(at_s - (age_us + took_us) / 1e6, took_us / 1e6, ok) for age_us, took_us, ok in seen.ended]
+        self.has_shift = {node: seen.has_shift for node, (seen, _) in replies.items()}
+        self.visits = Visits(context.env.clock.monotonic(), requests, bad, delayed)
+        return self.visits
+
+    async def cpu(self) -> dict[int, NodeCpu]:
+        """Return the counters of the nodes that answer."""
+        return (await ask_all(self._context, lambda node: self._context.ask(node, CPU, True, NodeCpu)))[0]
+
+    async def cpu_since(self, earlier: Mapping[int, NodeCpu]) -> CpuUse:
+        """Return the use of CPU since a result of `cpu`."""
+        use = CpuUse({}, {})
+        for node, now in (await self.cpu()).items():
+            if (then := earlier.get(node)) is not None and (span_s := now.at_s - then.at_s) > 0:
+                for task in now.tasks_ms.keys() & then.tasks_ms.keys():
+                    use.cores[task] = (now.tasks_ms[task] - then.tasks_ms[task]) / 1000 / span_s
+                use.busy[node] = (now.busy_s - then.busy_s) / span_s / now.cores if now.cores else 0.0
+        return use

@@ -1,0 +1,174 @@
+"""A *spare*: a copy of a replica that gets no visitors, and the requests that a measurement sends it.
+
+A spare is a temporary task under another name, so no proxy, pool or address leads to it. Like a command of `fleet exec` it is a
+session, which has the service's identity, and which its shim ends when nobody reads its output. That needs no leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from base64 import b64decode
+from collections.abc import Sequence
+from contextlib import suppress
+from math import log
+from statistics import median
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from loggos.base.addresses import join_address
+from loggos.capacity.measure.gauges import MeasurementError
+from loggos.capacity.measure.queue_model import Request
+from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.sessions import OpenSession, session_spec
+from loggos.fleet.controller.step import describe_exit
+from loggos.fleet.fleet_file.key import Heir
+from loggos.fleet.fleet_file.keys import inherited
+from loggos.fleet.rules.constraints import candidate_nodes
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.specs.workloads import READY_TCP, WorkloadSpec
+from loggos.fleet.state.table_rows import Task, TaskState
+
+if TYPE_CHECKING:
+    from loggos.capacity.measure.host import Getter, Host
+    from loggos.capacity.measure.search import Trial
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.tables import FleetTables
+
+READ: Final = "measure.read"  # the request between agents that discards a spare's output
+READ_PAUSE_S: Final = 0.1
+FIRST_TIMEOUT_S: Final = 30.0  # for a path's first response, which may load the application
+_LOGIN: Final = re.compile(r"(?i)log[-_]?in|sign[-_]?in|authorize|sso\b")
+_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+def why_no_spare(spec: WorkloadSpec) -> str:
+    """Return why a second copy of a service's replica would not be safe, or ""."""
+    if spec.is_exclusive:
+        return "it is a singleton"
+    if spec.volumes:
+        return "its replicas have volumes"
+    return "a copy could become its primary" if spec.primary else ""
+
+
+def spare_spec(tables: FleetTables, spec: WorkloadSpec, suffix: str) -> WorkloadSpec:
+    """Return a spare of a service. It reserves less CPU than a replica only if no node has that. Raises MeasurementError."""
+    session = session_spec(spec, OpenSession(spec.name, "0" * 8))
+    name = spec.name[: NAME_CHARS_MAX - len(suffix)] + suffix
+    copy = replace(inherited(session, spec, Heir.SPARE), name=name, ready=READY_TCP)
+    room = Room(tables)
+    obstacles = []
+    for cpu_milli in spec.resources.cpu_milli, spec.resources.cpu_milli // 2, session.resources.cpu_milli, 0:
+        spare = replace(copy, resources=replace(spec.resources, cpu_milli=cpu_milli))
+        obstacles = [room.obstacle(spare, node) for node in candidate_nodes(tables.nodes, spare, ())]
+        if not all(obstacles):
+            return spare
+    why = "; ".join(obstacles) or "none takes its tasks"
+    raise MeasurementError(f"no node has room for another replica of {spec.name} ({why}): add a node, or stop something")
+
+
+def answer_reads(context: Agent, host: Host) -> None:
+    """Answer the requests that keep this node's spares running."""
+
+    async def read(request: tuple[int, int, int]) -> tuple[int, int]:
+        task, *offsets = request
+        answer = await host.exchange(task, {"read": offsets}) or {}
+        sizes = [len(b64decode(data)) for data in answer.get("output", ("", ""))]
+        return offsets[0] + sizes[0], offsets[1] + sizes[1]
+
+    context.answer(READ, tuple[int, int, int], read)
+
+
+class Spare:
+    """The temporary task `name`, from when it was committed."""
+
+    def __init__(self, context: Agent, name: str) -> None:
+        self._context = context
+        self.name = name
+
+    @property
+    def task(self) -> Task | None:
+        """Its row, if it has one yet. Raises MeasurementError if it has ended."""
+        machine = self._context.machine
+        task = next(iter(machine.tasks_of(self.name)), None)
+        if task is not None and task.state is TaskState.ENDED and not task.stop_reason:
+            raise MeasurementError(f"the replica without visitors {describe_exit(task)}")
+        if self.name not in machine.workloads or machine.workloads[self.name].is_stopped or (task and not task.is_active):
+            raise MeasurementError(f"the replica without visitors was stopped: {(task and task.stop_reason) or 'by a user'}")
+        return task
+
+    async def keep(self, *, is_needed: bool) -> None:
+        """Read its output until cancelled, or until it has ended. That raises MeasurementError if it `is_needed`."""
+        offsets = (0, 0)
+        with suppress(*[] if is_needed else [MeasurementError]):
+            while True:
+                if (task := self.task) is not None and task.epoch:
+                    with suppress(AgentUnreachableError):
+                        offsets = await self._context.ask(task.node, READ, (task.id, *offsets), tuple[int, int])
+                await asyncio.sleep(READ_PAUSE_S)
+
+    async def started(self) -> tuple[Task, str]:
+        """Wait until it accepts connections, and return its row and its address. Raises MeasurementError."""
+        context = self._context
+        while (task := self.task) is None or not task.is_published or task.node not in context.machine.nodes:
+            await context.changed(1.0)
+        own = _LOOPBACK_OF.get(context.config.host, context.config.host)
+        return task, join_address(
+            own if task.node == context.config.id else context.machine.nodes[task.node].offer.host, task.port
+        )
+
+
+async def first_response(getter: Getter, address: str, path: str) -> str:
+    """Request a path of an idle replica, and return where it redirects to, or "". Raises MeasurementError if it is unfit."""
+    try:
+        async with asyncio.timeout(FIRST_TIMEOUT_S):
+            status, headers = await getter.get(address)
+    except OSError as error:
+        raise MeasurementError(f"GET {path} failed without any load ({str(error) or 'timed out'}): name another --path") from None
+    location = headers.get("location", "")[:200] if status // 100 == 3 else ""
+    if status >= 400:
+        raise MeasurementError(f"GET {path} returned {status} without any load: name a --path that visitors get")
+    if _LOGIN.search(location):
+        raise MeasurementError(f"GET {path} only redirects to the login at {location}: name a --path that needs none")
+    return location
+
+
+class Sent(NamedTuple):
+    """The requests of one step from `from_s`, and by how much the generator typically sent them late."""
+
+    requests: list[Request]
+    from_s: float
+    lateness_s: float
+
+
+async def generate(context: Agent, getters: Sequence[Getter], address: str, trial: Trial, timeout_s: float) -> Sent:
+    """Send GETs at random times, whatever became of earlier ones, and wait for the last. The paths take turns.
+
+    Each request is a small task of the agent's loop, so the agent's other work takes its turn between them.
+    """
+    clock = context.env.clock
+    requests: list[Request] = []
+    lateness_s = [0.0]
+    in_flight = 0
+
+    async def send(getter: Getter, due_s: float) -> None:
+        nonlocal in_flight
+        is_ok = False
+        with suppress(OSError):
+            async with asyncio.timeout(timeout_s):
+                is_ok = (await getter.get(address))[0] < 400
+        requests.append(Request(due_s, clock.monotonic() - due_s, is_ok))
+        in_flight -= 1
+
+    from_s = due_s = clock.monotonic()
+    async with asyncio.TaskGroup() as sending:
+        while (due_s := due_s - log((1 + context.env.entropy.below(1 << 32)) / (1 << 32)) / trial.rate) < from_s + trial.span_s:
+            await asyncio.sleep(due_s - clock.monotonic())
+            lateness_s.append(clock.monotonic() - due_s)
+            if in_flight < trial.in_flight_max:
+                in_flight += 1
+                sending.create_task(send(getters[len(lateness_s) % len(getters)], min(due_s, clock.monotonic())))
+        await asyncio.sleep(from_s + trial.span_s - clock.monotonic())
+    return Sent(requests, from_s, median(lateness_s))

@@ -1,0 +1,116 @@
+"""Resolves the hosts of a cluster's routes, to find out at which machines new visitors arrive."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from loggos.capacity.impact.inputs import Entrance
+from loggos.fleet.managed.registry import built_in
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.proxy.origins import visitor_addresses
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.node.config import is_loopback
+from loggos.protocols.routes import ANY_HOST, is_single_host, split_route
+
+HOSTS_MAX: Final = 50  # each takes a thread; the shortest names come first, since previews have long ones
+RESOLVE_S: Final = 2.0  # for all hosts together
+ANY_LABEL: Final = "loggos-any-host"  # stands for all that a wildcard matches
+
+
+class Resolved(NamedTuple):
+    """A host's addresses, and the name that has them, to which CNAME records may have led."""
+
+    name: str
+    addresses: Sequence[str]
+
+
+def resolve(host: str) -> Resolved:
+    """Return what this machine's resolver knows of a host. Raises OSError."""
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+    return Resolved(found[0][3].lower().removesuffix(".") or host, [str(each[4][0]) for each in found])
+
+
+def read_entrances(tables: Tables, resolver: Callable[[str], Resolved] = resolve) -> tuple[Entrance, ...]:
+    """Return where each routed host leads. A cluster on loopback has no visitors from elsewhere, so nothing is resolved."""
+    proxies = [each for each in tables.revisions if built_in(each.workload).serves_routes]
+    if not proxies or all(is_loopback(node.offer.host) for node in tables.nodes):
+        return ()
+    proxy = max(proxies, key=lambda each: each.number).spec
+    routed = {split_route(route).host for each in tables.revisions for route in each.spec.proxied}
+    if ANY_HOST in routed and proxy.dns is not None:
+        routed.remove(ANY_HOST)
+        routed.update(proxy.dns.names)
+    hosts = sorted(filter(_is_public, routed), key=lambda host: (len(host), host))
+    asked = hosts[:HOSTS_MAX]
+    answers = _resolve_all(asked, resolver)
+    late = f"it was not resolved within {RESOLVE_S:g} s"
+    entrances = [_entrance(tables, proxy, host, answers.get(host, late)) for host in asked]
+    if len(hosts) > HOSTS_MAX:
+        entrances.append(Entrance("each further host", skipped=f"only {HOSTS_MAX} of {len(hosts)} hosts are resolved"))
+    if ANY_HOST in routed:
+        entrances.append(Entrance("the route for any host", skipped="it is not known by which name its visitors come"))
+    return tuple(entrances)
+
+
+def _is_public(host: str) -> bool:
+    return is_single_host(host.removeprefix("*.")) and "." in host and not host.endswith(".localhost")
+
+
+def _resolve_all(hosts: Sequence[str], resolver: Callable[[str], Resolved]) -> dict[str, Resolved | str]:
+    """Return the addresses of each host that is resolved in time, or why it has none."""
+    answers: dict[str, Resolved | str] = {}
+
+    def ask(host: str) -> None:
+        try:
+            answers[host] = resolver(host.replace("*", ANY_LABEL))
+        except OSError as error:
+            answers[host] = f"it does not resolve ({error.strerror or error})"
+
+    # A lookup cannot be interrupted, and a daemon thread does not delay the exit.
+    threads = [threading.Thread(target=ask, args=(host,), daemon=True) for host in hosts]
+    for thread in threads:
+        thread.start()
+    deadline_s = time.monotonic() + RESOLVE_S
+    for thread in threads:
+        thread.join(max(deadline_s - time.monotonic(), 0))
+    return dict(answers)
+
+
+def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved | str) -> Entrance:
+    if isinstance(answer, str):
+        return Entrance(host, error=answer)
+    owners = _owners(tables, proxy)
+    addresses = sorted(set(answer.addresses))
+    live = {row.node for row in tables.nodes if row.is_live}
+    ready = {task.node for task in tables.tasks if built_in(task.workload).serves_routes and task.is_published}
+    entrance = Entrance(
+        host,
+        nodes=tuple(owners.get(each, 0) for each in addresses if ":" not in each),
+        ipv6_nodes=tuple(owners.get(each, 0) for each in addresses if ":" in each),
+        foreign_addresses=tuple(each for each in addresses if each not in owners),
+        unserved_nodes=tuple(row.node for row in tables.nodes if row.node not in live & ready),
+    )
+    if proxy.dns is None or not proxy.dns.covers(answer.name):
+        return entrance
+    return replace(
+        entrance,
+        failover_s=proxy.dns.withdrawal_s + proxy.dns.ttl_s,
+        spare_nodes=tuple(row.node for row in tables.nodes if visitor_addresses(proxy, row.offer)),
+        needs_wildcard=answer.name not in proxy.dns.names,
+    )
+
+
+def _owners(tables: Tables, proxy: WorkloadSpec) -> dict[str, int]:
+    """Return the node of each address at which a proxy listens. One that several nodes report, as behind one NAT, is left out."""
+    nodes: dict[str, set[int]] = defaultdict(set)
+    for row in tables.nodes:
+        for address in (row.offer.host, *visitor_addresses(proxy, row.offer)):
+            nodes[address].add(row.node)
+    return {address: min(found) for address, found in nodes.items() if len(found) == 1}

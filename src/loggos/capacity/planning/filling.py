@@ -1,0 +1,201 @@
+"""The time until each disk, volume and node's memory is full, and what grows in it. This is pure, and needs no numpy."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final, Literal
+
+import msgspec
+
+from loggos.base.plurals import counted
+from loggos.base.sizes import format_size
+from loggos.capacity.planning.peaks import DISK_FULL
+from loggos.capacity.planning.trend import DAY_S, HOUR_S, MEMORY_WINDOWS, MINUTE_S, WINDOWS, YOUNG_S, Trend, earliest_trend
+from loggos.capacity.planning.usage import Points, Usage
+from loggos.fleet.history.merge import Point
+from loggos.fleet.history.parts import NODE_LOGS, PART, SEPARATE_VOLUME
+from loggos.fleet.history.series import ALL_FILES, Key
+from loggos.fleet.volumes.views import VolumeView
+
+Kind = Literal["disk", "memory", "volume"]
+
+FULL: Final[dict[Kind, float]] = {"disk": DISK_FULL, "memory": 0.9, "volume": 1.0}  # the share that counts as full
+NODE_METRICS: Final = ("disk", "disk_total", "memory", "memory_total", "task_memory", "reserved_memory", "task_cpu")
+EXPLAINED: Final = 0.5  # the share of the growth that the known parts must have, to be named as its cause
+NAMED: Final = 0.2  # the share of the growth from which a further part is named
+ENLARGED: Final = 1.05  # times its size within the last hour; a warning then needs its evidence again
+HISTORY_MIN_S: Final = 10 * MINUTE_S  # from the first to the last block of the shortest window
+REACH_FACTOR: Final = 12  # times the history, beyond which no time is given; 20 minutes give a disk's warning of 4 hours
+REMEDIES: Final[dict[Kind, str]] = {
+    "disk": "shorten the retention of topics, delete files, enlarge the disk, or add a node",
+    "memory": "restart or limit what grows, or add memory or a node",
+    "volume": "apply a larger `size`, enlarge its disk, or delete data",
+}
+OUTSIDE: Final = {
+    "disk": "something outside Loggos, or a task's files outside its volumes",
+    "memory": "something outside the tasks, such as another program or Loggos's own processes",
+}
+_NAMES: Final = {
+    f"files/{ALL_FILES}": "the stored files",
+    NODE_LOGS: "the node's log files",
+    "log/replicated": "the replicated log with its snapshots",
+}
+
+
+class Filling(msgspec.Struct, frozen=True):
+    """A node's disk or memory, or the volume `name`. Without a `trend`, nothing has grown steadily within `history_s`.
+
+    `trend` is in bytes, up to the share that counts as full. `grows` names the cause, or is empty if that is unknown.
+    """
+
+    kind: Kind
+    node: int
+    name: str
+    used_bytes: int
+    size_bytes: int
+    history_s: int
+    trend: Trend | None
+    grows: str = ""
+
+    @property
+    def subject(self) -> str:
+        """The subject of its problem."""
+        return self.name.partition("/")[0] or f"{self.kind}/{self.node}"
+
+    @property
+    def title(self) -> str:
+        """What it is, such as "disk of node 2"."""
+        return f"volume {self.name}" if self.name else f"{self.kind} of node {self.node}"
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it is full soon enough to be a problem."""
+        return self.trend is not None and self.trend.is_urgent
+
+    @property
+    def when(self) -> str:
+        """When it is full, such as "over 90% full in 3 hours", or why there is no such time."""
+        if self.trend is None:
+            return "unknown: too little history" if self.history_s < HISTORY_MIN_S else "not in sight"
+        if self.trend.until_s and FULL[self.kind] < 1:
+            return f"over {FULL[self.kind]:.0%} full in {span(self.trend.until_s)}"
+        return f"full in {span(self.trend.until_s or max(self.size_bytes - self.used_bytes, 0) / self.trend.per_s)}"
+
+    @property
+    def growth(self) -> str:
+        """Its rate, such as "2 GiB an hour over the last 4 hours", or ""."""
+        if self.trend is None:
+            return ""
+        unit_s, unit = (HOUR_S, "an hour") if self.trend.window_s < DAY_S else (DAY_S, "a day")
+        doubt = f" (with only {span(self.history_s)} of history, this may be part of a cycle)" if self.history_s < YOUNG_S else ""
+        return f"{format_size(self.trend.per_s * unit_s)} {unit} over the last {span(self.trend.window_s)}{doubt}"
+
+
+def span(seconds: float) -> str:
+    """Return a length of time in whole minutes, hours or days."""
+    units = ((DAY_S, "day"), (HOUR_S, "hour"))
+    unit_s, unit = next((each for each in units if seconds >= 2 * each[0]), (MINUTE_S, "minute"))
+    return counted(max(round(seconds / unit_s), 1), unit)
+
+
+def node_fillings(usage: Usage, known: Container[str] = ()) -> list[Filling]:
+    """Return the disk and the memory of each node that has a history. `known` has the subjects of the present problems."""
+    nodes = sorted({each.node for each in usage.inputs.tables.nodes} - usage.missing.keys())
+    found = (_node_filling(usage, kind, node, f"{kind}/{node}" in known) for kind in ("disk", "memory") for node in nodes)
+    return [each for each in found if each is not None]
+
+
+def _node_filling(usage: Usage, kind: Kind, node: int, is_known: bool) -> Filling | None:
+    used, sizes = (_samples(usage, Key("node", str(node), metric)) for metric in (kind, f"{kind}_total"))
+    times = sorted(time_s for time_s in used if sizes.get(time_s))
+    if not times:
+        return None
+    size = sizes[times[-1]]
+    limit = FULL[kind] * size
+    levels = {time_s: used[time_s] - max(sizes[time_s] - size, 0) for time_s in times}  # a disk in a pool fills by shrinking
+    is_enlarged = any(size > ENLARGED * sizes[time_s] for time_s in times if time_s > times[-1] - HOUR_S)
+    windows = MEMORY_WINDOWS if kind == "memory" else WINDOWS
+    trend = earliest_trend(levels, limit, is_known=is_known and not is_enlarged, windows=windows)
+    if kind == "memory" and trend is not None and trend.window_s < DAY_S and _is_capped(usage, node, used, limit):
+        trend = None
+    history_s = times[-1] - times[0]
+    return Filling(kind, node, "", round(used[times[-1]]), round(size), history_s, _within_reach(trend, history_s))
+
+
+def _within_reach(trend: Trend | None, history_s: int) -> Trend | None:
+    """Return a trend, unless the history is too short for the time that it gives. A warning stays while its growth slows."""
+    if trend is None or trend.is_urgent or trend.until_s <= REACH_FACTOR * history_s:
+        return trend
+    return None
+
+
+def _is_capped(usage: Usage, node: int, used: dict[int, float], limit: float) -> bool:
+    """Return whether only tasks grow, whose own limits stop them before the node's memory is full."""
+    tasks, reserved = (_samples(usage, Key("node", str(node), metric)) for metric in ("task_memory", "reserved_memory"))
+    rest = {time_s: value - tasks[time_s] for time_s, value in used.items() if time_s in tasks}
+    if not rest or not reserved:
+        return False
+    limits_fit = rest[max(rest)] + reserved[max(reserved)] < limit
+    return limits_fit and earliest_trend(rest, limit - tasks[max(tasks)], windows=MEMORY_WINDOWS) is None
+
+
+def volume_keys(volume: VolumeView) -> list[Key]:
+    """Return the series that may have a volume's size."""
+    return [Key("node", f"{volume.node}/{kind}/{volume.label}", PART) for kind in ("volume", SEPARATE_VOLUME)]
+
+
+def volume_fillings(usage: Usage, volumes: Iterable[VolumeView], known: Container[str] = ()) -> list[Filling]:
+    """Return each wanted volume that is measured. It is full at its `size`, or when its disk is."""
+    found = []
+    for volume in volumes:
+        if volume.is_wanted and volume.used_bytes is not None and volume.free_bytes is not None:
+            size = min(filter(None, (volume.size_bytes, volume.used_bytes + volume.free_bytes)), default=0)
+            samples = {time_s: value for key in volume_keys(volume) for time_s, value in _samples(usage, key).items()}
+            history_s = max(samples, default=0) - min(samples, default=0)
+            trend = _within_reach(earliest_trend(samples, size, is_known=volume.workload in known), history_s)
+            found.append(Filling("volume", volume.node, volume.label, volume.used_bytes, size, history_s, trend))
+    return found
+
+
+def _samples(usage: Usage, key: Key) -> dict[int, float]:
+    """Return a series by the middle of each step, with hours only where the recent samples do not reach."""
+    recent = usage.recent.get(key, [])
+    older = [point for point in usage.hourly.get(key, ()) if not recent or point.time_s + HOUR_S <= recent[0].time_s]
+    return {point.time_s + int(point.covered_s) // 2: point.mean for point in (*older, *recent)}
+
+
+def what_grows(filling: Filling, history: Points) -> str:
+    """Name what has grown in a node's disk or memory, from the series and its parts over the trend's window. "" is unknown."""
+    node = str(filling.node)
+    times = [point.time_s for point in history.get(Key("node", f"{node}/{NODE_LOGS}", PART), ())]
+
+    def gain(points: Iterable[Point]) -> float:
+        means = {point.time_s: point.mean for point in points}
+        return means.get(times[-1], 0) - means.get(times[0], 0)
+
+    total = gain(history.get(Key("node", node, filling.kind), ())) if times else 0
+    if total <= 0:
+        return ""
+    own = {key.name.partition("/")[2]: points for key, points in history.items() if key.name.startswith(f"{node}/")}
+    gains = {name: gain(points) for name, points in own.items() if _resource_of(name) == filling.kind}
+    buckets = {name: gain(points) for name, points in own.items() if name.startswith("bucket/")}
+    files = gains.get(f"files/{ALL_FILES}", 0)
+    if files > 0 and (in_buckets := sum(max(each, 0) for each in buckets.values())) >= EXPLAINED * files:
+        del gains[f"files/{ALL_FILES}"]  # a bucket's size is that of the whole cluster, so this node's files are divided by it
+        gains.update({name: files * max(each, 0) / in_buckets for name, each in buckets.items()})
+    if sum(max(each, 0) for each in gains.values()) < EXPLAINED * total:
+        return OUTSIDE[filling.kind]
+    first, *others = sorted(gains, key=lambda name: -gains[name])
+    named = [first, *(name for name in others[:2] if gains[name] >= NAMED * total)]
+    return " and ".join(f"{_name(name)} ({min(gains[name] / total, 1):.0%} of the growth)" for name in named)
+
+
+def _resource_of(part: str) -> str:
+    return {"service": "memory", "bucket": "", SEPARATE_VOLUME: ""}.get(part.partition("/")[0], "disk")
+
+
+def _name(part: str) -> str:
+    kind, _, name = part.partition("/")
+    if kind == "output":
+        return f"the log of {name or 'other tasks'}"
+    return _NAMES.get(part) or (f"{kind} {name}" if name else f"the smaller {kind}s")

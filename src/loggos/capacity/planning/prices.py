@@ -1,0 +1,210 @@
+"""Divides the nodes' monthly prices among the applications, and asks the what-if engine whether a machine could go.
+
+Half of a node's price is for the CPU that it offers, and half for the memory. A task is charged what it reserves, or its mean
+use if that is more. The rest is idle. This is pure, and needs no numpy.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from math import isnan, nan
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.capacity.api.forecasts import DAY_S
+from loggos.capacity.impact.engine import each_loss, what_if
+from loggos.capacity.impact.inputs import ClusterState, Scenario
+from loggos.capacity.impact.results import Verdict
+from loggos.capacity.impact.wording import losses_sentence, outcome
+from loggos.capacity.planning.state import COVERED_MIN_S
+from loggos.capacity.planning.usage import HOUR_S, RECENT_S, Usage, services_of
+from loggos.fleet.history.series import TEMPORARY, Key
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode
+
+LABEL: Final = "price"
+EVERY_NODE: Final = 0
+CANDIDATES_MAX: Final = 10  # the most expensive nodes; each takes a what-if for every other node
+_AMOUNT: Final = re.compile(r"[$€£]?\s*(\d{1,9}(?:\.\d*)?|\.\d+)\s*[$€£]?", re.ASCII)
+
+
+class ApplicationCost(msgspec.Struct, frozen=True):
+    """The monthly cost of an application. `unused` is the part that it reserves and does not use, or None if that is unknown."""
+
+    application: str
+    cost: float
+    unused: float | None
+
+
+class Removal(msgspec.Struct, frozen=True):
+    """Whether everything keeps serving without a node, and if so, whether the others survive the loss of another.
+
+    `why` explains the first of these that is not "survives". With `reduces_replication`, `members remove` needs that option.
+    """
+
+    node: int
+    price: float
+    verdict: Verdict
+    next_loss: Verdict | None
+    why: str
+    reduces_replication: bool = False
+
+
+class Spending(msgspec.Struct, frozen=True):
+    """The monthly cost of the nodes that have a price. The applications' costs and `idle` add up to `total`.
+
+    `history_s` is the shortest time for which the use of a service, or that of the batch tasks, was recorded in the last week.
+    """
+
+    total: float
+    applications: list[ApplicationCost]
+    idle: float
+    removals: list[Removal]
+    unpriced: list[int]
+    history_s: int = 0
+
+
+class _History(NamedTuple):
+    is_whole_day: bool  # it is that long, and has every hour of the day, so that it includes the daily peak
+    seen_s: int
+
+
+def parse_amount(text: str) -> float | None:
+    """Return the number in a price such as "40" or "$39.90", or None."""
+    found = _AMOUNT.fullmatch(text.strip())
+    return float(found[1]) if found else None
+
+
+def parse_prices(texts: Iterable[str]) -> dict[int, float]:
+    """Return the prices in "40", which is that of EVERY_NODE, and in "1=40" or "1=40,2=25". Raises InputError."""
+    prices: dict[int, float] = {}
+    for text in texts:
+        for part in re.split(r",(?=[^,]*=)", text):
+            found = re.fullmatch(r"\s*(?:(?:node[ /]?)?([1-9]\d{0,8})\s*=)?(.*)", part, re.ASCII)
+            if found is None or (amount := parse_amount(found[2])) is None:
+                raise InputError(f"--price {text}: must be the monthly price of every node, as in 39.90, or of one, as in 2=25")
+            node = int(found[1] or EVERY_NODE)
+            if prices.setdefault(node, amount) != amount:
+                which = f"node {node}" if node else "every node"
+                raise InputError(f"--price {text}: {which} has a price already: give each node one, as NODE=PRICE")
+    return prices
+
+
+def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | None = None) -> Spending | None:
+    """Return the costs, or None if no node has a price. `given` goes before the labels. Raises InputError for an unknown node."""
+    given = given or {}
+    rows = {each.node: each for each in state.tables.nodes}
+    nodes = sorted({*rows, *(each.node for each in state.members)})
+    for node in given.keys() - {EVERY_NODE, *nodes}:
+        raise InputError(f"--price {node}={given[node]:g}: there is no node {node}: use one of {', '.join(map(str, nodes))}")
+    labels = {node: parse_amount(dict(row.offer.labels).get(LABEL, "")) for node, row in rows.items()}
+    prices = {node: price for node in nodes if (price := given.get(node, given.get(EVERY_NODE, labels.get(node)))) is not None}
+    if not prices:
+        return None
+    charged: dict[str, float] = defaultdict(float)
+    unused: dict[str, float] = defaultdict(float)
+    for node in sorted(prices.keys() & rows.keys()):
+        for name, share, spare in _shares(usage, rows[node]):
+            charged[name] += prices[node] * share
+            unused[name] += prices[node] * spare
+    total_cents = round(100 * sum(prices.values()))
+    cents = _rounded(charged)
+    applications = [
+        ApplicationCost(name, each / 100, None if isnan(unused[name]) else min(round(unused[name], 2), each / 100))
+        for name, each in sorted(cents.items(), key=lambda item: (-item[1], item[0]))
+    ]
+    candidates = sorted(prices, key=lambda node: (-prices[node], -node))[:CANDIDATES_MAX] if len(nodes) > 1 else []
+    histories = _histories(usage)
+    brief = [name for name, history in histories.items() if not history.is_whole_day]
+    removals = [_removal(state, node, prices[node], len(nodes) - 1, brief) for node in sorted(candidates)]
+    idle = (total_cents - sum(cents.values())) / 100
+    unpriced = [node for node in nodes if node not in prices]
+    history_s = min(history.seen_s for history in histories.values())
+    return Spending(total_cents / 100, applications, idle, removals, unpriced, history_s)
+
+
+def _histories(usage: Usage) -> dict[str, _History]:
+    """Return how much of the last week's use is recorded, for each service and for the batch tasks of all nodes."""
+    found = {}
+    for name in services_of(usage.inputs.tables):
+        found[name] = min(_history(usage, [Key("service", name, metric)]) for metric in ("cpu", "memory"))
+    of_nodes = [key for key in usage.hourly if (key.scope, key.metric) == ("node", "task_cpu")]
+    return found | {"batch tasks": _history(usage, of_nodes)}
+
+
+def _history(usage: Usage, keys: Iterable[Key]) -> _History:
+    covered_s: dict[int, float] = defaultdict(float)  # by hour
+    for key in keys:
+        for point in usage.hourly.get(key, ()):
+            if point.time_s + HOUR_S > usage.inputs.now_s - RECENT_S and point.covered_s >= COVERED_MIN_S:
+                covered_s[point.time_s] = max(covered_s[point.time_s], point.covered_s)
+    seen_s = round(sum(covered_s.values()))
+    hours_of_day = {time_s % DAY_S // HOUR_S for time_s in covered_s}
+    return _History(seen_s >= DAY_S and len(hours_of_day) == DAY_S // HOUR_S, seen_s)
+
+
+def _rounded(amounts: Mapping[str, float]) -> dict[str, int]:
+    """Return the amounts in cents. Their running sum is rounded, so that no cent is lost or added."""
+    cents = {}
+    total = 0.0
+    for name, amount in sorted(amounts.items()):
+        cents[name] = round(100 * (total + amount)) - round(100 * total)
+        total += amount
+    return cents
+
+
+def _shares(usage: Usage, node: FleetNode) -> Iterator[tuple[str, float, float]]:
+    """Return each task's application, its share of the node, and the part of that which it does not use, or NaN if unknown."""
+    tables = usage.inputs.tables
+    specs = {(each.workload, each.number): each.spec for each in tables.revisions}
+    held = [specs[task.workload, task.revision] for task in tables.tasks if task.node == node.node and task.holds_room]
+    claims = [(spec, (spec.resources.cpu_milli / 1000, spec.resources.memory_mib << 20), _mean_use(usage, spec)) for spec in held]
+    charges = [tuple(map(max, reserved, used or reserved)) for _, reserved, used in claims]
+    offered = (node.offer.cpu_milli / 1000, node.offer.memory_mib << 20)
+    wholes = [max(offer, sum(charge[index] for charge in charges)) for index, offer in enumerate(offered)]
+
+    def share(amounts: Iterable[float]) -> float:
+        return sum(amount / whole for amount, whole in zip(amounts, wholes, strict=True) if whole) / len(wholes)
+
+    for (spec, _, used), charge in zip(claims, charges, strict=True):
+        name = TEMPORARY if spec.is_temporary else spec.application or spec.name
+        yield name, share(charge), share(charge) - share(used) if used else nan
+
+
+def _mean_use(usage: Usage, spec: WorkloadSpec) -> tuple[float, float] | None:
+    """Return the cores and the bytes that a replica has used on average in the last week, or None if that is unknown.
+
+    Only the hours count in which one was mostly ready, because the others have its use but no replica to divide it by.
+    """
+    cpu, memory, replicas = (usage.hourly.get(Key("service", spec.name, each), ()) for each in ("cpu", "memory", "replicas"))
+    hours = {point.time_s for point in replicas if point.mean >= 0.5 and point.time_s >= usage.inputs.now_s - RECENT_S}
+    core_s, byte_s, replica_s = (
+        sum(point.mean * point.covered_s for point in points if point.time_s in hours) for points in (cpu, memory, replicas)
+    )
+    return (core_s / replica_s, byte_s / replica_s) if cpu and byte_s and replica_s else None
+
+
+def _removal(state: ClusterState, node: int, price: float, remaining: int, brief: Sequence[str]) -> Removal:
+    """Judge the removal of a node. `brief` names the workloads whose history lacks a whole day."""
+    scenario = Scenario(without=(node,), is_removal=True)
+    impact = what_if(state, scenario)
+    if impact.verdict != "survives":
+        return Removal(node, price, impact.verdict, None, outcome(impact))
+    if impact.lost or any(each.fate == "degraded" for each in impact.effects):
+        why = "; ".join(f"{each.what} would be lost" for each in impact.lost) or outcome(impact)
+        return Removal(node, price, "fails", None, why)
+    if impact.unknown:  # The engine has counted reservations where it lacks the use, which may be higher.
+        return Removal(node, price, "unknown", None, "; ".join(impact.unknown))
+    if brief:
+        which = " and ".join(brief) if len(brief) <= 2 else f"{brief[0]} and {len(brief) - 1} other workloads"
+        return Removal(node, price, "unknown", None, f"the use of {which} has not been recorded for a whole day")
+    losses = each_loss(state, scenario)
+    verdicts = {each.verdict for each in losses} if remaining > 1 else {"fails"}
+    next_loss: Verdict = "fails" if "fails" in verdicts else "survives" if verdicts == {"survives"} else "unknown"
+    why = "" if next_loss == "survives" else losses_sentence(losses, remaining)
+    copies = [each for each in state.holdings.copies if not each.holds_logs] if state.holdings else []
+    return Removal(node, price, "survives", next_loss, why, any(len(each.holders) + each.missing > remaining for each in copies))

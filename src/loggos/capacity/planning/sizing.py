@@ -1,0 +1,296 @@
+"""Compares what a workload reserves with what its busiest replica used, and recommends `cpu` and `memory`.
+
+Too little CPU only slows a replica down, so CPU follows a percentile. Too little memory kills it, so memory follows the peak.
+Raising needs only use that is certain, whereas lowering needs a whole day and the most that may have been used.
+The reasons are in docs/decisions/capacity.md.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from math import ceil
+from statistics import fmean
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.base.plurals import counted
+from loggos.capacity.planning.leaks import Leak, find_leak, is_growing
+from loggos.capacity.planning.trend import DAY_S, HOUR_S
+from loggos.fleet.agent.schedules import next_due
+from loggos.fleet.fleet_file.values import CPU_MILLI_MAX, MEMORY_MIB_MAX
+from loggos.fleet.history.merge import Point
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.specs.workloads import RELEASE, Kind, Signal, WorkloadSpec, scoped
+from loggos.fleet.state.table_rows import FleetNode
+
+PERCENTILE: Final = 95
+MARGIN: Final = 1.3  # leaves a replica at its peak below the share of its limit that raises a warning
+TOLERATED: Final = (0.92, 2.0)  # a reservation within these multiples of the need stays, so that the advice settles
+CPU_STEP_MILLI: Final = 50
+MEMORY_STEP_MIB: Final = 32
+MEMORY_MIB_MIN: Final = 64
+SERVICE_SAMPLES_MIN: Final = 6
+BRIEF_SAMPLES: Final = 3  # a service's busiest samples, which the advice ignores because they may be the end of its start
+RUNS_MIN: Final = 3  # of a batch task, before anything is lowered
+HIDDEN_SHARE: Final = 0.98  # a ceiling at the limit only says that the peak is not known
+THROTTLED_MAX: Final = 0.1
+THROTTLED_STEPS: Final = 12  # only the last ones count, because `cpu_limit` may have been raised
+METHOD: Final = (
+    f"Use is that of the busiest replica within a week, without the page cache. The advice adds {MARGIN - 1:.0%} to the"
+    f" {PERCENTILE}th percentile of CPU and to the kernel's peak of memory, and doubles memory after an out-of-memory kill."
+    " It lowers nothing before it has seen the present code for a whole day."
+)
+_MIB: Final = 1 << 20
+_OWN_LIMIT: Final = re.compile("maxmemory|-Xmx|max.old.space.size|GOMEMLIMIT")  # of Redis, Java, Node.js and Go
+
+ByMetric = Mapping[str, Sequence[Point]]
+
+
+class Setting(NamedTuple):
+    """What the advice needs besides a week of history: when the code last changed, the nodes, and the latest single samples."""
+
+    code_since_s: int = 0
+    nodes: Sequence[FleetNode] = ()
+    recent: ByMetric = {}
+
+
+class Sizing(msgspec.Struct, kw_only=True):
+    """What each task of a workload reserves, used and should reserve. None stands for too little history.
+
+    The evidence is `samples` steps of `step_s` between `start_s` and `end_s`. It lacks the share of `missing_nodes`.
+    """
+
+    workload: str
+    kind: str  # "service" or "task"
+    cpu_milli: int
+    memory_mib: int
+    start_s: int = 0
+    end_s: int = 0
+    step_s: int
+    samples: int
+    missing_nodes: list[int] = []
+    percentile: int = PERCENTILE
+    percentile_cpu_milli: int | None = None
+    peak_cpu_milli: int | None = None
+    peak_memory_mib: int | None = None
+    oom_kills: int = 0
+    throttled: float | None = None  # the recent share of time in which it reached its `cpu_limit`
+    recommended_cpu_milli: int | None = None
+    recommended_memory_mib: int | None = None
+    leak: Leak | None = None
+    caveat: str = ""  # a sentence on why the advice is not what the use alone suggests
+
+    @property
+    def is_short(self) -> bool:
+        """Whether it should reserve more."""
+        return (self.recommended_cpu_milli or 0) > self.cpu_milli or (self.recommended_memory_mib or 0) > self.memory_mib
+
+    @property
+    def has_advice(self) -> bool:
+        """Whether its history is long enough for a recommendation."""
+        return self.recommended_cpu_milli is not None or self.recommended_memory_mib is not None
+
+    @property
+    def needs_change(self) -> bool:
+        """Whether the advice is anything else than to keep it as it is."""
+        keeps_cpu = self.recommended_cpu_milli in (None, self.cpu_milli)
+        keeps_memory = self.recommended_memory_mib in (None, self.memory_mib)
+        has_trouble = self.leak is not None or (self.throttled or 0) > THROTTLED_MAX
+        return self.has_advice and (has_trouble or not (keeps_cpu and keeps_memory))
+
+    @property
+    def cells(self) -> list[str]:
+        """Reserved, percentile and peak CPU, reserved and peak memory, kills and throttling, for a table."""
+        cpu = (self.cpu_milli, self.percentile_cpu_milli, self.peak_cpu_milli)
+        return [
+            *("-" if milli is None else f"{milli / 1000:.2f}" for milli in cpu),
+            *("-" if mib is None else f"{mib:,} MiB" for mib in (self.memory_mib, self.peak_memory_mib)),
+            str(self.oom_kills),
+            "-" if self.throttled is None else f"{self.throttled:.0%}",
+        ]
+
+    @property
+    def advice(self) -> str:
+        """The recommendation, in the keys of a fleet file."""
+        if not self.has_advice:
+            return f"Advice needs {'a run' if self.kind == 'task' else f'{SERVICE_SAMPLES_MIN} samples'}."
+        keys = []
+        if self.recommended_cpu_milli and self.recommended_cpu_milli != self.cpu_milli:
+            keys.append(f"`cpu = {self.recommended_cpu_milli / 1000:g}`")
+        if self.recommended_memory_mib and self.recommended_memory_mib != self.memory_mib:
+            keys.append(f'`memory = "{self.recommended_memory_mib}MiB"`')
+        limit = " Raise `cpu_limit`, which holds it back." if (self.throttled or 0) > THROTTLED_MAX else ""
+        change = f"Set {' and '.join(keys)}." if keys else "" if self.leak else "Keep its reservation."
+        leak = f"Look for a leak: {self.leak}. More memory only delays that, unless the growth has an end." if self.leak else ""
+        return " ".join(filter(None, (leak, change, self.caveat))) + limit
+
+    @property
+    def evidence(self) -> str:
+        """The period and the samples."""
+        if not self.samples:
+            return ""
+        span_s = self.end_s - self.start_s
+        period = f"{span_s} s" if span_s < 120 else f"{span_s // 60} min" if span_s < 7_200 else f"{span_s // 3_600} h"
+        missing = "".join(f", without node {node}" for node in self.missing_nodes)
+        return f"From {counted(self.samples, 'sample')} of {self.step_s} s over {period}{missing}."
+
+
+def sizing_of(
+    spec: WorkloadSpec, series: ByMetric, step_s: int, missing: Sequence[int] = (), setting: Setting | None = None
+) -> Sizing:
+    """Return the advice for a workload from its history by metric."""
+    setting = setting or Setting()
+    cpu, memory, kills = (series.get(metric, ()) for metric in ("replica_cpu", "replica_memory", "oom_kills"))
+    times = sorted({point.time_s for point in (*cpu, *memory)})
+    found = Sizing(
+        workload=spec.name,
+        kind=spec.kind.name.lower(),
+        cpu_milli=spec.resources.cpu_milli,
+        memory_mib=spec.resources.memory_mib,
+        step_s=step_s,
+        samples=len(times),
+        missing_nodes=list(missing),
+        oom_kills=sum(max(round(point.mean * point.covered_s / 60), 1) for point in kills),
+    )
+    if times:
+        found.start_s = times[0]
+        found.end_s = times[-1] + step_s
+    if spec.resources.cpu_limit_milli and (throttled := series.get("throttled")):
+        found.throttled = fmean(point.mean for point in throttled[-THROTTLED_STEPS:])
+    is_enough = spec.kind is Kind.TASK or len(times) >= SERVICE_SAMPLES_MIN
+    unseen = _too_little_seen(spec, series, step_s, missing, setting)
+    found.leak = leak_of(spec, series, setting)
+    if cpu:
+        found.peak_cpu_milli = round(1000 * max(point.max for point in cpu))
+        means = sorted(round(1000 * point.mean) for point in cpu)
+        found.percentile_cpu_milli = means[ceil(len(cpu) * PERCENTILE / 100) - 1]
+        lasting_milli = means[-1] if spec.kind is Kind.TASK else max(means[:-BRIEF_SAMPLES], default=0)
+        if is_enough:
+            _advise_cpu(found, spec, min(found.percentile_cpu_milli, lasting_milli), unseen)
+    if memory:
+        ceiling_mib = _highest_mib(series.get("replica_peak", ()))
+        found.peak_memory_mib = max(_highest_mib(memory), ceiling_mib * (ceiling_mib < HIDDEN_SHARE * found.memory_mib))
+        if is_enough or kills:
+            _advise_memory(found, spec, series, setting, unseen)
+    _fit_to_a_node(found, spec, setting.nodes)
+    return found
+
+
+def leak_of(spec: WorkloadSpec, series: ByMetric, setting: Setting, *, is_known: bool = False) -> Leak | None:
+    """Return the leak of a service's present code. A batch task may grow until it ends, and a database fills its buffers."""
+    joined = {}
+    start_s = min((points[0].time_s for points in setting.recent.values() if points), default=None)
+    for metric, points in series.items():
+        older = [point for point in points if start_s is None or point.time_s < start_s]
+        joined[metric] = [point for point in (*older, *setting.recent.get(metric, ())) if point.time_s >= setting.code_since_s]
+    limit = spec.resources.memory_mib * _MIB
+    levels = [point.mean for point in joined.get("replica_memory", ())]
+    if spec.kind is Kind.TASK or not levels or max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:
+        return None
+    return find_leak(joined, limit, is_known=is_known)
+
+
+def _is_release(spec: WorkloadSpec) -> bool:
+    """Return whether it is a release command, of which one run says little about the next."""
+    return bool(spec.application) and spec.name == scoped(spec.application, RELEASE)
+
+
+def _highest_mib(points: Sequence[Point]) -> int:
+    return ceil(max((point.max for point in points), default=0) / _MIB)
+
+
+def _too_little_seen(spec: WorkloadSpec, series: ByMetric, step_s: int, missing: Sequence[int], setting: Setting) -> str:
+    """Return what must be seen before anything is lowered, or "". Only steps with the kernel's peak count."""
+    if missing:
+        return "the history of every node"
+    seen = [point for point in series.get("replica_peak", ()) if point.time_s >= setting.code_since_s]
+    seen_s = sum(point.covered_s for point in seen)
+    if seen_s >= DAY_S and len({point.time_s % DAY_S // HOUR_S for point in seen}) == DAY_S // HOUR_S:
+        return ""
+    if spec.kind is Kind.SERVICE:
+        return "a whole day of its present code"
+    starts = [point.time_s for point in seen[:1]]
+    starts += [later.time_s for point, later in pairwise(seen) if later.time_s - point.time_s > step_s]
+    if len(starts) >= RUNS_MIN and starts[-1] - starts[0] >= DAY_S and _has_every_due_hour(spec, seen):
+        return ""
+    return f"{RUNS_MIN} runs of its present code over a whole day"
+
+
+def _has_every_due_hour(spec: WorkloadSpec, seen: Sequence[Point]) -> bool:
+    """Return whether a run was seen in each hour in which one was due on the last day, or in the hour after."""
+    hours = {(point.time_s // HOUR_S - late) % 24 for point in seen for late in (0, 1)}
+    last = seen[-1].time_s // HOUR_S
+    for hour in range(last - 24, last) if spec.cron else ():
+        due_ms = next_due(spec.cron, spec.zone, 1000 * hour * HOUR_S - 1)
+        if due_ms is not None and due_ms < 1000 * (hour + 1) * HOUR_S and hour % 24 not in hours:
+            return False
+    return True
+
+
+def _advise_cpu(found: Sizing, spec: WorkloadSpec, used_milli: int, unseen: str) -> None:
+    target = spec.autoscale.target if spec.autoscale and spec.autoscale.signal is Signal.CPU else 0
+    milli = _settled(found.cpu_milli, max(MARGIN * used_milli, target, 1), CPU_STEP_MILLI)
+    if _is_release(spec):
+        milli = found.cpu_milli
+    elif milli < found.cpu_milli and (unseen or found.leak):
+        milli = found.cpu_milli
+        found.caveat = "" if found.leak else f"Lowering it needs {unseen}."
+    found.recommended_cpu_milli = min(milli, spec.resources.cpu_limit_milli or CPU_MILLI_MAX)
+
+
+def _advise_memory(found: Sizing, spec: WorkloadSpec, series: ByMetric, setting: Setting, unseen: str) -> None:
+    memory = series["replica_memory"]
+    kills = {point.time_s for point in series.get("oom_kills", ())}
+    killed_at_mib = _highest_mib([point for point in memory if point.time_s in kills])
+    need_mib = max(MARGIN * _highest_mib(memory), 2 * killed_at_mib * (killed_at_mib >= found.memory_mib), MEMORY_MIB_MIN)
+    found.recommended_memory_mib = found.memory_mib
+    if found.leak:
+        return
+    if (mib := _settled(found.memory_mib, need_mib, MEMORY_STEP_MIB)) > found.memory_mib:
+        if share := managed_of(spec).growing_share(spec):
+            with_buffers_mib = MARGIN * _highest_mib(memory) / (1 - MARGIN * share)
+            mib = _settled(found.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
+        found.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
+        return
+    if mib == found.memory_mib or kills or managed_of(spec).memory_variable or _is_release(spec):
+        return
+    ceiling_mib = _highest_mib(series.get("replica_peak", ()))
+    mib = min(_settled(found.memory_mib, max(need_mib, MARGIN * ceiling_mib), MEMORY_STEP_MIB), found.memory_mib)
+    if caveat := managed_of(spec).memory_caveat:
+        found.caveat = caveat
+    elif own := _OWN_LIMIT.search(str((spec.command, spec.environment))):
+        found.caveat = f"It may grow to its own limit ({own[0]}), which `memory` must exceed: lower both, or neither."
+    elif unseen:
+        found.caveat = f"Lowering it needs {unseen}."
+    elif ceiling_mib >= HIDDEN_SHARE * found.memory_mib:
+        found.caveat = "Its true peak of memory is not known, because a node cannot read it or the page cache hides it."
+    elif mib < found.memory_mib and is_growing([one for one in memory if one.time_s >= setting.code_since_s], mib * _MIB):
+        found.caveat = "Its memory is still growing."
+    else:
+        found.recommended_memory_mib = mib
+
+
+def _fit_to_a_node(found: Sizing, spec: WorkloadSpec, nodes: Sequence[FleetNode]) -> None:
+    """Raise nothing beyond what one node offers that can run the workload. Memory comes first, because a lack of it kills."""
+    if not nodes:
+        return
+    wanted = (found.recommended_memory_mib or found.memory_mib, found.recommended_cpu_milli or found.cpu_milli)
+    least = (min(wanted[0], found.memory_mib), min(wanted[1], found.cpu_milli))
+    offers = [node.offer for node in nodes if admits(node, spec) and node.offer.gpus >= spec.resources.gpus]
+    capped = [(min(wanted[0], offer.memory_mib), min(wanted[1], offer.cpu_milli)) for offer in offers]
+    fitting = [each for each in capped if each[0] >= least[0] and each[1] >= least[1]]
+    mib, milli = max(fitting, default=(found.memory_mib, found.cpu_milli))
+    if (mib, milli) != wanted:
+        found.caveat = f"It needs {wanted[1] / 1000:g} cores and {wanted[0]:,} MiB, which no node offers it: add a larger node."
+        found.recommended_memory_mib = found.recommended_memory_mib and mib
+        found.recommended_cpu_milli = found.recommended_cpu_milli and milli
+
+
+def _settled(reserved: int, need: float, step: int) -> int:
+    rounded = ceil(need / step) * step
+    low, high = TOLERATED
+    return rounded if reserved < low * need or reserved > high * rounded else reserved

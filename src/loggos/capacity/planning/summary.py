@@ -1,0 +1,153 @@
+"""Shortens a cluster's capacity plan to one screen: the verdict, what to do, the outlook, and each caveat once.
+
+Every list has a bound, so the length does not grow with the number of nodes or workloads. report.py has all details.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.plurals import counted
+from loggos.capacity.impact.wording import binding_sentence, need_sentences, outcome
+from loggos.capacity.planning.filling import REMEDIES, Filling
+from loggos.capacity.planning.outlook import cost_sentences, filling_sentence, total_sentences
+from loggos.capacity.planning.plan import ClusterPlan
+from loggos.capacity.planning.report import QUESTION, TITLE, forecast_sentences, today_sentences
+from loggos.capacity.planning.sizing import Sizing
+from loggos.planner.report.blocks import BulletList, Report, Section, Tiles
+
+NAMES_MAX: Final = 3  # in one sentence; the rest are counted
+LINES_MAX: Final = 3  # of one kind, such as advice on reservations; the rest are counted
+SAFE_NODES: Final = 3  # the fewest with which a database survives the loss of one
+
+
+def summary(plan: ClusterPlan) -> Report:
+    """Return what the terminal shows of a plan."""
+    verdict = " ".join(today_sentences(plan))
+    load = _load_sentences(plan, verdict)
+    steps = [*_present_steps(plan), *_filling_steps(plan.until_full), *_loss_steps(plan), *_needs(plan)]
+    steps += _sizing_steps(plan.sizes)
+    steps += _measurement_steps(plan, " ".join([verdict, *load]))
+    outlook = [*load, *_next_filling(plan.until_full), *forecast_sentences(plan)]
+    outlook += _cost(plan)
+    caveats = [*_bounded(plan.caveats, "note"), *_sizing_caveats(plan.sizes)]
+    lists = {"What to do": steps or ["This plan advises no change today."], "Outlook": outlook, "Caveats": caveats}
+    sections = [Section(title, "", [BulletList(lines)]) for title, lines in lists.items() if lines]
+    return Report(TITLE, QUESTION, verdict, Tiles([]), sections)
+
+
+def _cost(plan: ClusterPlan) -> list[str]:
+    """Return the total cost. Whether a machine could go is left out for a cluster that does not survive the loss of one."""
+    if plan.spending is None:
+        return []
+    return [" ".join(cost_sentences(plan.spending) if plan.fits else total_sentences(plan.spending))]
+
+
+def _present_steps(plan: ClusterPlan) -> list[str]:
+    """Return where to begin if something does not cope with today's load."""
+    names = plan.today[0].troubled
+    if not names:
+        return []
+    command = f"loggos fleet why {names[0]}" if len(names) == 1 else "loggos fleet why"
+    return [f"First attend to {_named(names)}: `{command}` has the cause and the remedy."]
+
+
+def _filling_steps(fillings: Sequence[Filling]) -> list[str]:
+    """Return what is full first, if that is a problem, with its remedy."""
+    urgent = [each for each in fillings if each.is_urgent]
+    if not urgent:
+        return []
+    first, *others = urgent
+    step = f"{filling_sentence(first)} To avoid that, {REMEDIES[first.kind]}."
+    if others:
+        step += f" Also filling: {_named([each.title for each in others])}."
+    return [step]
+
+
+def _next_filling(fillings: Sequence[Filling]) -> list[str]:
+    if any(each.is_urgent for each in fillings):
+        return []
+    return [f"The {each.title} is forecast to be {each.when}." for each in fillings if each.trend][:1]
+
+
+def _loss_steps(plan: ClusterPlan) -> list[str]:
+    """Return what helps against the loss of a node. The verdict has named what helps if replicas find no place."""
+    present, *losses = plan.today
+    failed = [loss for loss in losses if not loss.fits]
+    if not failed:
+        return []
+    if 0 < plan.members < SAFE_NODES:
+        return [f"To survive the loss of a machine, add {counted(SAFE_NODES - plan.members, 'node')}."]
+    steps = []
+    databases = [each for each in present.effects if each.kind == "database" and each.fate == "serves"]
+    if single := [each.name for each in databases if each.replicas == 1]:
+        steps.append(f"Set `replicas = {SAFE_NODES}` for {_named(single)}: a database with one replica stops with its node.")
+    return [*steps, f"`loggos plan what-if --without-node {failed[0].node}` lists what would stop, and why."]
+
+
+def _needs(plan: ClusterPlan) -> list[str]:
+    """Return the replicas and machines that the higher load needs, in one line."""
+    needs = need_sentences(plan.at_load) if plan.at_load is not None else []
+    if not needs:
+        return []
+    shown = " ".join(_bounded(needs, "need"))
+    return [f"At {plan.load_factor:g} times the load, {shown[0].lower()}{shown[1:]}"]
+
+
+def _load_sentences(plan: ClusterPlan, verdict: str) -> list[str]:
+    """Return whether the cluster takes the higher load, without the reasons that `verdict` or the needs have given."""
+    if plan.at_load is None or not plan.at_load.needs or need_sentences(plan.at_load):
+        return []
+    impact = plan.at_load.impact
+    load = f"{plan.load_factor:g} times the busy load"
+    if impact.verdict == "survives":
+        return [f"The cluster takes {load}. {binding_sentence(impact, plan.load_factor)}".strip()]
+    claim = "The cluster does not take" if impact.verdict == "fails" else "It is not known whether the cluster takes"
+    reasons = [each.why for each in impact.effects if each.why and each.fate != "serves"] or impact.unknown
+    is_explained = outcome(impact) in verdict or any(reason in verdict for reason in reasons[:1])
+    return [f"{claim} {load}." if is_explained else f"{claim} {load}: {outcome(impact)}."]
+
+
+def _measurement_steps(plan: ClusterPlan, printed: str) -> list[str]:
+    """Return the advice to measure the services whose limit is not known, unless the text `printed` has it."""
+    unmeasured = plan.at_load.impact.unmeasured if plan.at_load is not None else []
+    if not unmeasured or "plan measure" in printed:
+        return []
+    return [f"Find the load that {_named(unmeasured)} can take, as with `loggos plan measure {unmeasured[0]}`."]
+
+
+def _sizing_steps(sizes: Sequence[Sizing]) -> list[str]:
+    """Return the advice on the reservations that should change. Leaks and kills come first, and savings last."""
+    changing = [each for each in sizes if each.needs_change]
+    changing.sort(key=lambda each: (each.leak is None, not each.oom_kills, not each.is_short))
+    return _bounded([f"{each.workload}: {replace(each, caveat='').advice}" for each in changing], "reservation", " to change")
+
+
+def _sizing_caveats(sizes: Sequence[Sizing]) -> list[str]:
+    """Return each caveat with its workloads. The rarest comes first, because it says most about them."""
+    workloads: dict[str, list[str]] = defaultdict(list)
+    for each in sizes:
+        if each.caveat:
+            workloads[each.caveat].append(each.workload)
+        elif not each.has_advice:
+            workloads["There is too little history for advice."].append(each.workload)
+    ordered = sorted(workloads.items(), key=lambda item: len(item[1]))
+    return _bounded([f"Reservation of {_named(names)}: {caveat}" for caveat, names in ordered], "caveat")
+
+
+def _bounded(lines: Sequence[str], noun: str, suffix: str = "") -> list[str]:
+    """Return the first lines, and the number of the others. A single further line is shown instead of being counted."""
+    if len(lines) <= LINES_MAX + 1:
+        return list(lines)
+    return [*lines[:LINES_MAX], f"The report has {len(lines) - LINES_MAX} more {noun}s{suffix}."]
+
+
+def _named(names: Sequence[str]) -> str:
+    if len(names) > NAMES_MAX:
+        return f"{', '.join(names[: NAMES_MAX - 1])} and {len(names) - NAMES_MAX + 1} more"
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last

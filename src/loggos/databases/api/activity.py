@@ -1,0 +1,131 @@
+"""What a database does: its measurements for the agent's history, and the route for its statements."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import astuple
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.databases import DATABASE_VIEWS
+from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.history.series import DATABASE_METRICS, REPLICA_CONNECTIONS, Backlogs, Key
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, LockSession, QueueView, Statements
+from loggos.node.api import Arguments, Call, Route
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.launch import DatabaseStep
+    from loggos.fleet.agent.agent import Agent
+
+READ_S: Final = 10.0
+TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos fleet why` soon shows its end
+
+
+class Named(Arguments, frozen=True):
+    """Names a database."""
+
+    name: str
+
+
+class StatementsApi:
+    """Serves `routes`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
+
+    def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
+        self._agent = agent
+        self._databases = databases
+        self._reading = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
+        self.routes: Routes = {"db.statements": Route(FleetRight.VIEW, Named, self._statements)}
+
+    async def _statements(self, call: Call, arguments: Named) -> Statements:
+        from loggos.databases.postgres.locks import read_lock_sessions
+        from loggos.databases.postgres.statements import slowest_statements
+
+        rows = find_rows(self._agent.machine, call, arguments.name)
+        task = next((each for each in rows.live_tasks if each.is_primary and each.ports), None)
+        if rows.spec.postgres is None or task is None:
+            return Statements()
+        if not allows(call.principal, FleetRight.EXEC, rows.name):
+            return Statements(unavailable="The slowest statements are shown only to users with the grant `exec` on the database.")
+        locks: tuple[LockSession, ...] = ()
+        try:
+            async with self._reading:
+                server = await self._databases.server(task)
+                locks = tuple(await asyncio.to_thread(read_lock_sessions, server))
+                return Statements(tuple(await asyncio.to_thread(slowest_statements, server)), locks=locks)
+        except (LoggosError, OSError) as error:
+            remedy = f"install pg_stat_statements on every node, and run `loggos fleet restart {rows.name}`"
+            reason = remedy if "pg_stat_statements" in str(error) else error
+            return Statements(unavailable=f"The slowest statements cannot be read: {reason}.", locks=locks)
+
+
+class ActivityReader:
+    """Follows the measurements of the databases whose primaries are on the agent's node. The node's own page has them."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.values: dict[Key, float] = {}
+        self.backlogs: Backlogs = {}
+        self._agent = agent
+        self._views: tuple[DatabaseView, ...] = ()
+        agent.answer(DATABASE_VIEWS, list[str], self._answer_views)
+        agent.env.spawner.spawn(self._run(), "database activity")
+
+    async def _run(self) -> None:
+        agent = self._agent
+        while True:
+            await asyncio.sleep(TROUBLED_READ_S if any(each.problems for each in self._views) else READ_S)
+            listed = DatabaseList((), is_current=False)
+            if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
+                with suppress(LoggosError, OSError):  # the history then has a gap
+                    listed = await asyncio.to_thread(self._read)
+            queues = job_queues_of(listed, agent.config.id)
+            self.values = series_of(listed, agent.config.id) | queue_series(queues)
+            self.backlogs = {redis: {each.name: each.jobs for each in own} for redis, own in queues.items()}
+            self._views = listed.databases
+
+    async def _answer_views(self, names: list[str]) -> list[DatabaseView]:
+        return [each for each in self._views if each.name in names]
+
+    def _read(self) -> DatabaseList:
+        from loggos.client.admin_api import AdminClient
+        from loggos.security.profile import node_profile
+        from loggos.security.secrets_directory import SecretsDirectory
+
+        config = self._agent.config
+        addresses = list(filter(None, [config.admin_address]))
+        profile = node_profile(SecretsDirectory(config.security.secrets), (), addresses) if config.security.secrets else None
+        return msgspec.convert(AdminClient(addresses, profile).read_page(PAGE), DatabaseList)
+
+
+def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
+    """Return the values that `node` records."""
+    values: dict[Key, float] = {}
+    for view in listed.databases:
+        if view.activity and view.primary and view.primary.node == node:
+            measured = zip(DATABASE_METRICS, astuple(view.activity), strict=True)
+            values |= {Key("service", view.name, metric): value for metric, value in measured if value is not None}
+            for each in view.connections:
+                key = Key("service", each.service, REPLICA_CONNECTIONS)
+                values[key] = max(values.get(key, 0), each.per_replica)
+    return values
+
+
+def job_queues_of(listed: DatabaseList, node: int) -> dict[str, tuple[QueueView, ...]]:
+    """Return the job queues that `node` records, by Redis."""
+    own = (view for view in listed.databases if view.primary and view.primary.node == node)
+    return {view.name: view.queues for view in own if view.queues is not None}
+
+
+def queue_series(queues: Mapping[str, Iterable[QueueView]]) -> dict[Key, float]:
+    """Return the history's values of job queues."""
+    values: dict[Key, float] = {}
+    for redis, own in queues.items():
+        for queue in own:
+            values[Key("service", f"{redis}/{queue.name}", "backlog")] = queue.jobs
+            values[Key("service", f"{redis}/{queue.name}", "stalled")] = queue.stalled_s
+    return values

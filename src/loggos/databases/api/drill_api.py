@@ -1,0 +1,123 @@
+"""The routes that start a drill's task and ask for a base backup, and the removal of the buckets that killed drills leave."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import LoggosError
+from loggos.databases.api.archive_api import Named
+from loggos.databases.api.znodes import publish
+from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.api.admission import impossible_resources
+from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX, OfSession
+from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.fleet_file.keys import PRIORITY_MAX
+from loggos.fleet.fleet_file.workload import default_resources, default_timing
+from loggos.fleet.managed.archive_status import WANTED_ZNODE
+from loggos.fleet.managed.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB, SMALL_MEMORY_MIB
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, Session, WorkloadSpec
+from loggos.fleet.state.applications import scope_of
+from loggos.fleet.state.commands import Apply
+from loggos.node.api import ApiError, Call, Route
+from loggos.node.feature_levels import level_not_active_error
+from loggos.operations.code_store import CodeStore, StoredArchives
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.tables import FleetTables
+
+DRILL_LEVEL: Final = 7
+RUN_MS_MAX: Final = 12 * 3_600_000  # a database's default start_timeout, which a recovery has too
+SWEEP_S: Final = 5  # well below the time for which the rows of a session outlast it
+
+
+class OpenDrill(OfSession, frozen=True):
+    """Starts a drill on the nodes that its database may use. The routes `exec.*` reach it under the same `name` and `id`."""
+
+    constraints: tuple[LabelConstraint, ...] = ()
+    tolerates: tuple[str, ...] = ()
+
+
+def drill_memory_mib(fleet: FleetTables) -> int:
+    """Return the memory that a drill reserves. It takes the small amount only if it could not start with the usual one."""
+
+    def spare_mib(node: int) -> int:
+        specs = map(fleet.spec_of, fleet.tasks_on(node))
+        return fleet.nodes[node].offer.memory_mib - sum(spec.resources.memory_mib for spec in specs if spec.kind is Kind.SERVICE)
+
+    has_room = any(spare_mib(each.node) >= MEMORY_MIB for each in fleet.nodes if each.is_open)
+    return MEMORY_MIB if has_room else SMALL_MEMORY_MIB
+
+
+def drill_spec(asked: OpenDrill, application: str, memory_mib: int) -> WorkloadSpec:
+    """Return the task of a drill, which every other task may evict."""
+    return WorkloadSpec(
+        asked.task_name,
+        Kind.TASK,
+        COMMAND,
+        replace(default_resources(), cpu_milli=CPU_MILLI_MAX, memory_mib=memory_mib),
+        replace(default_timing(), stop_ms=STOP_MS_MAX, drain_ms=0, run_ms=RUN_MS_MAX, start_ms=RUN_MS_MAX),
+        count=1,
+        application=application,
+        priority=-PRIORITY_MAX,
+        constraints=asked.constraints,
+        tolerates=asked.tolerates,
+        is_temporary=True,
+        session=Session(asked.name, is_drill=True),
+    )
+
+
+class DrillApi:
+    """The agent's component for drills."""
+
+    def __init__(self, agent: Agent, store: CodeStore) -> None:
+        self._agent = agent
+        self._store = store
+        self.routes: Routes = {
+            "db.drill": Route(FleetRight.EXEC, OpenDrill, self._open),
+            "db.base_backup": Route(FleetRight.SUBMIT, Named, self._request_base_backup),
+        }
+        agent.env.spawner.spawn(self._keep_sweeping(), "drill sweeper")
+
+    async def _open(self, call: Call, asked: OpenDrill) -> str:
+        """Return the task's bucket. Repeating the call changes nothing."""
+        agent = self._agent
+        if agent.log.level < DRILL_LEVEL:
+            raise level_not_active_error("a restore drill", DRILL_LEVEL, agent.log.level)
+        scope = scope_of(asked.name)
+        spec = drill_spec(asked, scope if scope in agent.machine.applications else "", drill_memory_mib(agent.machine))
+        for refusal in impossible_resources([spec], list(agent.machine.nodes)):
+            raise ApiError(f"there is no room for the copy: {refusal.reason.partition('. ')[0]}", 409)
+        if spec.name not in agent.machine.workloads:
+            agent.access.record_administration(call.principal, "restore drill", call.client, session=spec.name)
+            await commit(agent, Apply((spec,), user=call.principal.name))
+        return DRILL.archive(spec.name)
+
+    async def _request_base_backup(self, call: Call, named: Named) -> int:
+        """Return the time of the request, which the primary reads within seconds."""
+        agent = self._agent
+        rows = find_rows(agent.machine, call, named.name)
+        if rows.spec.postgres is None or rows.workload.is_stopped:
+            raise ApiError(f"{rows.name} is not a running PostgreSQL database: list those with `loggos db ls`", 409)
+        now_ms = agent.env.clock.wall_ms()
+        await publish(agent, rows.name, WANTED_ZNODE, str(now_ms).encode())
+        agent.access.record_administration(call.principal, "base backup", call.client, database=rows.name)
+        return now_ms
+
+    async def _keep_sweeping(self) -> None:
+        agent = self._agent
+        seen: set[str] = set()
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            seen.update(row.name for row in agent.machine.workloads if DRILL.describes(agent.machine.spec_of(row)))
+            for name in [name for name in seen if not agent.machine.active_runs_of(name)]:
+                with suppress(LoggosError, OSError):  # the next round tries again
+                    if agent.is_scheduler:
+                        delete = partial(StoredArchives.delete_bucket, name=DRILL.archive(name))
+                        await self._store.in_thread(delete, is_transfer=False)
+                    seen.remove(name)

@@ -1,0 +1,62 @@
+"""Lets a database that has shrunk to one replica commit without a standby.
+
+A change of `replicas` restarts no instance, so an instance cannot know whether its standbys have failed or are not wanted any
+more. The agent of the primary's node knows. Only this module turns Patroni's strict mode off, and a standby that streams turns it
+on (databases/postgres/upkeep.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.managed.postgres.names import member_name
+from loggos.fleet.managed.postgres.rules import REPLICAS_MAX
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.launch import DatabaseStep
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
+
+CHECK_S: Final = 1.0
+SETTLED_S: Final = 30.0  # between the checks of a database that has no other task, and already commits alone
+_MEMBERS: Final = frozenset(map(member_name, range(REPLICAS_MAX)))
+
+
+def sole_primaries(fleet: FleetTables, node: int) -> list[Task]:
+    """Return a node's primaries that are the only wanted replica of their databases."""
+    tasks = (task for task in fleet.tasks_on(node) if task.is_active and task.is_primary and task.number == 0)
+    return [task for task in tasks if fleet.spec_of(task).postgres and fleet.workloads[task.workload].replicas == 1]
+
+
+async def release_sole_primaries(agent: Agent, databases: DatabaseStep) -> None:
+    """Let each of this node's sole primaries commit without a standby. This checks them periodically until it is cancelled."""
+    due_s: dict[tuple[int, int], float] = {}  # by the task's id and its workload's term
+    while True:
+        fleet = agent.machine
+        await (asyncio.sleep(CHECK_S) if sole_primaries(fleet, agent.config.id) else agent.changed(SETTLED_S))
+        tasks = {(task.id, fleet.workloads[task.workload].term): task for task in sole_primaries(fleet, agent.config.id)}
+        due_s = {key: due_s.get(key, 0.0) for key in tasks}
+        for key, task in tasks.items():
+            if agent.env.loop.time() >= due_s[key]:
+                is_alone = all(each.id == task.id for each in fleet.open_tasks_of(task.workload))
+                with suppress(LoggosError, OSError):  # the next check tries again, and meanwhile the database is "read-only"
+                    if await release_sole_primary(agent, databases, task) and is_alone:
+                        due_s[key] = agent.env.loop.time() + SETTLED_S
+
+
+async def release_sole_primary(agent: Agent, databases: DatabaseStep, task: Task) -> bool:
+    """Turn the strict mode off once no standby is connected, and return whether it was off already."""
+    server = await databases.server(task)
+    if not (await asyncio.to_thread(server.api, "/config")).get("synchronous_mode_strict"):
+        return True
+    senders = (await asyncio.to_thread(server.api, "/primary")).get("replication", ())  # with subscribers and base backups
+    if any(each["application_name"] in _MEMBERS for each in senders):
+        return False
+    # An agent that is cut off may not know that the database has grown again.
+    if await agent.catch_up() and task.id in (each.id for each in sole_primaries(agent.machine, task.node)):
+        await asyncio.to_thread(server.api, "/config", {"synchronous_mode_strict": False}, method="PATCH")
+    return False

@@ -1,0 +1,148 @@
+"""The routes of `loggos db upgrade`. They only write the request, which the instances carry out (postgres/upgrader.py)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.databases.api.archive_api import Named
+from loggos.databases.api.znodes import data_version, published, with_znodes
+from loggos.databases.postgres.generation_record import Generation
+from loggos.databases.postgres.upgrade_record import CHECKING, DONE, UPGRADE_ZNODE, Upgrade
+from loggos.fleet.agent.calls import FleetRight, Routes
+from loggos.fleet.managed.postgres.names import namespace_of
+from loggos.fleet.managed.postgres.rules import UPGRADE_LEVEL
+from loggos.fleet.state.table_rows import RolloutState, VolumeState
+from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.feature_levels import level_not_active_error
+
+if TYPE_CHECKING:
+    from kazoo.client import KazooClient
+
+    from loggos.databases.api.archive_api import ArchiveApi
+    from loggos.fleet.agent.agent import Agent
+
+
+class Upgrading(Arguments, frozen=True):
+    """Asks for a later major version."""
+
+    name: str
+    version: Annotated[int, msgspec.Meta(ge=1, le=99)]
+
+
+class UpgradeApi:
+    """Serves `routes`, each of which returns the database's record."""
+
+    def __init__(self, agent: Agent, archives: ArchiveApi) -> None:
+        self._agent = agent
+        self._archives = archives
+        self.routes: Routes = {
+            "db.upgrade_status": Route(FleetRight.VIEW, Named, self._status),
+            "db.upgrade": Route(FleetRight.SUBMIT, Upgrading, self._upgrade),
+            "db.revert_upgrade": Route(FleetRight.SUBMIT, Named, self._revert),
+            "db.confirm_upgrade": Route(FleetRight.SUBMIT, Named, self._confirm),
+        }
+
+    async def _status(self, call: Call, named: Named) -> Upgrade:
+        _, record = await self._read(named.name)
+        present = await data_version(self._agent, named.name)
+        # A cluster that is restored may recover a generation from after its record.
+        is_outdated = record.phase == DONE and present != record.target and record.way_back is None and record.resumed_ms
+        return Upgrade(DONE, present, present) if is_outdated else record
+
+    async def _upgrade(self, call: Call, asked: Upgrading) -> Upgrade:
+        name = asked.name
+        stored, record = await self._read(name)
+        if record.is_active and record.target == asked.version:
+            return record
+        if self._agent.log.level < UPGRADE_LEVEL:
+            raise level_not_active_error("`loggos db upgrade`", UPGRADE_LEVEL, self._agent.log.level)
+        present = await data_version(self._agent, name)
+        if present == asked.version and not record.is_active:
+            return record if record.phase == DONE else Upgrade(DONE, present, present, way_back=record.way_back)
+        if record.is_active or record.way_back:
+            raise ApiError(f"{name} has an unfinished upgrade. {record.notice(name)}", 409)
+        if asked.version < present:
+            raise ApiError(f"{name} runs PostgreSQL {present}: for an earlier version, copy it with `loggos db dump`", 409)
+        workload = self._agent.machine.workloads[name]
+        ready = {task.number for task in self._agent.machine.open_tasks_of(name) if task.is_ready and task.is_active}
+        is_changing = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
+        if is_changing or not ready or ready != set(range(workload.replicas)):
+            raise ApiError(f"an upgrade needs every replica of {name} to be ready: see `loggos db show {name}`", 409)
+        try:
+            await self._archives.flush(name)
+        except ApiError as error:
+            raise ApiError(f"{name} cannot be upgraded while {error}", 409) from None
+        return await self._begin(call, name, stored, replace(record, source=present, target=asked.version))
+
+    async def _revert(self, call: Call, named: Named) -> Upgrade:
+        stored, record = await self._read(named.name)
+        if record.is_active and record.is_revert:
+            return record
+        self._require_way_back(named.name, record)
+        assert record.way_back is not None
+        wanted = replace(record, source=await data_version(self._agent, named.name), target=record.way_back.version)
+        return await self._begin(call, named.name, stored, wanted)
+
+    async def _confirm(self, call: Call, named: Named) -> Upgrade:
+        stored, record = await self._read(named.name)
+        self._require_way_back(named.name, record)
+        self._agent.access.record_administration(call.principal, "db upgrade confirm", call.client, database=named.name)
+        return await self._write(named.name, stored, replace(record, way_back=None))
+
+    def _require_way_back(self, name: str, record: Upgrade) -> None:
+        if record.is_active or record.step:
+            raise ApiError(f"{name} is still moving to PostgreSQL {record.target}: see `loggos db upgrade {name}`", 409)
+        if record.way_back is None:
+            advice = "`loggos db restore` with a --time before an upgrade gives a copy with the earlier version"
+            raise ApiError(f"{name} keeps no data of an earlier version: {advice}", 409)
+
+    async def _begin(self, call: Call, name: str, stored: bytes, wanted: Upgrade) -> Upgrade:
+        """Write a request with the versions and the way back of `wanted`."""
+        workload = self._agent.machine.workloads[name]
+        generation = msgspec.json.decode(await published(self._agent, name, "generation") or b"{}", type=Generation)
+        usable = self._volumes(name).items()
+        volumes = {volume: replica for volume, replica in usable if replica < workload.replicas and volume in generation.holders}
+        worker = wanted.way_back.volume if wanted.way_back else 0
+        if workload.is_stopped or (worker and worker not in volumes):
+            raise ApiError(f"the replica of {name} with the earlier data does not run: apply a fleet file that has it", 409)
+        request = Upgrade(
+            CHECKING,
+            wanted.source,
+            wanted.target,
+            step="checking the machines",
+            started_ms=self._agent.env.clock.wall_ms(),
+            way_back=wanted.way_back,
+            generation=generation.number,
+            next_generation=wanted.next_generation,  # so that no folder of the archive is used twice
+            replicas=workload.replicas,
+            volumes=volumes,
+            worker=worker,
+        )
+        action = "db upgrade revert" if request.is_revert else "db upgrade"
+        self._agent.access.record_administration(call.principal, action, call.client, database=name, version=request.target)
+        return await self._write(name, stored, request)
+
+    def _volumes(self, name: str) -> dict[int, int]:
+        return {each.id: each.replica for each in self._agent.machine.volumes_of(name) if each.state is VolumeState.CREATED}
+
+    async def _read(self, name: str) -> tuple[bytes, Upgrade]:
+        """Return the znode's data, and the record as it applies at present."""
+        stored = await published(self._agent, self._archives.database(name).name, UPGRADE_ZNODE)
+        record = msgspec.json.decode(stored or b"{}", type=Upgrade).at(self._agent.env.clock.wall_ms())
+        return stored, record.within(self._volumes(name))
+
+    async def _write(self, name: str, stored: bytes, record: Upgrade) -> Upgrade:
+        path = f"{namespace_of(name)}/{UPGRADE_ZNODE}"
+
+        def write(znodes: KazooClient) -> None:
+            znodes.ensure_path(path)
+            data, status = znodes.get(path)
+            if (data or b"") != stored:
+                raise ApiError(f"the upgrade of {name} has changed meanwhile: run the command again", 409)
+            znodes.set(path, msgspec.json.encode(record), status.version)
+
+        await with_znodes(self._agent, write)
+        return record

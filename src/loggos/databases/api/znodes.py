@@ -1,0 +1,59 @@
+"""Gives an agent the znodes of databases. It acts as the node, so users need no right on them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.managed.postgres.names import VERSION_ZNODE, namespace_of
+from loggos.node.api import ApiError
+
+if TYPE_CHECKING:
+    from kazoo.client import KazooClient
+
+    from loggos.fleet.agent.agent import Agent
+
+T = TypeVar("T")
+
+
+async def with_znodes(agent: Agent, work: Callable[[KazooClient], T]) -> T:
+    """Run `work` with a ZooKeeper client in a thread, and return its result. Raises ApiError."""
+    return await asyncio.to_thread(_as_node, agent.client_addresses(), agent.config.security.secrets, work)
+
+
+async def read_znode(agent: Agent, path: str) -> bytes:
+    """Return the data of a znode, or nothing. Raises ApiError."""
+    return await with_znodes(agent, lambda znodes: znodes.exists(path) and znodes.get(path)[0]) or b""
+
+
+async def published(agent: Agent, name: str, znode: str) -> bytes:
+    """Return the data of a znode below a database's namespace, or nothing. Raises ApiError."""
+    return await read_znode(agent, f"{namespace_of(name)}/{znode}")
+
+
+async def publish(agent: Agent, name: str, znode: str, data: bytes) -> None:
+    """Write a znode below a database's namespace. Raises ApiError."""
+    path = f"{namespace_of(name)}/{znode}"
+    await with_znodes(agent, lambda znodes: znodes.set(path, data) if znodes.exists(path) else znodes.create(path, data))
+
+
+async def data_version(agent: Agent, name: str) -> int:
+    """Return the major version of a database's data, or 0 before its first instance starts. Raises ApiError."""
+    return int(await published(agent, name, VERSION_ZNODE) or 0)
+
+
+def _as_node(addresses: list[str], secrets: str, work: Callable[[KazooClient], T]) -> T:
+    from kazoo.exceptions import KazooException
+
+    from loggos.client.cluster import connect
+    from loggos.security.profile import node_profile
+    from loggos.security.secrets_directory import SecretsDirectory
+
+    profile = node_profile(SecretsDirectory(secrets), addresses, ()) if secrets else None
+    try:
+        with connect(",".join(addresses), profile=profile, connect_timeout=5, discover=False) as cluster:
+            return work(cluster.kazoo)
+    except (LoggosError, KazooException) as error:
+        raise ApiError(f"the database's znodes are not available: {error!r}", 502) from None

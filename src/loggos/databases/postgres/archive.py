@@ -1,0 +1,335 @@
+"""A database's archive: a bucket with one Barman server for each generation (generations.py). This runs in the task.
+
+    GENERATION/base/ID/     a base backup; backup.info says DONE only once the WAL that it needs is archived
+                            contents.json has the sizes of its tars, which Barman does not record, and the result of its check
+    GENERATION/wals/        written by uploader.py
+
+Barman is licensed under the GPL, so it is run and never imported.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.databases.postgres.archive_client import ATTEMPTS, READ_TIMEOUT_S, ArchiveClient, S3Error
+from loggos.databases.postgres.programs import DatabaseError
+from loggos.databases.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
+from loggos.fleet.managed.postgres.rules import ARCHIVE_TIMEOUT_S
+
+FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
+FETCH_AHEAD: Final = 16
+SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
+_SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")  # a gzip file ends with the length of its content
+_FRAME_BYTES_MAX: Final = 80_000  # of Snappy's framing format
+_MANIFEST: Final = "contents.json"
+UPLOAD_SOCKET: Final = "upload.sock"  # in the launcher's working directory
+# It changes the directory because a socket's path may have only 107 bytes.
+_ASK_UPLOADER: Final = (
+    'import posix, sys, _socket; _, home, generation, path = sys.argv; request = generation + " " + posix.getcwd() + "/" + path; '
+    f'posix.chdir(home); s = _socket.socket(_socket.AF_UNIX); s.connect("{UPLOAD_SOCKET}"); '
+    's.sendall(request.encode(errors="surrogateescape")); reply = s.recv(8192).decode(); sys.exit(reply != "ok" and reply)'
+)
+
+
+class BaseBackup(NamedTuple):
+    """A base backup. `end_ms` is 0 unless it is complete."""
+
+    generation: int
+    id: str
+    end_ms: int = 0
+    first_segment: str = ""
+    last_segment: str = ""
+    size_bytes: int = 0  # of the database
+    defect: str = ""  # which of its files is missing or incomplete
+    damage: str | None = None  # which files have damaged pages, or None if they were not checked
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether nothing is known to be wrong with it."""
+        return not self.defect and not self.damage
+
+
+class _Manifest(msgspec.Struct, frozen=True):
+    sizes: dict[str, int] = {}
+    damage: str | None = None
+
+
+class Contents:
+    """Judges an archive by its objects, which `sizes` lists. `read` returns one from an offset on.
+
+    `verified` has the keys and sizes of the segments that were found complete, so that each is read only once.
+    """
+
+    def __init__(
+        self, sizes: Mapping[str, int], read: Callable[[str, int], bytes], verified: set[tuple[str, int]] | None = None
+    ) -> None:
+        self.sizes = sizes
+        self._read = read
+        self._verified = set() if verified is None else verified
+
+    def generations(self) -> list[int]:
+        """Return the generations that have stored anything, in order."""
+        folders = {key.partition("/")[0] for key in self.sizes}
+        return sorted(int(name) for name in folders if name.isdecimal())
+
+    def of(self, generation: int) -> Contents:
+        """Return the objects of one generation."""
+        return Contents({key: size for key, size in self.sizes.items() if key.startswith(f"{generation}/")}, self._read)
+
+    def backups(self) -> list[BaseBackup]:
+        """Return all base backups, also those that were never finished, the oldest first."""
+        return [self._backup(key) for key in sorted(self.sizes) if key.endswith("/backup.info")]
+
+    def is_recoverable(self, lsn: int = 0) -> bool:
+        """Return whether the objects of one generation have a whole base backup, and all WAL from there to at least `lsn`."""
+        whole = [backup for backup in self.backups() if backup.end_ms and not backup.defect]
+        return bool(whole) and self.has_wal_from(whole[-1]) and reaches(self.sizes, lsn)
+
+    def wal_from(self, backup: BaseBackup, earlier: Sequence[str] = ()) -> Sequence[str]:
+        """Return the segments and histories that follow a base backup without a gap, or nothing if they end within it.
+
+        `earlier` is the result for an earlier base backup of the generation, which spares the search if it leads past this one.
+        """
+        if backup.first_segment in earlier:
+            path = earlier[earlier.index(backup.first_segment) :]
+        else:
+            prefix = f"{backup.generation}/"
+            keys = {key.removeprefix(prefix) for key in self.sizes if key.startswith(prefix)}
+            path = replay_path(keys, backup.first_segment, lambda key: self._read(prefix + key, 0))
+        starts_there = backup.first_segment in path[:1]  # not if a deposed primary has taken it after the fork
+        return path if starts_there and path[-1] >= backup.last_segment else []
+
+    def has_wal_from(self, backup: BaseBackup) -> bool:
+        """Return whether one generation's WAL leads from a base backup to the newest segment, and each segment is whole."""
+        keys = wal_keys(self.sizes)
+        self._verified &= self.sizes.items()
+        segments = list(filter(str.isalnum, self.wal_from(backup)))
+        if not segments or segments[-1] != max(filter(str.isalnum, keys)):
+            return False
+        return all(self._is_whole_segment(keys[name]) for name in segments)
+
+    def _tail(self, key: str, length: int) -> bytes:
+        return self._read(key, max(self.sizes[key] - length, 0)) if self.sizes[key] else b""
+
+    def _is_whole_segment(self, key: str) -> bool:
+        entry = (key, self.sizes[key])
+        if entry not in self._verified and self._tail(key, len(_SEGMENT_END)) == _SEGMENT_END:
+            self._verified.add(entry)
+        return entry in self._verified
+
+    def _backup(self, key: str) -> BaseBackup:
+        info = self._tail(key, self.sizes[key])
+        backup = parse_backup(key, info)
+        if not backup.end_ms:
+            return backup
+        folder = key.removesuffix("backup.info")
+        manifest = _Manifest()
+        with suppress(KeyError, msgspec.MsgspecError):  # Release 0.15 wrote none.
+            manifest = msgspec.json.decode(self._tail(folder + _MANIFEST, self.sizes[folder + _MANIFEST]), type=_Manifest)
+        tablespaces = re.findall(r", (\d+), ", "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace"))))
+        for name in sorted({*(f"{each}.tar.snappy" for each in ("data", *tablespaces)), *manifest.sizes}):
+            size = self.sizes.get(folder + name)
+            if size is None or size != manifest.sizes.get(name, size) or not self._ends_with_frame(folder + name):
+                return backup._replace(defect=f"{name} is {'missing' if size is None else 'incomplete'}")
+        return backup._replace(damage=manifest.damage)
+
+    def _ends_with_frame(self, key: str) -> bool:
+        """A frame has a byte for its type, 0 or 1, and three for the length of the rest, which begins with a checksum."""
+        tail = self._tail(key, _FRAME_BYTES_MAX)
+        starts = range(len(tail) - 9, -1, -1)
+        return any(tail[at] < 2 and at + 4 + int.from_bytes(tail[at + 1 : at + 4], "little") == len(tail) for at in starts)
+
+
+class Archive:
+    """The archive in `bucket`. `variables` have the S3 endpoint and key, and Barman on their PATH. Raises DatabaseError."""
+
+    def __init__(self, bucket: str, variables: Mapping[str, str] = os.environ) -> None:
+        self.bucket = bucket
+        self._variables = variables
+        self._verified: set[tuple[str, int]] = set()
+
+    def settings(self, generation: int) -> dict[str, str]:
+        """Return the settings with which PostgreSQL archives its WAL, through this process's Uploader."""
+        upload = shlex.join([sys.executable, "-ISc", _ASK_UPLOADER, os.getcwd(), str(generation)]).replace("%", "%%")
+        return {
+            # With "on", a promoted standby would skip the segments that its primary had completed but not yet archived.
+            "archive_mode": "always",
+            "archive_timeout": f"{ARCHIVE_TIMEOUT_S}s",
+            # No recovery reads the skipped files. PostgreSQL itself retries, and waits for that when it shuts down.
+            "archive_command": f"case %f in *.backup|*.partial) ;; *) {upload} %p;; esac",
+        }
+
+    def prepare_replay(self, generation: int, directory: Path) -> tuple[str, str]:
+        """Return the `restore_command` for a data directory, and the newest segment. The caller removes SPOOL afterwards.
+
+        The command sees the archive as it is at present. PostgreSQL takes any exit code up to 125 for the end of the WAL, so a
+        failed download must not give one. Barman fetches ahead, because its start takes longer than a download.
+        """
+        names = self.wal_files(generation)
+        newest = max(filter(str.isalnum, names), default="")
+        (directory / SPOOL).mkdir()
+        (directory / SPOOL / "names").write_text("\n".join(names))
+        options = (f"--spool-dir={SPOOL}", f"--parallel={FETCH_AHEAD}", "--no-partial")
+        # It has a thread for each segment. Without cgroups that share the CPU, those would starve the machine's live databases.
+        fetch = shlex.join(["nice", "-n", "19", *self._barman("wal-restore", generation, "%f", "%p", *options)])
+        keep = f"case %f in *.history|'{newest}') cp %p {SPOOL}/%f;; esac"  # these are asked for several times
+        command = (
+            f"grep -qxF %f {SPOOL}/names || exit 1; for attempt in $(seq {FETCH_ATTEMPTS}); do "
+            f"if mv {SPOOL}/%f %p 2>/dev/null || {fetch}; then {keep}; exit 0; fi; sleep 3; done; exit 255"
+        )
+        return command, newest
+
+    def back_up(self, generation: int, login: Mapping[str, str]) -> None:
+        """Take a base backup of the server that libpq's variables `login` name."""
+        # Each job is a process, and a part's size follows from the archive's. Both count against the database's memory.
+        # Barman's gzip for base backups is fixed at its slowest level.
+        options = ("--snappy", "--immediate-checkpoint", "--jobs=1", "--max-archive-size=20GB")
+        self._run(self._barman("backup", generation, *options), login)
+        if own := [backup for backup in self.backups() if backup.generation == generation]:
+            self.record(own[-1], own[-1].damage)
+
+    def record(self, backup: BaseBackup, damage: str | None) -> None:
+        """Store the present sizes of a base backup's tars, and the result of its check."""
+        folder = f"{backup.generation}/base/{backup.id}/"
+        with self._client() as s3:
+            sizes = {key.removeprefix(folder): size for key, size in s3.sizes(folder).items() if ".tar" in key}
+            s3.write(folder + _MANIFEST, msgspec.json.encode(_Manifest(sizes, damage)))
+
+    def abandon(self, generations: Container[int]) -> None:
+        """Delete the base backups of generations that were never founded, so that no restore to their time chooses them."""
+        with self._client() as s3:
+            for generation in self._generations(s3):
+                if generation in generations:
+                    self._delete(s3, f"{generation}/base/")
+
+    def download(self, backup: BaseBackup, directory: Path) -> None:
+        """Unpack a base backup into an empty directory."""
+        self._run(self._barman("restore", backup.generation, backup.id, str(directory)), {})
+
+    def backups(self, founded: float = math.inf) -> list[BaseBackup]:
+        """Return the complete base backups of all generations up to `founded`, the oldest first."""
+        return [backup for backup in self._catalog() if backup.end_ms and backup.generation <= founded]
+
+    @contextmanager
+    def contents(self) -> Iterator[Contents]:
+        """Yield the objects of all generations, which can be read until the block ends."""
+        with self._client() as s3:
+            yield self._contents(s3, "")
+
+    def segments(self, generation: int) -> list[str]:
+        """Return the names of a generation's complete WAL segments, in order."""
+        return list(filter(str.isalnum, self.wal_files(generation)))
+
+    def prune(self, generation: int, since_ms: int) -> None:
+        """Delete what no recovery to a time from `since_ms` on needs. `generation` is the caller's, which takes no backup."""
+        catalog = [backup for backup in self._catalog() if backup.generation <= generation]
+        kept = needed_backups([backup for backup in catalog if backup.end_ms], since_ms)
+        generations = {backup.generation for backup in kept}
+        if generation not in generations:
+            return
+        with self._client() as s3:
+            for unneeded in self._generations(s3):
+                if unneeded < generation and unneeded not in generations:
+                    self._delete(s3, f"{unneeded}/")
+            for failed in catalog:
+                if not failed.end_ms and failed < kept[-1]:
+                    self._delete(s3, f"{failed.generation}/base/{failed.id}/")
+        for backup in catalog:
+            if backup.end_ms and backup not in kept and backup.generation in generations:
+                self._run(self._barman("backup-delete", backup.generation, f"--backup-id={backup.id}"), {})
+                with self._client() as s3:
+                    self._delete(s3, f"{backup.generation}/base/{backup.id}/")
+
+    def last_generation(self) -> int:
+        """Return the highest generation that has stored anything, or 0."""
+        with self._client() as s3:
+            return max(self._generations(s3), default=0)
+
+    def wal_files(self, generation: int) -> list[str]:
+        """Return the names of a generation's complete WAL segments and timeline histories."""
+        with self._client() as s3:
+            return list(wal_keys(s3.sizes(f"{generation}/wals/")))
+
+    def is_recoverable(self, generation: int, lsn: int = 0) -> bool:
+        """Return whether a generation has a whole base backup, and all WAL from there to at least `lsn`."""
+        with self._client() as s3:
+            return self._contents(s3, f"{generation}/").is_recoverable(lsn)
+
+    def _contents(self, s3: ArchiveClient, prefix: str) -> Contents:
+        return Contents(s3.sizes(prefix), s3.read, self._verified)
+
+    def _catalog(self) -> list[BaseBackup]:
+        with self._client() as s3:
+            return [backup for each in sorted(self._generations(s3)) for backup in self._contents(s3, f"{each}/base/").backups()]
+
+    def _generations(self, s3: ArchiveClient) -> list[int]:
+        return [int(name) for name in s3.folders() if name.isdecimal()]
+
+    def _delete(self, s3: ArchiveClient, prefix: str) -> None:
+        for key in s3.sizes(prefix):  # backup.info sorts before the data that it promises
+            s3.delete(key)
+
+    def connect(self, attempts: int = ATTEMPTS) -> ArchiveClient:
+        """Return a client of the bucket, which raises S3Error."""
+        return ArchiveClient(self.bucket, self._variables, attempts)
+
+    @contextmanager
+    def _client(self) -> Iterator[ArchiveClient]:
+        try:
+            with closing(self.connect()) as client:
+                yield client
+        except S3Error as error:
+            raise DatabaseError(f"the archive /{self.bucket} is not available: {error}") from None
+
+    def _barman(self, verb: str, generation: int, *arguments: str) -> list[str]:
+        options = (f"--endpoint-url={self._variables['AWS_ENDPOINT_URL']}", f"--read-timeout={READ_TIMEOUT_S}")
+        return [f"barman-cloud-{verb}", *options, f"s3://{self.bucket}", str(generation), *arguments]
+
+    def _run(self, command: Sequence[str], login: Mapping[str, str]) -> None:
+        # Barman binds a socket below $TMPDIR, whose path may have 107 bytes. It names backups by the local time.
+        short = "/proc/self/cwd" if os.path.exists("/proc/self/cwd") else "/tmp"
+        variables = {**self._variables, **login, "TMPDIR": short, "TZ": "UTC"}
+        # A pipe would stay open in the workers of a Barman that was killed.
+        with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+", errors="replace") as output:
+            if code := subprocess.call(command, env=variables, cwd=scratch, stdout=output, stderr=output):
+                output.seek(0)
+                raise DatabaseError(f"{command[0]} failed: {last_error(output.read()) or f'exit code {code}'}")
+
+
+def last_error(output: str) -> str:
+    """Return the line of Barman's or PostgreSQL's output that best says why it failed, or ""."""
+    fatal = re.findall(r"(?:FATAL|PANIC): +(?!the database system is)(.*(?:\n.*DETAIL: .*)?)", output)
+    lines = fatal or re.findall(r"ERROR: +(.*)", output) or output.strip().splitlines() or [""]
+    return re.sub(r"\n.*DETAIL: +", ": ", lines[-1])
+
+
+def parse_backup(key: str, info: bytes) -> BaseBackup:
+    """Return what a backup.info says. One that is cut short counts as unfinished."""
+    generation, _, name, *_ = key.split("/")
+    fields = dict(re.findall(r"(?m)^(\w+)=(.*)$", info.decode(errors="replace")))
+    if fields.get("status") == "DONE":
+        with suppress(KeyError, ValueError):
+            end_ms = math.ceil(datetime.fromisoformat(fields["end_time"]).timestamp()) * 1000
+            size = next(filter(str.isdecimal, (fields.get("cluster_size", ""), fields.get("size", ""))), 0)
+            return BaseBackup(int(generation), name, end_ms, fields["begin_wal"], fields.get("end_wal", ""), int(size))
+    return BaseBackup(int(generation), name)
+
+
+def needed_backups(backups: Sequence[BaseBackup], since_ms: int) -> Sequence[BaseBackup]:
+    """Return the backups from the last whole one that had ended by `since_ms` on, and the last one from before any damage."""
+    first = max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms and not backup.defect), default=0)
+    sound = [backup for backup in backups[: first + 1] if backup.is_sound]
+    return [*sound[-1:], *(backup for backup in backups[first:] if backup not in sound)]

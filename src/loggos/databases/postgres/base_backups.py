@@ -1,0 +1,165 @@
+"""A primary's duties for its archive: base backups, the retention, and publishing its state."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from kazoo.exceptions import KazooException
+from msgspec.structs import replace
+
+from loggos.databases.postgres.archive import Archive, BaseBackup
+from loggos.databases.postgres.damage import NAMED_MAX, damaged_files
+from loggos.databases.postgres.instance import Instance
+from loggos.databases.postgres.programs import DatabaseError
+from loggos.databases.postgres.signs import modified_ns
+from loggos.databases.postgres.wal import SEGMENT_BYTES
+from loggos.fleet.managed.archive_status import ArchiveStatus, utc_text
+from loggos.fleet.managed.postgres.rules import RETENTION_DAYS
+from loggos.fleet.managed.repeats import Repeats
+from loggos.host.heap import trim_heap
+
+DAY_MS: Final = 86_400_000  # between base backups
+STATUS_S: Final = 15
+CATALOG_S: Final = 600  # between two readings of the archive, and so between the attempts at a base backup
+RECHECK_MS: Final = 3_600_000  # between the checks of damaged pages, which a user may have repaired
+LATE_S: Final = 120  # a segment that has waited this long counts as a failure, since a hanging upload reports none
+_ARCHIVER: Final = f"""
+SELECT coalesce(extract(epoch FROM last_archived_time) * 1000, 0)::bigint, waiting,
+       waiting > 0 AND (oldest < now() - interval '{LATE_S} s' OR last_failed_time > coalesce(last_archived_time, 'epoch'))
+FROM pg_stat_archiver,
+     (SELECT count(*) waiting, min(modification) oldest FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') ready
+"""
+# The position up to which the archive must reach, or no row while segments wait.
+_ARCHIVED: Final = f"""
+SELECT pg_current_wal_lsn() - '0/0' AS lsn \\gset
+SELECT :lsn - :lsn % {SEGMENT_BYTES} WHERE NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready')
+"""
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+def status_of(backups: Sequence[BaseBackup]) -> ArchiveStatus:
+    """Return what follows from an archive's complete base backups."""
+    whole = [backup for backup in backups if not backup.defect]
+    if not whole:
+        return ArchiveStatus()
+    last = whole[-1]
+    damage = f"base backup {last.id} has damaged pages in {last.damage}" if last.damage else ""
+    return ArchiveStatus(whole[0].end_ms, last.end_ms, last.end_ms, len(whole), damage=damage)
+
+
+class BaseBackups:
+    """Runs beside every instance, and acts while that is the primary. `wanted` returns when a user last asked for a backup."""
+
+    def __init__(
+        self, instance: Instance, archive: Archive, publish: Callable[[ArchiveStatus], None], wanted: Callable[[], int] = int
+    ) -> None:
+        self._wanted = wanted
+        self._served_ms = 0  # the last such request that was met
+        self._checked_ms = 0
+        self._instance = instance
+        self._archive = archive
+        self._publish = publish
+        self._catalog = ArchiveStatus()
+        self._due_s = 0.0
+        self._archiver = ["0", "0", "f"]
+        self._repeats = Repeats()
+
+    def start(self) -> None:
+        """Work in the background until the process ends."""
+        threading.Thread(target=self._watch, daemon=True).start()
+
+    def retry(self) -> None:
+        """Repeat a failed base backup soon, because its obstacle may be gone."""
+        if self._catalog.failure:
+            self._due_s = 0.0
+
+    def maintain(self, now_ms: int, wanted_ms: int = 0) -> ArchiveStatus:
+        """Take a base backup if one is needed, delete what has expired, and return the result."""
+        archive = self._archive
+        generation = int(self._instance.scope)
+        expired_ms = now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS
+        try:
+            backups = archive.backups(generation)
+            self._catalog = replace(status_of(backups), failure=self._catalog.failure)
+            if self._needs_backup(self._newest(backups), now_ms, wanted_ms):
+                if self._catalog.failure:  # The last attempt may have lacked the space that expired backups take.
+                    archive.prune(generation, expired_ms)
+                archive.back_up(generation, self._instance.server.libpq("postgres"))
+                backups = archive.backups(generation)
+            self._served_ms = wanted_ms
+            if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
+                archive.record(newest, ", ".join(damaged_files(self._instance)[:NAMED_MAX]))
+                self._checked_ms = now_ms
+            archive.prune(generation, expired_ms)
+            self._catalog = status_of(archive.backups(generation))
+        except (DatabaseError, OSError) as error:
+            logger.warning("base backups: %s", error)
+            if not self._catalog.failure:  # Its node may only be restarting.
+                self._due_s = 0.0
+            self._catalog = replace(self._catalog, failure=str(error))
+        return self._catalog
+
+    def _newest(self, backups: Sequence[BaseBackup]) -> BaseBackup | None:
+        return max((backup for backup in backups if backup.generation == int(self._instance.scope)), default=None)
+
+    def _needs_backup(self, newest: BaseBackup | None, now_ms: int, wanted_ms: int) -> bool:
+        if newest is None or newest.defect or abs(now_ms - newest.end_ms) >= DAY_MS:
+            return True
+        if wanted_ms != self._served_ms and wanted_ms > newest.end_ms - 1_000:  # which is rounded up to a second
+            return True
+        if newest.damage and abs(now_ms - self._checked_ms) >= RECHECK_MS:
+            self._checked_ms = now_ms
+            if not damaged_files(self._instance):
+                return True
+        lsn = int(self._instance.server.sql(_ARCHIVED, database="postgres") or 0)
+        return not self._archive.is_recoverable(newest.generation, lsn)
+
+    def _read_archiver(self) -> list[str]:
+        """Return the row of _ARCHIVER. It stays the same while no segment waits, and none has been added."""
+        is_waiting = self._archiver[1] != "0"
+        state = None if is_waiting else modified_ns(self._instance.data / "pg_wal/archive_status")
+        if self._repeats.is_needed(state, time.monotonic()):
+            self._archiver = self._instance.server.sql(_ARCHIVER, database="postgres").split("|")
+            self._repeats.passed(time.monotonic())
+        return self._archiver
+
+    def _status(self, now_ms: int) -> ArchiveStatus:
+        archived_ms, waiting, is_failing = self._read_archiver()
+        status = replace(self._catalog, latest_ms=max(self._catalog.latest_ms, int(archived_ms)), waiting_segments=int(waiting))
+        if is_failing == "t":
+            return replace(status, failure=f"WAL is not being archived: see `loggos fleet logs {self._instance.name}`")
+        if not status.failure and 0 < status.base_backup_ms < now_ms - 2 * DAY_MS:
+            return replace(status, failure=f"the last base backup is from {utc_text(status.base_backup_ms)}")
+        return status
+
+    def _watch(self) -> None:
+        published = None
+        worker = threading.Thread()
+        wanted_ms = 0
+        while True:
+            time.sleep(STATUS_S)
+            trim_heap()  # of what uploads and readings of the archive have left
+            now_ms = time.time_ns() // 1_000_000
+            if not self._instance.server.is_primary():
+                published = None
+                self._due_s = 0.0
+                continue
+            with suppress(KazooException, ValueError):
+                if (latest_ms := self._wanted()) != wanted_ms:
+                    wanted_ms = latest_ms
+                    self._due_s = 0.0
+            if time.monotonic() >= self._due_s and not worker.is_alive():
+                self._due_s = time.monotonic() + CATALOG_S
+                worker = threading.Thread(target=self.maintain, args=(now_ms, wanted_ms), daemon=True)
+                worker.start()
+                worker.join(STATUS_S)
+            with suppress(DatabaseError, KazooException):  # a database or a cluster that is down is a problem of its own
+                if (status := self._status(now_ms)) != published:
+                    self._publish(status)
+                    published = status

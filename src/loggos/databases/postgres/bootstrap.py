@@ -1,0 +1,196 @@
+"""Creates a generation's first data directory, which Patroni adopts. It is renamed into place only when it is complete."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.databases.postgres.archive import Archive
+from loggos.databases.postgres.base_backups import status_of
+from loggos.databases.postgres.configuration import tunable_settings
+from loggos.databases.postgres.copies import suspend_activities
+from loggos.databases.postgres.generation_record import Generation
+from loggos.databases.postgres.generations import Generations
+from loggos.databases.postgres.instance import Instance
+from loggos.databases.postgres.logins import verifier
+from loggos.databases.postgres.modules import create_extensions, module_warnings, modules_of, with_installed_modules
+from loggos.databases.postgres.programs import DatabaseError, run
+from loggos.databases.postgres.recovery import recover, running
+from loggos.databases.postgres.recovery_plan import plan_recovery
+from loggos.databases.postgres.roles import reconcile, reconcile_internal
+from loggos.fleet.managed.archive_status import STATUS_ZNODE, utc_text
+from loggos.fleet.managed.postgres.names import (
+    DATABASE,
+    OWNER,
+    REPLICATOR,
+    SUPERUSER,
+    SUSPENDED_ZNODE,
+    WARNINGS_ZNODE,
+    archive_bucket,
+)
+
+if TYPE_CHECKING:
+    from kazoo.client import KazooClient
+
+# It sorts by code point, so an index stays valid on a standby with another C library.
+_LOCALE: Final = ("--locale=C", f"--lc-ctype={'en_US' if sys.platform == 'darwin' else 'C'}.UTF-8", "--encoding=UTF8")
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[str, object], None]) -> Instance:
+    """Return the instance with its scope, once it has data or Patroni can clone a primary. Raises DatabaseError.
+
+    `publish` writes a value to a znode of the database. In a recovery, the result has no `added_modules`, so none is required.
+    """
+    generations = Generations(zookeeper, instance)
+    label = instance.volume / "generation"
+    if any(instance.data.glob("*")):
+        if not generations.hold(int(label.read_text())):
+            remedy = f"delete it with `loggos volume rm {instance.name}/{instance.replica} --start-empty`"
+            raise DatabaseError(f"the database was recovered without this volume: {remedy}")
+        added = () if instance.is_first_rollout else instance.added_modules  # which may be a recovery that was interrupted
+        return replace(instance, scope=label.read_text(), added_modules=added)
+    archive = Archive(archive_bucket(instance.name))
+    generation = generations.enter(archive.last_generation, is_copy=bool(instance.postgres.restore_from))
+    instance = replace(instance, scope=str(generation.number))
+    write_label(instance, generation.number)
+    staging = instance.volume / "staging"
+    shutil.rmtree(staging, ignore_errors=True)
+    if generation.holders != (instance.volume_id,):
+        is_recovered = generation.number > 1 or instance.postgres.restore_from
+        return replace(instance, added_modules=()) if is_recovered else instance
+    instance = _fill(instance, generation, archive, staging)
+    if generation.founded:
+        archive.abandon(range(generation.founded + 1, generation.number))
+    elif generation.is_copy:
+        _suspend(instance, staging, publish)
+    failures = first_backup(instance, archive, staging)
+    if not zookeeper.retry(generations.hold, generation.number):
+        raise DatabaseError("another replica has created the database meanwhile")
+    staging.rename(instance.data)
+    _sync(instance.volume)
+    publish(WARNINGS_ZNODE, module_warnings(instance, failures))
+    publish(STATUS_ZNODE, status_of(archive.backups(generation.number)))
+    return instance
+
+
+def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[str, str]:
+    """Make stopped data fit to begin the instance's generation, and return the failures of `create_extensions`."""
+    set_passwords(instance, directory)
+    logger.warning("taking the first base backup of generation %d", int(instance.scope))
+    with running(instance, directory, {}):  # So a generation that has accepted a commit can always be recovered.
+        reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
+        reconcile_internal(partial(instance.server.sql, database="postgres"), instance.logins.internal)
+        # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
+        failures = create_extensions(instance.server, instance.postgres.extensions)
+        if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
+            raise DatabaseError(module_warnings(instance, required)[0])
+        archive.back_up(int(instance.scope), instance.server.libpq("postgres"))
+    return failures
+
+
+def write_label(instance: Instance, generation: int) -> None:
+    """Record to which generation the volume's data belongs. Earlier renames in the volume become durable first."""
+    partial = instance.volume / "generation.partial"
+    partial.write_text(str(generation))
+    _sync(partial, instance.volume)
+    partial.replace(instance.volume / "generation")
+    _sync(instance.volume)
+
+
+def _fill(instance: Instance, generation: Generation, archive: Archive, directory: Path) -> Instance:
+    """Recover from the database's archive or its source's. Run initdb only if it has never had any data."""
+    postgres = instance.postgres
+    with archive.contents() as contents:
+        plan = plan_recovery(contents, generation.founded)
+    if plan.backups:
+        return recover(replace(instance, added_modules=()), archive, plan, directory, 0)
+    if postgres.restore_from and not generation.founded:
+        return _restore_source(replace(instance, added_modules=()), directory)
+    if generation.founded:
+        raise DatabaseError(
+            f"no volume has the data, and /{archive.bucket}/{generation.founded} has no base backup: bring that folder back "
+            "with `loggos restore --path`, or start empty after `loggos db delete-archive`"
+        )
+    if generation.is_copy:
+        raise DatabaseError("a fleet file was applied before this copy was complete: run `loggos db restore` again")
+    instance = checked(replace(instance, added_modules=modules_of(instance.postgres)))
+    initialize(instance, directory)
+    return instance
+
+
+def _restore_source(instance: Instance, directory: Path) -> Instance:
+    source = Archive(archive_bucket(instance.postgres.restore_from))
+    until_ms = instance.postgres.restore_ms
+    with source.contents() as contents:
+        plan = plan_recovery(contents, instance.source_generation, until_ms)
+    if plan.backups:
+        return recover(instance, source, plan, directory, until_ms)
+    if until_ms:
+        raise DatabaseError(f"/{source.bucket} has no base backup from before {utc_text(until_ms)}: choose a later time")
+    raise DatabaseError(f"/{source.bucket} has no base backup that leads to its last commit: give an earlier --time")
+
+
+def _suspend(instance: Instance, directory: Path, publish: Callable[[str, object], None]) -> None:
+    """Keep a copy from acting in its original's place, before any base backup has it."""
+    set_passwords(instance, directory)
+    with running(instance, directory, {}):
+        notices = suspend_activities(instance.server, instance.name)
+    if notices:  # An interrupted attempt may have turned them off, and published that.
+        publish(SUSPENDED_ZNODE, notices)
+
+
+def checked(instance: Instance) -> Instance:
+    """Return the instance as its machine can run it, once its major version is known. Raises DatabaseError.
+
+    PostgreSQL rejects a bad setting here, which Patroni would drop with only a warning.
+    """
+    options = [f"--{name}={value}" for name, value in tunable_settings(instance).items()]
+    run([instance.bin / "postgres", "-C", "port", "-D", ".", f"--config_file={os.devnull}", *options])
+    return with_installed_modules(instance)
+
+
+def _sync(*paths: Path) -> None:
+    for path in paths:
+        descriptor = os.open(path, os.O_RDONLY)
+        os.fsync(descriptor)
+        os.close(descriptor)
+
+
+def initdb(programs: Path, directory: Path, *options: str) -> None:
+    """Create data with the locale and the checksums of every database, as pg_upgrade demands. Raises DatabaseError."""
+    run([programs / "initdb", f"--username={SUPERUSER}", "--auth=reject", "--data-checksums", *_LOCALE, *options, directory])
+
+
+def initialize(instance: Instance, directory: Path) -> None:
+    """Run initdb, and create the roles and the application's database. Raises DatabaseError."""
+    initdb(instance.bin, directory)
+    roles = f"CREATE ROLE {REPLICATOR} LOGIN REPLICATION;\nCREATE ROLE {OWNER} LOGIN;\n"
+    roles += f"ALTER ROLE {OWNER} SET tcp_user_timeout = 0;\n"  # it would also end a client that pauses while it reads
+    _run_offline(instance, directory, "postgres", f"{roles}CREATE DATABASE {DATABASE} OWNER {OWNER};\n")
+
+
+def set_passwords(instance: Instance, directory: Path) -> None:
+    """Give the roles in a stopped data directory this database's passwords. Raises DatabaseError."""
+    passwords = instance.passwords | instance.logins.internal
+    login = "LOGIN VALID UNTIL 'infinity' CONNECTION LIMIT -1"
+    lines = (f"ALTER ROLE {role} {login} PASSWORD '{verifier(passwords[role])}';\n" for role in (SUPERUSER, REPLICATOR, OWNER))
+    _run_offline(instance, directory, "postgres", "".join(lines))
+
+
+def _run_offline(instance: Instance, directory: Path, database: str, lines: str) -> None:
+    """Use single-user mode, which needs no rule in pg_hba.conf."""
+    libraries = dict(instance.postgres.settings).get("shared_preload_libraries", "")
+    options = ["--exit_on_error=on", "--synchronous_commit=local", f"--shared_preload_libraries={libraries}"]
+    options += [f"--{name}={value}" for name, value in instance.postgres.settings if name == "max_prepared_transactions"]
+    quiet = ["--log_min_error_statement=panic", "--log_statement=none", "--log_checkpoints=off"]  # statements have passwords
+    run([instance.bin / "postgres", "--single", "-D", directory, *options, *quiet, database], lines)

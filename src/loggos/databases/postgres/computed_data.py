@@ -1,0 +1,66 @@
+"""Fills an imported database's materialized views, and names other computed data that may differ from the source's.
+
+A dump holds no rows of materialized views, generated columns or indexes. They are computed again, and pg_dump's script does that
+with an empty search path and without the database's settings. Everything here runs after the application has become the owner.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from loggos.databases.postgres.dump_text import decoded, encoded, literal
+from loggos.fleet.managed.postgres.names import DATABASE
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from loggos.databases.postgres.psql_pipe import PsqlPipe
+
+# The settings that change a query's result. Those with a dot belong to extensions or to the application.
+_RESULT_SETTINGS: Final = (
+    r"^(timezone|datestyle|intervalstyle|default_text_search_config|lc_\w+|extra_float_digits|bytea_output|[^=]+\.[^=]+)="
+)
+_USE_SETTINGS: Final = f"""
+SELECT set_config(split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1), true)
+FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
+WHERE datname = '{DATABASE}' AND setrole = 0 AND entry ~* $1;
+SET LOCAL row_security = on;"""
+# PostgreSQL runs the view's query as its owner, so the application's functions on the path gain no privilege.
+_REFRESH: Final = """
+SELECT pg_catalog.set_config('search_path', {path}, true); REFRESH MATERIALIZED VIEW {view}; SET LOCAL search_path TO ''
+"""
+# Without citext's operators on the path, such a function compares its argument as text, and reports no error.
+_COMPUTED_AS_TEXT: Final = """ARRAY(
+    SELECT DISTINCT coalesce(
+        (SELECT format('%s.%I', adrelid::regclass, attname) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid
+            WHERE attnum = adnum AND classid = 'pg_attrdef'::regclass AND oid = objid AND attgenerated <> ''),
+        (SELECT format('%s.%I', attrelid::regclass, attname) FROM pg_attribute
+            WHERE classid = 'pg_class'::regclass AND (attrelid, attnum) = (objid, objsubid) AND attgenerated <> ''),
+        (SELECT indexrelid::regclass::text FROM pg_index WHERE classid = 'pg_class'::regclass AND indexrelid = objid))
+    FROM pg_depend JOIN pg_proc p ON refclassid = 'pg_proc'::regclass AND p.oid = refobjid JOIN pg_language l ON l.oid = prolang
+    WHERE lanname NOT IN ('c', 'internal') AND prosqlbody IS NULL AND coalesce(proconfig::text, '') !~ 'search_path='
+    AND EXISTS (SELECT FROM pg_type t WHERE typname = 'citext' AND t.oid = ANY(proargtypes)) ORDER BY 1)"""
+
+
+def refresh_views(psql: PsqlPipe, views: Sequence[str], search_path: str) -> list[str]:
+    """Fill these views in order, with the database's settings, and return a sentence for each that stays unfilled."""
+    psql.run(_USE_SETTINGS, _RESULT_SETTINGS)
+    path = decoded(literal(encoded(search_path)))
+    differences = []
+    for view in views:
+        if not psql.ask("to_regclass($1) IS NOT NULL", view):  # it was left out
+            continue
+        if error := psql.attempt(_REFRESH.format(path=path, view=view), "OTHERS"):
+            differences.append(f"Queries of {view} fail until you run REFRESH MATERIALIZED VIEW, which has failed here: {error}.")
+    return differences
+
+
+def computed_as_text(psql: PsqlPipe) -> list[str]:
+    """Return a sentence on the generated columns and indexes whose functions lacked citext's operators, if there are any."""
+    names = [name for name in psql.ask(_COMPUTED_AS_TEXT) if name]
+    if not names:
+        return []
+    return [
+        f"These generated columns and indexes call functions that may have compared citext as plain text: {', '.join(names)}. "
+        "As the application, run REINDEX for such an index. For such a column, run an UPDATE that sets its input to itself."
+    ]

@@ -1,0 +1,96 @@
+"""Turns off what would let a restored copy act in its original's place: subscriptions and scheduled jobs.
+
+The changes are made in the catalogs, so they outlast restarts, fail-overs and the copy's own recoveries. Only its owner knows
+whether the original is gone, and turns them on again.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final, NamedTuple
+
+from loggos.databases.postgres.server import Server
+from loggos.fleet.managed.postgres.names import DATABASE
+
+_TIMEOUT_S: Final = 60
+_DATABASES: Final = "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2"  # -2 is half dropped
+# No trigger runs, so no code of the owner's does, and an extension's library need not be installed.
+_SESSION: Final = "SET default_transaction_read_only = off; SET session_replication_role = replica;\n"
+_MISSED: Final = "Their publishers do not send again what the original has received since the time of this copy. "
+
+
+class _Activity(NamedTuple):
+    """`query` returns one row, or none: the names of what is active, the SQL that turns that off, and the SQL that undoes it."""
+
+    extension: str  # which has it, or "" for PostgreSQL itself
+    noun: str
+    query: str
+    caveat: str = ""
+
+
+_ACTIVITIES: Final = (
+    # Without its slot's name, a DROP SUBSCRIPTION in the copy cannot drop the slot that the original reads.
+    _Activity(
+        "",
+        "subscriptions",
+        """
+        SELECT string_agg(quote_ident(subname), ', ' ORDER BY subname),
+               string_agg(format('ALTER SUBSCRIPTION %I DISABLE;', subname)
+                          || format('ALTER SUBSCRIPTION %I SET (slot_name = NONE);', subname), ''),
+               string_agg(format('ALTER SUBSCRIPTION %I SET (slot_name = %L);', subname, subslotname)
+                          || CASE WHEN subenabled THEN format(' ALTER SUBSCRIPTION %I ENABLE;', subname) ELSE '' END,
+                          ' ' ORDER BY subname)
+        FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid
+        WHERE datname = current_database() AND subslotname IS NOT NULL HAVING count(*) > 0
+        """,
+        _MISSED,
+    ),
+    _Activity(
+        "pg_cron",
+        "pg_cron jobs",
+        """
+        SELECT names,
+               'UPDATE cron.job SET active = false;',
+               format('UPDATE cron.job SET active = true WHERE jobid IN (%s);', names)
+        FROM (SELECT string_agg(jobid::text, ', ' ORDER BY jobid) FROM cron.job WHERE active HAVING count(*) > 0) jobs (names)
+        """,
+    ),
+    _Activity(
+        "pglogical",
+        "pglogical subscriptions",
+        """
+        SELECT string_agg(quote_ident(sub_name), ', ' ORDER BY sub_name),
+               'UPDATE pglogical.subscription SET sub_enabled = false;',
+               string_agg(format('SELECT pglogical.alter_subscription_enable(%L);', sub_name), ' ' ORDER BY sub_name)
+        FROM pglogical.subscription WHERE sub_enabled HAVING count(*) > 0
+        """,
+        _MISSED,
+    ),
+)
+
+
+def suspend_activities(server: Server, name: str) -> list[str]:
+    """Turn them off in each of a server's databases, and return a notice for the owner of the copy `name` about each kind.
+
+    The server must run without background workers. Raises DatabaseError.
+    """
+    notices = []
+    for database in json.loads(server.sql(_DATABASES, _TIMEOUT_S, "postgres")):
+        extensions = server.sql("SELECT extname FROM pg_extension", _TIMEOUT_S, database).splitlines()
+        for activity in _ACTIVITIES:
+            if activity.extension and activity.extension not in extensions:
+                continue
+            row = server.sql(f"SELECT json_build_array(a, b, c) FROM ({activity.query}) found (a, b, c)", _TIMEOUT_S, database)
+            if row:
+                names, turn_off, turn_on = json.loads(row)
+                server.sql(_SESSION + turn_off, _TIMEOUT_S, database)
+                notices.append(_notice(activity, name, database, names, turn_on))
+    return notices
+
+
+def _notice(activity: _Activity, name: str, database: str, names: str, turn_on: str) -> str:
+    place = "" if database == DATABASE else f", connected to the database {database}"
+    return (
+        f"The restore turned off these {activity.noun}: {names}. {activity.caveat}If this copy replaces its original, "
+        f"stop the original, and run this in `loggos db psql {name} --admin`{place}: {turn_on}"
+    )

@@ -1,0 +1,168 @@
+"""Remembers an instance's checksum failures until a check of all its pages passes.
+
+PostgreSQL's counter cannot serve as the state: a crash resets it, and a repair does not. So the state is a file in the volume.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import struct
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from threading import Thread
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.databases.postgres.evidence import DAMAGED, Counters
+from loggos.databases.postgres.programs import DatabaseError
+from loggos.fleet.managed.archive_status import utc_text
+from loggos.fleet.managed.views import Finding
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.instance import Instance
+
+CHECK_S: Final = 60  # between two checks of all pages, so that even a failure that does not recur lasts until an alert
+CHECK_SHARE: Final = 0.1  # of the time that checks may take
+NAMED_MAX: Final = 5
+_PAGE_BYTES: Final = 8_192
+_RELATION_FILE: Final = re.compile(r"(\d+)(_fsm|_vm)?(\.\d+)?")
+_OPTIONS: Final = "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"
+_PAGE: Final = struct.Struct(f"=II6xH{_PAGE_BYTES - 16}x")  # the two halves of its WAL position, and pd_upper
+_POSITION: Final = """
+SELECT CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn())
+            ELSE pg_current_wal_insert_lsn() END - '0/0'
+"""
+# A check skips the pages that have changed since its checkpoint. A standby cannot make one, and has only its primary's last.
+_CHECKPOINT_MS: Final = """
+SELECT (extract(epoch FROM CASE WHEN pg_is_in_recovery() THEN checkpoint_time ELSE now() END) * 1000)::bigint
+FROM pg_control_checkpoint()
+"""
+_RELATION: Final = """
+SELECT pg_describe_object('pg_class'::regclass, oid, 0) FROM pg_class
+WHERE oid = pg_filenode_relation(0, {node}) AND pg_relation_filepath(oid) = '{path}'
+"""
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+class _State(msgspec.Struct, frozen=True):
+    failed_ms: int = 0  # the last failure that is known, also if it is repaired
+    is_damaged: bool = False
+    places: tuple[str, ...] = ()
+
+
+class Damage:
+    """The launcher's probe calls `check` in each round."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._file = instance.volume / "damage.json"
+        self._state = _State()
+        with suppress(OSError, msgspec.MsgspecError):
+            self._state = msgspec.json.decode(self._file.read_bytes(), type=_State)
+        self._saved = self._state
+        self._worker = Thread()
+        self._due_s = 0.0
+        self._places: tuple[str, ...] | None = None  # the result of a check that has ended
+        self._checkpoint_ms = 0  # that check has covered the pages from before this time
+        self._checks = 0  # since the damage became known to this process
+
+    def check(self, counters: Counters, now_s: float) -> None:
+        """Note further failures and the result of a check, and start the next check in the background if it is due."""
+        if counters.damaged_ms > self._state.failed_ms:
+            self._state = replace(self._state, failed_ms=counters.damaged_ms, is_damaged=True)
+        if not self._worker.is_alive():
+            if self._places is not None:
+                is_repaired = not self._places and self._checks > 1 and self._state.failed_ms < self._checkpoint_ms
+                self._state = replace(self._state, is_damaged=not is_repaired, places=self._places)
+                self._checks = 0 if is_repaired else self._checks
+                self._places = None
+            if self._state.is_damaged and now_s >= self._due_s:
+                self._checks += 1
+                self._worker = Thread(target=self._check_pages, args=(now_s,), daemon=True)
+                self._worker.start()
+        if self._state != self._saved:
+            with suppress(OSError), self._file.with_suffix(".part").open("wb") as file:  # the next round tries again
+                file.write(msgspec.json.encode(self._state))
+                file.flush()
+                os.fsync(file.fileno())
+                os.replace(file.name, self._file)
+                self._saved = self._state
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield the problem, if there is one."""
+        name = self._instance.name
+        replica = self._instance.replica
+        if self._state.is_damaged:
+            places = f": {', '.join(self._state.places)}" if self._state.places else ""
+            cause = f"Pages of replica {replica} fail their checksums, last at {utc_text(self._state.failed_ms // 1000 * 1000)}"
+            remedy = (
+                f"Check its disk. If another replica is sound, make that the primary, and run `loggos volume rm {name}/{replica} "
+                f"--start-empty`. Otherwise REINDEX an index, or replace a table with its copy from `loggos db restore {name} "
+                "--as NAME`. The problem ends when a check of all pages passes"
+            )
+            yield Finding(DAMAGED, f"Database {name} has damaged pages", cause + places, remedy)
+
+    def _check_pages(self, now_s: float) -> None:
+        began_s = time.monotonic()
+        try:
+            self._checkpoint_ms = int(self._instance.server.sql(_CHECKPOINT_MS, database="postgres"))
+            self._places = tuple(dict.fromkeys(map(self._describe, damaged_files(self._instance)[:NAMED_MAX])))
+        except (DatabaseError, OSError) as error:
+            logger.warning("the pages cannot be checked: %s", error)
+        self._due_s = now_s + max((time.monotonic() - began_s) / CHECK_SHARE, CHECK_S)
+
+    def _describe(self, file: str) -> str:
+        with suppress(DatabaseError):
+            if found := re.match(r"(?:base/\d+|global)/(\d+)", file):
+                return self._instance.server.sql(_RELATION.format(node=found[1], path=found[0])) or file
+        return file
+
+
+def damaged_files(instance: Instance) -> list[str]:
+    """Check all pages of a running instance, and return the files with damaged ones. Raises DatabaseError or OSError."""
+    # Without WAL, a base backup waits for the archiving of its last segment, which a standby cannot bring about.
+    wal = "fetch" if (instance.data / "standby.signal").exists() else "none"
+    target = ("--target=blackhole",) if instance.server.version >= 15 else ("--pgdata=-", "--format=tar")
+    command = [str(instance.bin / "pg_basebackup"), *target, f"--wal-method={wal}", "--checkpoint=fast", "--no-manifest", "-w"]
+    variables = instance.server.libpq("postgres") | {"PGOPTIONS": _OPTIONS}
+    done = subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False)
+    output = done.stderr.decode(errors="replace")
+    files = re.findall(r'checksum verification failed in file "(?:\./)?(.*?)"', output)
+    if done.returncode and not files:
+        raise DatabaseError(f"the page checksums cannot be verified: {' '.join(output.split())}")
+    return sorted({*files, *_files_with_bad_headers(instance)})
+
+
+def _files_with_bad_headers(instance: Instance) -> list[str]:
+    """pg_basebackup skips a page whose header claims that it is newer than the backup, or that it has never been used."""
+    paths = {*instance.data.glob("base/[0-9]*/*"), *instance.data.glob("global/*")}
+    # An unlogged relation has an init fork. It is in no backup, and its positions are made up.
+    suspects = [
+        path for path in paths if (name := _RELATION_FILE.fullmatch(path.name)) and path.with_name(f"{name[1]}_init") not in paths
+    ]
+    for _ in range(2):  # A page that is being written may be read torn.
+        claims = {path: _highest_position(path) for path in suspects}
+        present = int(instance.server.sql(_POSITION, database="postgres"))
+        suspects = [path for path, claimed in claims.items() if claimed > present]
+    return [str(path.relative_to(instance.data)) for path in suspects]
+
+
+def _highest_position(path: Path) -> float:
+    """Return the highest WAL position in the headers of a file's pages, or infinity if a page has content but no header."""
+    highest = 0
+    with suppress(FileNotFoundError), path.open("rb", buffering=128 * _PAGE_BYTES) as file:
+        while len(page := file.read(_PAGE_BYTES)) == _PAGE_BYTES:
+            high, low, upper = _PAGE.unpack(page)
+            if not upper and page.count(0) < _PAGE_BYTES:
+                return inf
+            highest = max(highest, high << 32 | low)
+    return highest

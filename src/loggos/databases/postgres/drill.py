@@ -1,0 +1,211 @@
+"""The main process of a drill's task. It recovers the newest base backup in its bucket, and checks the copy.
+
+The copy is in the task's working directory, which the runner deletes. It listens only on a socket in there.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.sizes import format_size
+from loggos.databases.postgres.archive import Archive
+from loggos.databases.postgres.bootstrap import set_passwords
+from loggos.databases.postgres.instance import Instance
+from loggos.databases.postgres.programs import DatabaseError, find_programs, run
+from loggos.databases.postgres.recovery import GapError, last_commit, recover_from, running, watching
+from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, Message, Report, Request
+from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
+
+RESERVE_BYTES: Final = 512 << 20  # stays free, which is more than a node needs to take further tasks
+QUERY_S: Final = 600
+_DATA: Final = Path("pgdata")
+_PORT: Final = "5432"  # only names the socket
+_SETTINGS: Final = {
+    # Nothing in the copy acts by itself. Background workers are how subscriptions, pg_cron and the like would.
+    "archive_mode": "off",
+    "archive_cleanup_command": "",
+    "recovery_end_command": "",
+    "max_worker_processes": "0",
+    "autovacuum": "off",
+    "synchronous_standby_names": "",
+    "listen_addresses": "",
+    "unix_socket_directories": ".",
+    "ssl": "off",
+    # No setting of the owner's may hide damage, or exceed the task's memory.
+    "ignore_checksum_failure": "off",
+    "ignore_invalid_pages": "off",
+    "zero_damaged_pages": "off",
+    "work_mem": "4MB",
+    "wal_buffers": "4MB",
+    "huge_pages": "off",
+    "dynamic_shared_memory_type": "mmap",  # so that a kill leaves nothing in /dev/shm
+}
+# These keep their defaults, because 5,000 connections take a third of the task's memory.
+_CONNECTIONS: Final = ("max_connections", "reserved_connections", "superuser_reserved_connections")
+_SUPERUSER_OPTIONS: Final = (
+    "-c search_path=pg_catalog -c lock_timeout=60s -c default_transaction_read_only=off -c role=none -c local_preload_libraries= "
+    "-c statement_timeout=0 -c session_replication_role=replica"  # so that no event trigger runs
+)
+# pg_amcheck empties the search path, but up to version 16 the function of an index may rely on the application's.
+_FIX_SEARCH_PATHS: Final = """
+DO $$ DECLARE routine regprocedure; path text; BEGIN
+  SELECT string_agg(quote_ident(nspname), ',' ORDER BY nspname <> 'public') INTO path FROM pg_namespace WHERE nspname !~ '^pg_';
+  FOR routine IN SELECT DISTINCT p.oid FROM pg_index JOIN pg_depend ON objid = indexrelid JOIN pg_proc p ON p.oid = refobjid
+    WHERE classid = 'pg_class'::regclass AND refclassid = 'pg_proc'::regclass AND concat(proconfig) !~ 'search_path='
+  LOOP EXECUTE format('ALTER FUNCTION %s SET search_path = %s', routine, path); END LOOP;
+END $$
+"""
+# pg_amcheck opens only tables and B-trees, and takes an empty file for an empty table.
+_LOST_FILES: Final = """
+SELECT format('the file of %s is %s', oid::regclass,
+              CASE WHEN size IS NULL THEN 'missing' ELSE 'empty, but its statistics count rows: if it has none, ANALYZE it' END)
+FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
+WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
+"""
+_NOT_THE_BACKUP: Final = re.compile(
+    r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
+    r"|could not access file|could not load library|lock timeout"  # the node lacks an extension; a prepared transaction
+    r"|drill_query has failed: (syntax error|cannot execute .+ in a read-only|canceling statement)"
+)
+
+Send = Callable[[Message], None]
+
+
+class _Copy:
+    """A recovered data directory. Its methods raise DatabaseError."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._bin = instance.bin
+        self._options = "-c transaction_timeout=0" if instance.version >= 17 else ""
+        # A socket's path may have 107 bytes.
+        self._host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / _DATA)
+
+    def _login(self, user: str, options: str) -> dict[str, str]:
+        options = f"{options} {self._options}"
+        return {"PGHOST": self._host, "PGPORT": _PORT, "PGUSER": user, "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
+
+    def _sql(self, text: str, user: str = SUPERUSER, options: str = _SUPERUSER_OPTIONS) -> str:
+        return run([self._bin / "psql", "-XAtqw", f"--dbname={DATABASE}", f"--command={text}"], env=self._login(user, options))
+
+    def _check(self, program: str, *options: str) -> None:
+        """Run a checker, which may list any amount of damage, and raise the beginning of what it says."""
+        with open("check.log", "w+", errors="replace") as output:
+            login = self._login(SUPERUSER, _SUPERUSER_OPTIONS)
+            if subprocess.call([self._bin / program, *options], env=login, stdout=output, stderr=output):
+                output.seek(0)
+                said = output.read(4_000).partition("Checksum operation")[0].partition("query was")[0]
+                raise DatabaseError(f"{program} has failed: {' '.join(said.replace(f'{program}: ', '').split())}")
+
+    def check_relations(self) -> None:
+        """Check that each relation has its file, each table is well-formed, and each B-tree has all rows of its table."""
+        if lost := self._sql(_LOST_FILES):
+            raise DatabaseError(lost)
+        if not self._sql("SELECT name FROM pg_available_extensions WHERE name = 'amcheck'"):
+            raise DatabaseError("this machine has no extension amcheck: install PostgreSQL's contrib package on every node")
+        self._sql(_FIX_SEARCH_PATHS)
+        self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed")
+
+    def check_query(self, query: str) -> None:
+        """Run the owner's query as the application."""
+        options = f"-c default_transaction_read_only=on -c statement_timeout={QUERY_S}s"
+        try:
+            row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)
+        except DatabaseError as error:
+            raise DatabaseError(f"drill_query has failed: {str(error).partition('ERROR: ')[2] or error}") from None
+        if result := {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}.get(row):
+            raise DatabaseError(f"drill_query has returned {result}")
+
+    def check_pages(self) -> None:
+        """Check the checksum of every page, once PostgreSQL has stopped."""
+        self._check("pg_checksums", "--check", str(_DATA))
+
+
+def drill(request: Request, archive: Archive, send: Send) -> Report:
+    """Recover and check the copy. There is no second base backup to fall back on. Raises DatabaseError."""
+    began_s = time.monotonic()
+    rules = Path("pg_hba.conf").absolute()
+    rules.write_text("local all all trust\n")
+    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # an agent of 0.23 sets none
+    buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
+    settings = _SETTINGS | buffers | {"hba_file": str(rules)}
+    passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
+    kept = tuple(pair for pair in request.postgres.settings if pair[0] not in _CONNECTIONS)
+    postgres = replace(request.postgres, settings=kept)
+    instance = Instance(request.name, postgres, 0, 1, memory_mib, 2_048, passwords, is_secured=False)
+    backups = archive.backups()
+    if not backups:
+        raise DatabaseError("its archive has no complete base backup")
+    if backups[-1].defect:
+        raise DatabaseError(f"the base backup {backups[-1].id} cannot be used, because {backups[-1].defect}")
+    data = _DATA.absolute()
+    instance = recover_from(instance, archive, backups[-1], data, 0, settings, lambda *progress: send(Message(*progress)))
+    committed = last_commit()
+    set_passwords(instance, data)
+    copy = _Copy(instance)
+    with running(instance, data, settings):
+        report = Report(recovery_ms=round((time.monotonic() - began_s) * 1000))
+        send(Message("checking the tables and indexes"))
+        copy.check_relations()
+        if request.query:
+            send(Message("running drill_query"))
+            copy.check_query(request.query)
+    send(Message("checking the pages"))
+    copy.check_pages()
+    return replace(report, last_commit_ms=round(committed.timestamp() * 1000) if committed else 0)
+
+
+def _send(message: Message) -> None:
+    with suppress(OSError):  # the task is being stopped
+        os.write(sys.stdout.fileno(), msgspec.json.encode(message) + b"\n")
+
+
+def _require_room(needed_bytes: int) -> None:
+    """End the task, whose other processes the runner then kills, before it can fill the node's disk."""
+    free_bytes = shutil.disk_usage(".").free
+    if free_bytes < needed_bytes + RESERVE_BYTES:
+        need = f"{format_size(needed_bytes)} besides a reserve" if needed_bytes else "a reserve"
+        where = f"node {os.environ['LOGGOS_NODE']} has {format_size(free_bytes)} free"
+        error = f"there is no room for the copy: {where}, and it needs {need} of {format_size(RESERVE_BYTES)}"
+        _send(Message(report=Report(error)))
+        os._exit(0)
+
+
+def main() -> None:
+    """Carry out the request on standard input."""
+    os.umask(0o077)
+    # With a service that does not exist, libpq in the copy connects to nothing, as dblink and postgres_fdw would.
+    os.environ.update(PORT=_PORT, PORT_PATRONI="0", PGSERVICE="a drill connects to no other server")
+    request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
+    try:
+        find_programs()
+        _require_room(request.disk_bytes)
+        _send(Message(READY))
+        sys.stdin.buffer.read()
+        archive = Archive(os.environ["AWS_STORAGE_BUCKET_NAME"])
+        try:
+            with watching(lambda: _require_room(0)):
+                report = drill(request, archive, _send)
+        except DatabaseError:
+            archive.last_generation()  # An outage of Loggos files would look like damage.
+            raise
+    except DatabaseError as error:
+        cause = error.cause if isinstance(error, GapError) else re.sub("^(psql|postgres) failed: .*FATAL: ", "", str(error))
+        report = Report(cause, is_damage=not _NOT_THE_BACKUP.search(cause))
+    _send(Message(report=report))
+
+
+if __name__ == "__main__":
+    main()

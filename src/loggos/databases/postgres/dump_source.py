@@ -1,0 +1,177 @@
+"""Collects what a dump says about the database that it came from, and checks that the dump is whole.
+
+Only an archive, or a script made with --create, records the database's locale and settings. The statements that do so name the
+source's database and roles, so they are read here, and never run.
+
+A file may hold several dumps of one database in a row, such as the roles, the schema and the data from Supabase's CLI.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+
+from loggos.databases.postgres.dump_text import decoded, name_of, pattern
+from loggos.databases.postgres.programs import DatabaseError
+
+PREAMBLE: Final = b"SET client_encoding = "  # among the first statements of every dump
+_MARK: Final = pattern(r"-- PostgreSQL database (cluster )?dump( complete)?\s*\Z")
+_VERSION: Final = pattern(r"-- Dumped from database version (\d+)")
+_CREATE_DATABASE: Final = pattern(r"CREATE DATABASE (<name>)(.*)")
+_CONNECT: Final = pattern(r"""\\connect (?:-reuse-previous=on "dbname='(.*)'"|(<name>))\s*\Z""")
+_DATABASE_OWNER: Final = pattern(r"ALTER DATABASE (<name>) OWNER TO (<name>);")
+_TABLE_OWNER: Final = pattern(r"ALTER TABLE .* OWNER TO (<name>);\s*\Z")
+_ASSIGNMENT: Final = r" SET (<name>(?:\.<name>)*) (?:TO|=) (.*);\s*\Z"
+_DATABASE_SETTING: Final = pattern(r"ALTER DATABASE (<name>)" + _ASSIGNMENT)
+_ROLE_SETTING: Final = pattern(r"ALTER ROLE (<name>)(?: IN DATABASE (<name>))?" + _ASSIGNMENT)
+_SCHEMA: Final = pattern(r"CREATE SCHEMA (?:IF NOT EXISTS )?(<name>)")
+_OF_SERVER: Final = pattern(
+    r"(?:CREATE|ALTER|DROP|COMMENT ON|SECURITY LABEL FOR <name> ON) (?:DATABASE|ROLE|TABLESPACE) "
+    r"|UPDATE pg_catalog\.pg_database |\\(?:un)?restrict |\\encoding |RESET ALL;"
+)
+_NO_END: Final = 'it lacks the last line of a dump, "PostgreSQL database dump complete": make the dump again'
+_OTHER_DATABASE: Final = "it changes to another database, or has a command of psql: dump one database with pg_dump"
+
+Settings = dict[str, str]  # each value is SQL
+
+
+@dataclass
+class SourceDatabase:
+    """The properties of a database. `options` are those of CREATE DATABASE, and are empty if the dump does not record them."""
+
+    options: dict[str, str] = field(default_factory=dict)
+    owner: str = ""
+    settings: Settings = field(default_factory=dict)
+    role_settings: dict[str, Settings] = field(default_factory=dict)
+
+
+class Completeness:
+    """Follows the lines with which pg_dump begins and ends a dump. Some tools delete them, because they are comments."""
+
+    def __init__(self) -> None:
+        self.is_proven = True
+        self._awaited: set[str] = set()  # the kinds of end that are due
+        self._is_unmarked = False  # a dump has begun without a mark, so it may end without one
+        self._has_ended = False
+
+    def read(self, statement: bytes) -> None:
+        """Take the next statement or line. Raises DatabaseError."""
+        mark = _MARK.match(statement)
+        if mark and mark[2]:
+            self._end("cluster" if mark[1] else "database", "restriction")
+        elif mark:
+            self._begin("cluster" if mark[1] else "database")
+        elif statement.startswith(b"\\restrict "):
+            self._awaited.add("restriction")
+        elif statement.startswith(b"\\unrestrict "):
+            self._end("restriction")
+        elif statement.startswith(PREAMBLE) and not self._awaited:
+            self.is_proven &= not self._is_unmarked
+            self._is_unmarked = True
+        elif statement.startswith(b"RESET ALL;") and self._is_unmarked:  # with which Supabase's CLI ends most files
+            self._end()
+
+    def _begin(self, kind: str) -> None:
+        if kind in self._awaited:
+            raise DatabaseError(_NO_END)
+        self._awaited.add(kind)
+        self.is_proven &= not self._is_unmarked
+        self._is_unmarked = False
+
+    def _end(self, *kinds: str) -> None:
+        self._awaited.difference_update(kinds)
+        self._is_unmarked = False
+        self._has_ended = True
+
+    def finish(self) -> None:
+        """Raise DatabaseError if the file lacks an end that it has announced, or is no dump."""
+        if self._awaited or not (self._has_ended or self._is_unmarked):
+            raise DatabaseError(_NO_END)
+        self.is_proven &= not self._is_unmarked
+
+
+class Source:
+    """What the statements that were read so far say about the source."""
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.schemas: set[str] = set()
+        self.has_roles = False
+        self._table_owners: set[str] = set()
+        self._databases: dict[str, SourceDatabase] = {}
+        self._role_settings: dict[str, Settings] = {}  # for all databases
+        self._is_cluster = False
+        self._connected = ""
+        self._loaded = ""  # the database whose objects the dump has
+
+    @property
+    def database(self) -> SourceDatabase:
+        """The database whose objects the dump has."""
+        name = self._loaded or self._connected or next(iter(self._databases), "")
+        return self._database(name)
+
+    @property
+    def owner(self) -> str:
+        """The role whose place the application takes, or "" if the dump does not show it."""
+        if self.database.owner or len(self._table_owners) != 1:
+            return self.database.owner
+        return next(iter(self._table_owners))
+
+    def role_settings(self) -> dict[str, Settings]:
+        """Return the settings that each role has in the database."""
+        own = self.database.role_settings
+        return {role: self._role_settings.get(role, {}) | own.get(role, {}) for role in self._role_settings | own}
+
+    def read(self, statement: bytes) -> bool:
+        """Take the next statement or line, and return whether it concerns only the source's server. Raises DatabaseError."""
+        if _OF_SERVER.match(statement):
+            self._read_property(statement)
+            return True
+        if statement.startswith(b"\\"):
+            self._connect(statement)
+            return True
+        if statement.startswith((b"CREATE ", b"COPY ")):
+            if self._loaded not in ("", self._connected):
+                raise DatabaseError(f"it has the databases {self._loaded} and {self._connected}: dump only one, with pg_dump")
+            self._loaded = self._connected
+        if schema := _SCHEMA.match(statement):
+            self.schemas.add(name_of(schema[1]))
+        elif owner := _TABLE_OWNER.match(statement):
+            self._table_owners.add(name_of(owner[1]))
+        elif version := _VERSION.match(statement):
+            self.version = int(version[1])
+        elif statement.startswith(b"-- PostgreSQL database cluster dump"):
+            self._is_cluster = True
+        return False
+
+    def _database(self, name: str) -> SourceDatabase:
+        return self._databases.setdefault(name, SourceDatabase())
+
+    def _connect(self, command: bytes) -> None:
+        target = _CONNECT.match(command)
+        if target is None:
+            raise DatabaseError(_OTHER_DATABASE)
+        if target[2]:
+            self._connected = name_of(target[2])
+        else:  # a connection string, in an identifier's quotes
+            self._connected = re.sub(r"\\(.)", r"\1", name_of(b'"%s"' % target[1]))
+        if self._connected not in self._databases and not self._is_cluster:
+            raise DatabaseError(_OTHER_DATABASE)
+
+    def _read_property(self, statement: bytes) -> None:
+        if found := _CREATE_DATABASE.match(statement):
+            self._database(name_of(found[1])).options = dict(re.findall(r"(\w+) = '?((?<=')[^']*|\w+)", decoded(found[2])))
+        elif found := _DATABASE_OWNER.match(statement):
+            self._database(name_of(found[1])).owner = name_of(found[2])
+        elif found := _DATABASE_SETTING.match(statement):
+            self._database(name_of(found[1])).settings[_setting_name(found[2])] = decoded(found[3])
+        elif found := _ROLE_SETTING.match(statement):
+            by_role = self._database(name_of(found[2])).role_settings if found[2] else self._role_settings
+            by_role.setdefault(name_of(found[1]), {})[_setting_name(found[3])] = decoded(found[4])
+        elif statement.startswith(b"CREATE ROLE "):
+            self.has_roles = True
+
+
+def _setting_name(identifier: bytes) -> str:
+    return decoded(identifier).replace('"', "").lower()

@@ -1,0 +1,74 @@
+"""A database as a Cluster of CloudNativePG, which also calls its database and its owner `app`. The data moves as a dump."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from loggos.fleet.export.dialect import Manifest, workload_name
+from loggos.fleet.managed.postgres.role_rules import GROUPS
+from loggos.fleet.specs.uses import REFERENCE
+from loggos.fleet.specs.workloads import WorkloadSpec
+
+POSTGRES_PORT: Final = 5432
+_SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}
+
+
+def manifests(spec: WorkloadSpec) -> list[Manifest]:
+    """Return the Cluster of a database."""
+    assert spec.postgres is not None
+    memory = f"{spec.resources.memory_mib}Mi"
+    extensions = [f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE' for name in spec.postgres.extensions]
+    parameters = {"shared_buffers": f"{spec.resources.memory_mib // 4}MB", **dict(spec.postgres.settings)}
+    libraries = parameters.pop("shared_preload_libraries", "").replace(",", " ").split()
+    body = {
+        "instances": spec.count,
+        "storage": {"size": f"{spec.volumes[0].size_mib}Mi"},
+        "resources": {"requests": {"cpu": f"{spec.resources.cpu_milli}m", "memory": memory}, "limits": {"memory": memory}},
+        "postgresql": {
+            "parameters": parameters,
+            "shared_preload_libraries": libraries,
+            "synchronous": {"method": "any", "number": 1} if spec.count > 1 else None,
+        },
+        "managed": {"roles": [_role(spec, *each) for each in spec.database_roles]} if spec.database_roles else None,
+        "bootstrap": {"initdb": {"postInitApplicationSQL": extensions}},
+    }
+    return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
+
+
+def _role(spec: WorkloadSpec, name: str, access: str) -> Manifest:
+    login = {"login": True, "replication": access == "replication", "passwordSecret": {"name": _secret_of(spec, name)}}
+    return {"name": name, "ensure": "present", "inRoles": list(GROUPS[access]), **login}
+
+
+def _secret_of(spec: WorkloadSpec, role: str) -> str:
+    return f"{workload_name(spec)}-role-{role.replace('_', '-').rstrip('-')}"
+
+
+def address(spec: WorkloadSpec) -> tuple[str, int]:
+    """Return the name and the port of the Service that follows a Cluster's primary."""
+    return f"{workload_name(spec)}-rw", POSTGRES_PORT
+
+
+def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
+    """Return the variables with a Cluster's URL and its parts, from the Secret that the operator writes."""
+    keys = {f"{prefix}_{part}": key for part, key in _SECRET_KEYS.items()} | ({"DATABASE_URL": "uri"} if is_only else {})
+    secret = f"{workload_name(spec)}-app"
+    return [{"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}} for name, key in keys.items()]
+
+
+def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield what behaves differently under the operator."""
+    yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
+    yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
+    for name, _ in spec.database_roles:
+        yield "roles", f"{name} has no password until you create the basic-auth Secret {_secret_of(spec, name)} for it"
+
+
+def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield what a workload that uses the database lacks there."""
+    referenced = {name for _, value in client.environment for name in REFERENCE.findall(value)}
+    if (name := f"{prefix}_TLS_MODE") in referenced:
+        yield "env", f"{name} is not set: write verify-full in its place"
+    if (name := f"{prefix}_CA_FILE") in referenced:
+        yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"

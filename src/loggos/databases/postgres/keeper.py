@@ -1,0 +1,101 @@
+"""Keeps an instance's internal passwords in step with those that its agent gives it, in PostgreSQL and in Patroni.
+
+It signs in through a socket that only the task can reach, so no changed password locks it out. Of its two superusers, each
+can let the other sign in again.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import signal
+import time
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from loggos.databases.postgres.programs import DatabaseError, run
+from loggos.databases.postgres.roles import reconcile_internal
+from loggos.databases.postgres.signs import wal_signs
+from loggos.fleet.managed.postgres.names import KEEPER, SUPERUSER
+from loggos.fleet.managed.repeats import Repeats
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.instance import Instance
+
+TAG: Final = "follows_logins"  # in Patroni's status; an instance that an earlier release launched lacks it
+PATRONI_FILE: Final = Path("patroni.yml")  # in the task's working directory, like the socket's folder
+CHECK_S: Final = 3.0
+_SOCKET_PATH_MAX: Final = 100 - len("/.s.PGSQL.65535")
+
+logger = logging.getLogger("loggos.postgres")
+
+
+def socket_folder() -> str:
+    """Return the launcher's private folder for PostgreSQL's socket, or "" if it has no path that is short enough."""
+    short = Path(f"/proc/{os.getpid()}/cwd")
+    folder = (short if short.exists() else Path.cwd()) / "socket"
+    folder.mkdir(0o700, exist_ok=True)
+    return str(folder) if len(bytes(folder)) <= _SOCKET_PATH_MAX and "," not in str(folder) else ""
+
+
+class Keeper:
+    """The launcher calls `check` periodically, and once more before it stops."""
+
+    def __init__(self, instance: Instance, patroni_pid: int) -> None:
+        self._instance = instance
+        self._patroni_pid = patroni_pid
+        self._checked: dict[str, str] = {}
+        self._due_s = 0.0
+        self._repeats = Repeats()
+        self._failure = ""
+
+    def check(self, *, is_last: bool = False) -> None:
+        """Do what is due. A failure is logged, and a later call tries again."""
+        passwords = self._instance.logins.internal
+        is_due = is_last or passwords != self._checked or time.monotonic() >= self._due_s
+        if not is_due:
+            return
+        self._checked = passwords
+        self._due_s = time.monotonic() + CHECK_S
+        written = None if is_last else wal_signs(self._instance.data)
+        if not self._repeats.is_needed(written and (written, passwords), time.monotonic()):
+            return
+        try:
+            self._reload_patroni(passwords)
+            if not (self._instance.data / "standby.signal").exists() and (self._instance.data / "postmaster.pid").exists():
+                for statement in self._repair(passwords):
+                    logger.warning("reconciled a role: %s", statement)
+                self._repeats.passed(time.monotonic())
+            self._failure = ""
+        except (DatabaseError, OSError) as error:
+            if str(error) != self._failure:
+                logger.warning("the internal roles cannot be reconciled yet: %s", error)
+            self._failure = str(error)
+
+    def _reload_patroni(self, passwords: dict[str, str]) -> None:
+        configuration = json.loads(PATRONI_FILE.read_text())
+        logins: list[dict[str, Any]] = [configuration["restapi"]["authentication"]]
+        logins += configuration["postgresql"]["authentication"].values()
+        if all(login["password"] == passwords[login["username"]] for login in logins):
+            return
+        self._instance.server.api("/patroni")  # before it answers, it may have no handler for the signal
+        for login in logins:
+            login["password"] = passwords[login["username"]]
+        partial_file = PATRONI_FILE.with_suffix(".part")
+        partial_file.write_text(json.dumps(configuration, ensure_ascii=False))
+        partial_file.replace(PATRONI_FILE)
+        os.kill(self._patroni_pid, signal.SIGHUP)
+
+    def _repair(self, passwords: dict[str, str]) -> list[str]:
+        try:
+            return reconcile_internal(partial(self._sql, KEEPER), passwords)
+        except DatabaseError:
+            return reconcile_internal(partial(self._sql, SUPERUSER), passwords)
+
+    def _sql(self, user: str, text: str) -> str:
+        variables = self._instance.server.libpq("postgres") | {"PGUSER": user}
+        if folder := socket_folder():
+            variables["PGHOST"] = folder
+        return run([self._instance.bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], text, variables, timeout_s=5)

@@ -1,0 +1,204 @@
+"""Finds who blocks whom in a PostgreSQL, and says how to end it (docs/decisions/databases.md).
+
+A *root* blocks other sessions, directly or through a queue, and waits for none. A session is *stuck* if its wait is more than a
+moment, or if a root of it is old. Their number is the metric `lock_waiters`, and the thresholds of the resource "lock" say when
+they are a problem. They need not be the same sessions throughout, since each may give up after a timeout.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from loggos.base.plurals import counted
+from loggos.databases.postgres.backends import BACKENDS, PREPARED, Backend, admin_command, harmless, is_known_name, workload_of
+from loggos.databases.postgres.statements import TIMEOUT_S, normalised
+from loggos.fleet.managed.views import LOCKS, Finding, LockSession
+from loggos.fleet.resources.kinds import KINDS
+from loggos.fleet.specs.lock_timeout import KEY, SUGGESTED
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.server import Server
+
+RESOURCE: Final = KINDS["lock"]
+MOMENT_S: Final = 1  # PostgreSQL's deadlock_timeout; shorter waits are the ordinary turns of writers
+OLD_S: Final = 10  # a transaction of this age serves no ordinary request, and is worth ending
+ROOTS_MAX: Final = 10  # in one report
+SESSIONS_MAX: Final = 20  # in one list
+# Workers take turns through advisory locks, and CREATE INDEX CONCURRENTLY waits for older transactions while queries run.
+_BY_DESIGN: Final = ("", "advisory", "virtualxid")
+# Users who may only view a database see its problems, so these have nothing of a statement but such a first word.
+_VERBS: Final = frozenset(
+    ("ALTER", "CALL", "CLUSTER", "COPY", "CREATE", "DELETE", "DO", "DROP", "INSERT", "LOCK", "MERGE", "REFRESH", "REINDEX",
+     "SELECT", "TRUNCATE", "UPDATE", "VACUUM")
+)  # fmt: skip
+_MIGRATING_VERBS: Final = ("ALTER", "CREATE", "DROP", "LOCK", "REINDEX", "TRUNCATE")
+
+
+class Party(msgspec.Struct, frozen=True):
+    """A session in a blockage. `verb` is the first word of its latest statement, or ""."""
+
+    pid: int
+    client: str = ""
+    state: str = ""
+    open_s: int = 0
+    verb: str = ""
+
+    def __str__(self) -> str:
+        if self.pid == PREPARED:
+            return "a prepared transaction"
+        details = ", ".join(filter(None, (self.client, self.verb)))
+        return f"session {self.pid} ({details})" if details else f"session {self.pid}"
+
+
+class Blockage(msgspec.Struct, frozen=True):
+    """A lasting wait. It has no `roots` if short transactions take turns. `behind` sessions queue behind the waiting `head`."""
+
+    waiting: int
+    lasted_s: int
+    roots: tuple[Party, ...]  # the first blocks the most
+    head: Party
+    behind: int = 0
+
+
+def _waiters_of(backends: Sequence[Backend]) -> list[Backend]:
+    """Return the clients that wait for a lock, unless such waits are by design."""
+    return [each for each in backends if each.is_client and each.blockers and each.lock not in _BY_DESIGN]
+
+
+def _ahead_of(waiter: Backend, by_pid: Mapping[int, Backend]) -> set[int]:
+    """Return the process ids of all sessions that a session waits for, also through others."""
+    found: set[int] = set()
+    pending = list(waiter.blockers)
+    while pending:
+        pid = pending.pop()
+        if pid in by_pid and pid not in found:
+            found.add(pid)
+            pending += by_pid[pid].blockers
+    return found
+
+
+def _by_pid(backends: Sequence[Backend]) -> dict[int, Backend]:
+    return {each.pid: each for each in backends}
+
+
+def _party(backend: Backend) -> Party:
+    verb = normalised(backend.query).partition(" ")[0].upper()
+    return Party(backend.pid, harmless(backend.name), backend.state, round(backend.open_s), verb if verb in _VERBS else "")
+
+
+def _old_roots(pids: set[int], by_pid: Mapping[int, Backend]) -> set[int]:
+    return {pid for pid in pids if not by_pid[pid].blockers and by_pid[pid].open_s >= OLD_S}
+
+
+def _is_stuck(waiter: Backend, ahead: set[int], by_pid: Mapping[int, Backend]) -> bool:
+    """Behind commits that wait for a standby, the standby is the cause. Ending those sessions would roll nothing back."""
+    roots = [by_pid[pid] for pid in ahead if not by_pid[pid].blockers]
+    if roots and all(each.awaits_standby for each in roots):
+        return False
+    return waiter.waited_s >= MOMENT_S or bool(_old_roots(ahead, by_pid))
+
+
+class LockWatch:
+    """Follows the waits from one reading of the sessions to the next. `stuck` counts those of the latest."""
+
+    def __init__(self) -> None:
+        self.stuck = 0
+        self._since_s = inf  # since when every reading has had stuck sessions
+
+    def observe(self, backends: Sequence[Backend], now_s: float) -> Blockage | None:
+        """Record a reading at a monotonic time, and return the blockage if it has lasted."""
+        by_pid = _by_pid(backends)
+        waiters = _waiters_of(backends)
+        ahead = {each.pid: _ahead_of(each, by_pid) for each in waiters}
+        stuck = [each for each in waiters if _is_stuck(each, ahead[each.pid], by_pid)]
+        self.stuck = len(stuck)
+        if len(stuck) < RESOURCE.wait_min:
+            self._since_s = inf
+            return None
+        self._since_s = min(self._since_s, now_s - max(each.waited_s for each in stuck))
+        if now_s - self._since_s < RESOURCE.lasting_s:
+            return None
+        blocked = Counter(pid for each in stuck for pid in ahead[each.pid])
+        pids = sorted(_old_roots(set(blocked), by_pid), key=lambda pid: (-blocked[pid], pid))
+        roots = tuple(_party(by_pid[pid]) for pid in pids[:ROOTS_MAX])
+        head = max(stuck, key=lambda each: (blocked[each.pid], each.waited_s))
+        return Blockage(len(stuck), round(now_s - self._since_s), roots, _party(head), blocked[head.pid])
+
+
+def read_lock_sessions(server: Server) -> list[LockSession]:
+    """Return the present `lock_sessions`. This blocks, and raises DatabaseError."""
+    rows = server.sql(f"SELECT to_jsonb({BACKENDS})", TIMEOUT_S, "postgres")
+    return lock_sessions(msgspec.json.decode(rows, type=list[Backend]))
+
+
+def lock_sessions(backends: Sequence[Backend]) -> list[LockSession]:
+    """Return the sessions that block others, and then those that wait, the longest first.
+
+    Waits by design follow the others. They are no problem of the database, but they explain a migration that hangs.
+    """
+    by_pid = _by_pid(backends)
+
+    def with_blockers(waiters: Sequence[Backend]) -> set[int]:
+        return {each.pid for each in waiters}.union(*(_ahead_of(each, by_pid) for each in waiters))
+
+    urgent = with_blockers(_waiters_of(backends))
+    pids = with_blockers([each for each in backends if each.is_client and each.blockers])
+    involved = [by_pid[pid] for pid in pids]
+    involved.sort(key=lambda each: (each.pid not in urgent, bool(each.blockers), -each.waited_s, each.pid))
+    return [
+        LockSession(each.pid, each.name, each.state, each.open_s, each.waited_s, each.blockers, normalised(each.query))
+        for each in involved[:SESSIONS_MAX]
+    ]
+
+
+def lock_finding(name: str, blockage: Blockage, release: str, *, has_lock_timeout: bool, is_releasing: bool = False) -> Finding:
+    """Return the problem of a blockage. `release` is the workload of the release command of the database's application."""
+    cause = ". ".join(_cause(blockage))
+    remedy = ". ".join(_remedy(name, blockage, release, has_lock_timeout))
+    head = blockage.head
+    if is_releasing and head.verb in _MIGRATING_VERBS and not is_known_name(head.client):
+        remedy += (
+            f". If session {head.pid} is the running release command, `loggos fleet stop {release}` lets the queries pass. "
+            f"Some drivers, such as asyncpg, ignore `{KEY}`: begin the migration with `SET lock_timeout = '{SUGGESTED}'`"
+        )
+    return Finding(LOCKS, f"Queries of database {name} are blocked by a lock", cause, remedy)
+
+
+def _cause(blockage: Blockage) -> Iterator[str]:
+    yield f"The lock blocks {counted(blockage.waiting, 'session')}, and has done so for {blockage.lasted_s} s"
+    if blockage.roots:
+        root = blockage.roots[0]
+        holder = f"The holder is {root}"
+        if root.pid != PREPARED:
+            holder += f", which is {root.state}, and whose transaction began {root.open_s} s ago"
+        yield holder
+    else:
+        yield "Short transactions hold it in turn"
+    if len(blockage.roots) > 1:
+        yield f"Further holders: {', '.join(map(str, blockage.roots[1:]))}"
+    first = f"The first to wait is {blockage.head}"
+    yield f"{first}, with {counted(blockage.behind, 'session')} queued behind it" if blockage.behind else first
+
+
+def _remedy(name: str, blockage: Blockage, release: str, has_lock_timeout: bool) -> Iterator[str]:
+    stop = f"`loggos fleet stop {release}`"
+    roots = blockage.roots
+    if not roots:
+        yield f"Shorten those transactions, or let fewer change the same rows. `loggos db show {name}` lists their statements"
+    elif any(each.pid == PREPARED for each in roots):
+        listing = admin_command(name, "TABLE pg_prepared_xacts")
+        yield f"Find the prepared transaction with {listing}, and end it with COMMIT PREPARED or ROLLBACK PREPARED"
+    elif release and all(workload_of(each.client) == release for each in roots):
+        yield f"Let the release command finish, or interrupt it with {stop}"
+    else:
+        calls = ", ".join(f"pg_terminate_backend({each.pid})" for each in roots)
+        yield f"To roll back what holds the lock, run {admin_command(name, f'SELECT {calls}')}"
+    if release and workload_of(blockage.head.client) == release:
+        yield f"To let the queries pass the release command instead, run {stop}"
+        if not has_lock_timeout:
+            yield f'With `{KEY} = "{SUGGESTED}"` in [application], a migration gives up before queries pile up behind it'

@@ -1,0 +1,165 @@
+"""A database's *modules*: its extensions and its preloaded libraries.
+
+A module that a fleet file adds must be installed, so that a mistake fails the rollout. No module stops a recovery, or a database
+that has run with it: the instance starts without the module, and a sentence in the database's warnings says so.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.databases.postgres.programs import DatabaseError, run
+from loggos.fleet.managed.postgres.names import DATABASE, OWNER
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.instance import Instance
+    from loggos.databases.postgres.server import Server
+    from loggos.fleet.specs.workloads import Postgres
+
+CREATE_S: Final = 600  # for one extension
+LOCK_S: Final = 10  # a prepared transaction keeps its locks through a recovery
+RETRY_S: Final = 15  # between the attempts at an extension that cannot be created
+_PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
+_SUFFIXES: Final = ("", ".so", ".dylib")
+# A dump fills the configuration tables of extensions, such as PostGIS's spatial_ref_sys, so the owner must be able to. A table
+# with row security or a column for a role is left out: it may name the user of a job, as those of pg_cron and TimescaleDB do.
+GRANT_CONFIGURATION: Final = f"""
+SET search_path = pg_catalog;
+WITH configuration AS (
+    SELECT t.oid FROM pg_extension JOIN pg_class t ON t.oid = ANY(extconfig)
+    WHERE NOT relrowsecurity AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = t.oid AND atttypid = 'regrole'::regtype))
+SELECT format('GRANT USAGE ON SCHEMA %s TO {OWNER}', relnamespace::regnamespace),
+    format('GRANT SELECT, UPDATE%s ON %s TO {OWNER}', CASE relkind WHEN 'S' THEN '' ELSE ', INSERT, DELETE' END, oid::regclass)
+FROM pg_class WHERE NOT has_table_privilege('{OWNER}', oid, 'UPDATE') AND (oid IN (TABLE configuration) OR relkind = 'S'
+    AND oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refobjid IN (TABLE configuration))) \\gexec
+"""
+# PostGIS's topology and geocoder make the search_path with which a session began, and their schemas, the database's. So the
+# session begins with the application's. The query repairs a database that got the administrator's.
+_PREPARE: Final = f"""
+\\connect -reuse-previous=on "options='--role=none --local_preload_libraries= --statement_timeout=0'"
+SET search_path = pg_catalog; SET lock_timeout = '{LOCK_S}s'; SET default_transaction_read_only = off;
+SELECT 'ALTER DATABASE {DATABASE} SET ' || replace(entry, 'pg_catalog', '"$user", public')
+FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
+WHERE datname = '{DATABASE}' AND setrole = 0 AND entry ~ '^search_path=pg_catalog(, (topology|tiger))+$' \\gexec
+SET search_path = public;
+"""
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+def _listed(value: str) -> list[str]:
+    return [name.strip() for name in re.findall(r'(?:"[^"]*"|[^,])+', value) if name.strip()]
+
+
+def _libraries(postgres: Postgres) -> list[tuple[str, str]]:
+    return [(setting, name) for setting, value in postgres.settings if setting in _PRELOADS for name in _listed(value)]
+
+
+def modules_of(postgres: Postgres) -> tuple[str, ...]:
+    """Return the names of a database's extensions and preloaded libraries."""
+    return (*postgres.extensions, *(name for _, name in _libraries(postgres)))
+
+
+def missing_modules(programs: Path, postgres: Postgres) -> tuple[list[str], list[tuple[str, str]]]:
+    """Return the extensions that are not installed, and such libraries as pairs of a setting and a name.
+
+    Without pg_config, PostgreSQL finds out later.
+    """
+    if not modules_of(postgres) or not (programs / "pg_config").exists():
+        return [], []
+    shared, libdir = run([programs / "pg_config", "--sharedir", "--pkglibdir"]).splitlines()
+    settings = dict(postgres.settings)
+    checked = () if "extension_control_path" in settings else postgres.extensions
+    extensions = [name for name in checked if not Path(shared, f"extension/{name}.control").exists()]
+    path = settings.get("dynamic_library_path", "$libdir")
+    return extensions, [library for library in _libraries(postgres) if not _is_installed(*library, path, libdir)]
+
+
+def _is_installed(setting: str, name: str, search_path: str, libdir: str) -> bool:
+    """Return whether PostgreSQL finds a library, by the rules of "Dynamic Loading" in its manual."""
+    name = name.strip('"')
+    folders = ["$libdir/plugins"] if setting == "local_preload_libraries" else search_path.split(":")
+    files = [name] if "/" in name else [f"{folder}/{name}" for folder in folders]
+    if "/" in name and not name.startswith(("/", "$")):  # It is in the data directory, which a recovery brings back.
+        return True
+    return any(os.path.isfile(file.replace("$libdir", libdir, 1) + suffix) for file in files for suffix in _SUFFIXES)
+
+
+def with_installed_modules(instance: Instance) -> Instance:
+    """Return the instance without the libraries that its machine lacks. Raises DatabaseError if it lacks an added module."""
+    extensions, libraries = missing_modules(instance.bin, instance.postgres)
+    names = (*extensions, *(name for _, name in libraries))
+    for name in names:
+        reason = f'this machine\'s PostgreSQL has no extension "{name}": install its package on every node'
+        if name in instance.added_modules:
+            raise DatabaseError(reason)
+        logger.warning("%s", reason)
+    settings = dict(instance.postgres.settings)
+    for setting, name in libraries:
+        settings[setting] = ",".join(each for each in _listed(settings[setting]) if each != name)
+    missing = tuple(dict.fromkeys((*instance.missing_modules, *names)))
+    return replace(instance, postgres=replace(instance.postgres, settings=tuple(settings.items())), missing_modules=missing)
+
+
+def create_extensions(server: Server, names: Sequence[str]) -> dict[str, str]:
+    """Create the missing extensions, each by itself, and return PostgreSQL's error for each one that has failed."""
+    failures = {}
+    for name in names:
+        try:
+            server.sql(f'{_PREPARE}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n{GRANT_CONFIGURATION}', CREATE_S)
+        except DatabaseError as error:
+            failures[name] = str(error).rpartition("ERROR: ")[2].removesuffix(".")
+    return failures
+
+
+def module_warnings(instance: Instance, failures: dict[str, str]) -> list[str]:
+    """Return a sentence for each module that the instance runs without. `failures` are those of `create_extensions`."""
+    restart = f"Install its package on every node, and run `loggos fleet restart {instance.name}`."
+    retry = "Remove the cause, or remove it from `extensions`."
+    failed = {name: f'The extension "{name}" cannot be created: {reason}. {retry}' for name, reason in failures.items()}
+    missing = {name: f'The extension "{name}" is not installed. {restart}' for name in instance.missing_modules}
+    return list((failed | missing).values())
+
+
+class Extensions:
+    """Creates a primary's extensions until all exist, and publishes its warnings whenever they change."""
+
+    def __init__(self, instance: Instance, publish: Callable[[list[str]], None]) -> None:
+        self._instance = instance
+        self._publish = publish
+        self._pending = instance.postgres.extensions
+        self._published: list[str] | None = None
+        self._due_s = 0.0
+        self._worker = threading.Thread()
+
+    def check(self, *, is_primary: bool) -> None:
+        """Start what is due in the background, because a statement may wait for a standby, and publishing for a quorum."""
+        if not is_primary:
+            self._published = None
+        elif (self._pending or self._published is None) and time.monotonic() >= self._due_s and not self._worker.is_alive():
+            self._due_s = time.monotonic() + RETRY_S
+            self._worker = threading.Thread(target=self._create, daemon=True)
+            self._worker.start()
+
+    def _create(self) -> None:
+        from kazoo.exceptions import KazooException
+
+        failures = create_extensions(self._instance.server, self._pending)
+        warnings = module_warnings(self._instance, failures)
+        with suppress(KazooException):  # the next attempt repeats it
+            if warnings != self._published:
+                for warning in warnings:
+                    logger.warning("%s", warning)
+                self._publish(warnings)
+                self._published = warnings
+            self._pending = tuple(failures)

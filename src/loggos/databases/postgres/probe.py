@@ -1,0 +1,269 @@
+"""Checks an instance from inside, and publishes the result (docs/decisions/databases.md).
+
+On the primary, each round signs in as the application. Every commit makes PostgreSQL archive a WAL segment, so a round commits
+only if others have tried to, if anything on a commit's path has changed, or after WRITE_S. At most one attempt is under way.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from math import inf
+from threading import Thread
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import msgspec
+from kazoo.exceptions import KazooException
+from msgspec.structs import replace
+
+from loggos.databases.postgres import evidence, write_stop
+from loggos.databases.postgres.backends import PROBE
+from loggos.databases.postgres.connections import holders_of
+from loggos.databases.postgres.counters import CounterReader
+from loggos.databases.postgres.damage import Damage
+from loggos.databases.postgres.disk_guard import Space, shortage_finding
+from loggos.databases.postgres.evidence import REPORT_S, Counters, Report
+from loggos.databases.postgres.locks import LockWatch
+from loggos.databases.postgres.programs import DatabaseError, run
+from loggos.databases.postgres.refusals import Refusals
+from loggos.fleet.managed.postgres.names import DATABASE, OWNER
+from loggos.fleet.managed.views import Activity, Finding
+from loggos.fleet.runner.settings import LOOPBACK
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.instance import Instance
+
+ROUND_S: Final = 10
+RETRY_S: Final = 1
+SCARCE_ROUND_S: Final = 2  # while queries are blocked or connections refused, so that the problem ends soon after its cause
+TICK_S: Final = 0.25  # after which a promotion is noticed
+WRITE_S: Final = 3_600
+WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
+FAILURES_MIN: Final = 3  # in a row, because a restart or a rotation can fail one
+_SIGN_IN: Final = r"""
+SHOW default_transaction_read_only \gset
+\if :default_transaction_read_only
+  SELECT 'read-only', source FROM pg_catalog.pg_settings WHERE name = 'default_transaction_read_only';
+  \quit
+\endif
+"""
+# A large object needs no table and fires no trigger. Nothing is left of it for a dump or for logical decoding.
+_WRITE: Final = """
+SELECT pg_catalog.pg_current_xact_id(), pg_catalog.lo_unlink(pg_catalog.lo_create(0)),
+       pg_catalog.set_config('synchronous_commit', CASE level WHEN 'remote_apply' THEN level ELSE 'on' END, true)
+FROM pg_catalog.current_setting('synchronous_commit') AS level
+"""
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+class Writer:
+    """Works as the application at `address`, which is a host and a port. `failure` is the verdict of the last attempts."""
+
+    def __init__(self, instance: Instance, address: tuple[str, int], wait_s: float) -> None:
+        self.failure: Finding | None = None
+        self.wrote_ms = 0
+        self.own_commits = 0  # among those that PostgreSQL counts
+        self.is_retrying = False
+        self._instance = instance
+        self._address = address
+        self._wait_s = wait_s
+        self._attempt: Future[Finding | None] | None = None
+        self._began_s = 0.0
+        self._failures = 0
+        self._passed_s = float("-inf")
+        self._wrote_s = float("-inf")
+        self._written: tuple[int, str] | None = None  # the next transaction id and the commit path after the last commit
+
+    def is_proven(self, now_s: float) -> bool:
+        """Return whether the application could work recently."""
+        return self.failure is None and now_s - self._passed_s < REPORT_S
+
+    def forget(self) -> None:
+        """Drop the verdict, because the instance is a standby."""
+        self.failure = None
+        self.wrote_ms = 0
+        self.is_retrying = False
+        self._passed_s = float("-inf")
+        self._written = self._attempt = None
+
+    def check(self, counters: Counters, now_s: float) -> None:
+        """Make an attempt, unless one is under way or it would take the last connection."""
+        name = self._instance.name
+        if self._attempt is None:
+            if counters.connections + 1 >= counters.connections_max:
+                is_full = counters.connections >= counters.connections_max
+                self.failure = evidence.exhausted(name, counters) if is_full else None
+                self.is_retrying = False
+                return
+            self._began_s = now_s
+            self._attempt = Future()
+            Thread(target=self._try, args=(self._attempt, counters, now_s), daemon=True).start()
+        self.is_retrying = not wait([self._attempt], RETRY_S).done
+        if self.is_retrying:
+            if now_s - self._began_s >= self._wait_s:
+                self.failure = evidence.commit_waits(name, counters, now_s - self._began_s)
+            return
+        failure = self._attempt.result()
+        self._attempt = None
+        self._failures = self._failures + 1 if failure else 0
+        self.is_retrying = 0 < self._failures < FAILURES_MIN
+        if failure:
+            self._written = None
+        else:
+            self._passed_s = now_s
+        if not self.is_retrying:
+            self.failure = failure
+
+    def _try(self, attempt: Future[Finding | None], counters: Counters, now_s: float) -> None:
+        name = self._instance.name
+        is_idle = self._written == (counters.next_xid, counters.commit_path) and not counters.waiting
+        try:
+            attempt.set_result(self._work(counters, now_s, must_write=not is_idle or now_s - self._wrote_s >= WRITE_S))
+        except DatabaseError as error:
+            reason = str(error).rpartition("FATAL: ")[2].rpartition("ERROR: ")[2].rpartition("psql: error: ")[2]
+            remedy = f"Loggos repairs the login within seconds. If this lasts, see `loggos fleet logs {name}`"
+            attempt.set_result(evidence.unusable(name, f"A test with its login has failed: {reason}", remedy))
+
+    def _work(self, counters: Counters, now_s: float, *, must_write: bool) -> Finding | None:
+        instance = self._instance
+        login = instance.logins.of(OWNER)
+        tls = "verify-full" if self._address[0] == LOOPBACK else "verify-ca"
+        variables = instance.server.libpq(DATABASE) | {
+            "PGHOST": self._address[0],
+            "PGPORT": str(self._address[1]),
+            "PGUSER": login.user,
+            "PGPASSWORD": login.password,
+            "PGSSLMODE": tls if instance.is_secured else "prefer",
+            "PGOPTIONS": "",
+            "PGAPPNAME": PROBE,
+            "PGCONNECT_TIMEOUT": str(ROUND_S),
+        }
+        output = run([instance.bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], _SIGN_IN + _WRITE * must_write, variables)
+        self.own_commits += 2 + must_write  # the sign-in is a transaction too
+        first, _, rest = output.partition("|")
+        if first == "read-only":
+            return evidence.read_only(instance.name, login.user, rest)
+        if must_write:
+            self._written = (int(first) + 1, counters.commit_path)
+            self._wrote_s = now_s
+            self.wrote_ms = time.time_ns() // 1_000_000
+        return None
+
+
+class Probe:
+    """Makes the reports of the task `task`. The application reaches the database at `address`."""
+
+    def __init__(self, instance: Instance, task: int, address: tuple[str, int], wait_s: float = WAIT_S) -> None:
+        self.reader = CounterReader(instance)
+        self.refusals = Refusals()
+        self._locks = LockWatch()
+        self._instance = instance
+        self._task = task
+        self._writer = Writer(instance, address, wait_s)
+        self._damage = Damage(instance)
+        self._activity: Activity | None = None
+        self._counted: tuple[float, int] | None = None  # the time and the commits at the last measurement
+
+    def first_report(self) -> Report:
+        """Return what is known without asking PostgreSQL."""
+        return Report(self._task, tuple(self._damage.findings()))
+
+    def check(self, now_s: float) -> Report:
+        """Do one round at a monotonic time. Raises DatabaseError or OSError if the counters cannot be read."""
+        writer = self._writer
+        counters = self.reader.counters(self._instance.logins.of(OWNER).user)
+        self._damage.check(counters, now_s)
+        if counters.is_standby:
+            writer.forget()
+            self._activity = self._counted = None
+            return self.first_report()
+        self._measure(counters, now_s)
+        stop_reason = write_stop.stop_reason(self._instance.data)
+        shortage = shortage_finding(self._instance.name, Space.of(self._instance.volume), stop_reason)
+        if shortage is None:
+            writer.check(counters, now_s)
+        failure = shortage or writer.failure
+        refused_per_s = self.refusals.rate(now_s)
+        of_counters = evidence.counter_findings(self._instance.name, counters, refused_per_s)
+        findings = (*self._damage.findings(), *filter(None, [failure]), *of_counters)
+        blockage = self._locks.observe(counters.backends, now_s)
+        waits = {"lock_waiters": self._locks.stuck, "refused_per_s": refused_per_s}
+        activity = replace(self._activity or Activity(), connections=counters.connections, **waits)
+        holders = holders_of(counters.backends)
+        return Report(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, activity, blockage, holders)
+
+    def watch(self, publish: Callable[[Report], None]) -> NoReturn:
+        """Check for ever. A report is published if its verdict differs, after ROUND_S if it has waits, or after REPORT_S."""
+        verdict: object = None
+        published_s = 0.0
+        failure = ""
+        while True:
+            now_s = time.monotonic()
+            was_standby = self._is_standby()
+            try:
+                report = self.check(now_s)
+                found = _verdict(report)
+                if found != verdict or now_s - published_s >= (ROUND_S if _has_waits(report) else REPORT_S):
+                    publish(report)
+                    verdict = found
+                    published_s = now_s
+                round_s = SCARCE_ROUND_S if _is_scarce(report) else ROUND_S
+                pause_s = RETRY_S if self._writer.is_retrying else round_s
+            except (DatabaseError, KazooException, OSError) as error:
+                if verdict is not None and str(error) != failure:
+                    logger.warning("the health check has no result: %s", error)
+                failure = str(error)
+                pause_s = RETRY_S
+            while (left_s := now_s + pause_s - time.monotonic()) > 0 and self._is_standby() == was_standby:
+                if self.refusals.has_logged.wait(left_s):  # Patroni and PostgreSQL both log a change of the role
+                    self.refusals.has_logged.clear()
+                    time.sleep(min(left_s, TICK_S))
+
+    def _is_standby(self) -> bool:
+        return (self._instance.data / "standby.signal").exists()
+
+    def _measure(self, counters: Counters, now_s: float) -> None:
+        if self._counted is None:
+            self.reader.create_extension()
+        elif now_s - self._counted[0] < REPORT_S:
+            return
+        commits = (counters.commits or 0) - self._writer.own_commits
+        rate = max(commits - self._counted[1], 0) / (now_s - self._counted[0]) if self._counted else None
+        self._counted = (now_s, commits)
+        slowest_s = self.reader.slowest_s()
+        self._activity = Activity(counters.data_bytes, counters.connections, counters.connections_max, rate, slowest_s)
+
+
+def _has_waits(report: Report) -> bool:
+    return report.activity is not None and bool(report.activity.lock_waiters or report.activity.refused_per_s)
+
+
+def _is_scarce(report: Report) -> bool:
+    if (activity := report.activity) is None:
+        return False
+    is_full = (activity.connections or 0) >= (activity.connections_max or inf)
+    return is_full or _has_waits(report)
+
+
+def _verdict(report: Report) -> object:
+    """Return what must be published at once if it changes. A remedy names the sessions that hold a lock."""
+    roots = report.blockage and [each.pid for each in report.blockage.roots]
+    return report.is_proven, [each.kind for each in report.findings], roots, _has_waits(report)
+
+
+def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> Probe:
+    """Publish the first report of this process's task, and then check in the background until the process ends."""
+    port = os.environ.get("LOGGOS_STABLE_PORT")  # an agent of 0.15 sets none
+    address = (LOOPBACK, int(port)) if port else (instance.server.host, instance.server.port)
+    probe = Probe(instance, int(os.environ["LOGGOS_TASK"]), address)
+
+    def publish(report: Report) -> None:
+        write_znode(f"{instance.namespace}/{evidence.report_znode(instance.replica)}", msgspec.json.encode(report))
+
+    publish(probe.first_report())
+    Thread(target=probe.watch, args=(publish,), daemon=True).start()
+    return probe

@@ -1,0 +1,89 @@
+"""Finds and runs the programs of the machine's PostgreSQL."""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import subprocess
+from collections.abc import Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.managed.postgres.rules import VERSION_MIN
+
+# Where Debian, PostgreSQL's own RPMs and Homebrew install each major version, and where other systems install their only one.
+_VERSIONED: Final = ("usr/lib/postgresql/*", "usr/pgsql-*", "opt/homebrew/opt/postgresql@*", "usr/local/opt/postgresql@*")
+_UNVERSIONED: Final = ("usr", "usr/local", "usr/local/pgsql")
+_VERSION_S: Final = 60  # for `postgres --version`, which takes milliseconds unless the program is broken
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+class DatabaseError(LoggosError):
+    """A database cannot start, or one of its programs has failed."""
+
+
+def run(command: Sequence[str | Path], text: str = "", env: Mapping[str, str] | None = None, timeout_s: float = 0) -> str:
+    """Run a program with `text` as its input, and return its output. Raises DatabaseError."""
+    name = Path(command[0]).name
+    try:
+        done = subprocess.run(command, input=text.encode(), env=env, timeout=timeout_s or None, capture_output=True, check=False)
+    except subprocess.TimeoutExpired:
+        raise DatabaseError(f"{name} did not finish within {timeout_s:g} s") from None
+    except OSError as error:
+        raise DatabaseError(f"{name} cannot be started: {error}") from None
+    if done.returncode:
+        raise DatabaseError(f"{name} failed: {' '.join(done.stderr.decode(errors='replace').split())}")
+    return done.stdout.decode(errors="replace").strip()
+
+
+def installed_versions(root: Path = Path("/")) -> dict[int, Path]:
+    """Return the folder with the programs of each supported major version.
+
+    What a removed package has left, such as a dangling link or a program without its libraries, hides no other version.
+    """
+    found: dict[int, Path] = {}
+    for prefix in (*_VERSIONED, *_UNVERSIONED):
+        for server in root.glob(f"{prefix}/bin/postgres"):
+            if not os.path.isfile(server):  # since Python 3.12, glob yields a dangling link
+                continue
+            number = re.search(r"\d+", server.parts[-3] if prefix in _VERSIONED else _version_text(server))
+            if number and int(number[0]) >= VERSION_MIN:
+                found.setdefault(int(number[0]), server.parent)
+    return found
+
+
+def _version_text(server: Path) -> str:
+    try:
+        status = server.stat()
+        return _ask_version(server, status.st_ino, status.st_ctime_ns)
+    except (DatabaseError, OSError) as error:
+        logger.warning("ignoring %s: %s", server, error)
+        return ""
+
+
+@cache
+def _ask_version(server: Path, inode: int, changed_ns: int) -> str:
+    """Start the program only once for each file, which an update replaces."""
+    return run([server, "--version"], timeout_s=_VERSION_S)
+
+
+def find_programs(version: int = 0, root: Path = Path("/")) -> Path:
+    """Return the folder of a major version's programs, or of the newest. Raises DatabaseError, which names the package."""
+    installed = installed_versions(root)
+    if folder := installed.get(version or max(installed, default=0)):
+        return folder
+    if version:
+        others = f", only {', '.join(map(str, sorted(installed)))}" if installed else ""
+        raise DatabaseError(
+            f"this machine has no PostgreSQL {version}{others}: run `apt install postgresql-{version}` or "
+            f"`dnf install postgresql{version}-server postgresql{version}-contrib` on every node. "
+            "If your system lacks that version, first add the repository from postgresql.org/download"
+        )
+    raise DatabaseError(  # without a module stream, RHEL 9 installs version 13
+        f"this machine has no PostgreSQL {VERSION_MIN} or later: on every node, run `apt install postgresql`, "
+        "or on RHEL 9 `dnf module install postgresql:16/server` and `dnf install postgresql-contrib`"
+    )

@@ -1,0 +1,70 @@
+"""A psql that runs a script from a pipe, and answers queries in between, so that all share one transaction."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import tempfile
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import IO, Any, Final, cast
+
+from loggos.databases.postgres.dump_text import decoded, encoded, literal
+
+SCRIPT_ERROR: Final = 3  # psql's exit code after a failed statement
+_COMMAND: Final = ("psql", "-XAtqw", "--set=ON_ERROR_STOP=1", "--echo-errors", "--output=/dev/null")
+_ATTEMPT: Final = """
+BEGIN EXECUTE $1; PERFORM pg_catalog.set_config('loggos.error', '', true);
+EXCEPTION WHEN {conditions} THEN PERFORM pg_catalog.set_config('loggos.error', SQLERRM, true); END
+"""
+
+
+def _bound(sql: str, values: tuple[str, ...]) -> bytes:
+    return re.sub(rb"\$(\d)", lambda number: literal(encoded(values[int(number[1]) - 1])), encoded(sql))
+
+
+class PsqlPipe:
+    """psql ends at the first error, after which every method but `close` raises BrokenPipeError.
+
+    In a statement, `$1` and `$2` stand for the texts that follow it.
+    """
+
+    def __init__(self) -> None:
+        self._messages = tempfile.TemporaryFile()  # noqa: SIM115
+        self._process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._messages)
+        self._input = cast(IO[bytes], self._process.stdin)
+        self._output = cast(IO[bytes], self._process.stdout)
+
+    def send(self, script: Iterable[bytes]) -> None:
+        """Pass on a script without waiting for it. Between two of its statements, its generator may call the other methods."""
+        for part in script:
+            self._input.write(part)
+
+    def run(self, sql: str, *values: str) -> None:
+        """Pass on statements without waiting for them."""
+        self._input.write(_bound(sql, values) + b"\n")
+
+    def ask(self, expression: str, *values: str) -> Any:
+        """Return the value of an expression or a query with at most one row and column, converted as JSON is."""
+        self.run(f"\n\\o\nSELECT coalesce(pg_catalog.to_jsonb(({expression})), 'null');\n\\o /dev/null", *values)
+        self._input.flush()
+        answer = self._output.readline()
+        if not answer:
+            raise BrokenPipeError
+        return json.loads(decoded(answer))
+
+    def attempt(self, statement: str, conditions: str) -> str:
+        """Run a statement, and return "" or its error. `conditions` names the errors to expect, as PL/pgSQL's WHEN does."""
+        self.run("DO $1;", decoded(_bound(_ATTEMPT.format(conditions=conditions), (statement,))))
+        return str(self.ask("pg_catalog.current_setting('loggos.error')"))
+
+    def close(self) -> tuple[int, str]:
+        """End psql, which rolls back an open transaction, and return its exit code and its messages."""
+        with suppress(BrokenPipeError):
+            self._input.close()
+        self._process.wait()
+        self._output.close()
+        with self._messages as messages:
+            messages.seek(0)
+            return self._process.returncode, messages.read().decode(errors="replace")

@@ -1,0 +1,246 @@
+"""Compares PostgreSQL's roles with the wanted ones, and runs the statements that remove the difference.
+
+The reasons are in docs/decisions/databases.md.
+
+A role of the fleet file owns objects and has the privileges. After a rotation it has no password, and its two users sign in
+instead. Each is a member of the role, and has its settings and `role`, so that its sessions act as the role.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.databases.postgres.logins import Logins, user_of, verifier
+from loggos.databases.postgres.server import Server
+from loggos.fleet.managed.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.managed.postgres.role_rules import GROUPS, READS, WRITES
+
+MARK: Final = "Managed by Loggos"  # the comment of a role that loses its login when it is not wanted
+_LIST_SETTINGS: Final = re.compile(r"search_path|temp_tablespaces|\w+_preload_libraries")  # which are stored with quotes
+# No verifier may be recorded. A commit must not wait for a standby, which may be the one that cannot sign in.
+_SESSION: Final = """
+SET log_statement = none; SET log_min_duration_statement = -1; SET log_min_duration_sample = -1;
+SET log_transaction_sample_rate = 0; SET log_min_error_statement = panic; SET track_activities = off;
+SET pg_stat_statements.track = none; SET pgaudit.log = none;
+SET synchronous_commit = local; SET default_transaction_read_only = off; SET lock_timeout = '1s';
+"""
+_CATALOG: Final = f"""
+SELECT json_build_object(
+    'is_standby', pg_is_in_recovery(),
+    'is_closed', EXISTS (SELECT FROM pg_database WHERE datname = '{DATABASE}' AND (datconnlimit = 0 OR NOT datallowconn)),
+    'roles', json_object_agg(rolname, json_build_object(
+        'can_login', rolcanlogin, 'is_superuser', rolsuper, 'is_replicator', rolreplication, 'verifier', rolpassword,
+        'expires', coalesce(rolvaliduntil < 'infinity', false), 'has_no_connections', rolconnlimit = 0,
+        'is_marked', shobj_description(r.oid, 'pg_authid') IS NOT DISTINCT FROM '{MARK}',
+        'cannot_connect', EXISTS (
+            SELECT FROM pg_database d WHERE datname = '{DATABASE}' AND NOT has_database_privilege(r.oid, d.oid, 'CONNECT')),
+        'owns_objects', EXISTS (
+            SELECT FROM pg_shdepend JOIN pg_database d ON d.oid = dbid
+            WHERE refclassid = 'pg_authid'::regclass AND refobjid = r.oid AND deptype = 'o' AND datname = '{DATABASE}'),
+        'groups', ARRAY(SELECT pg_get_userbyid(roleid) FROM pg_auth_members WHERE member = r.oid),
+        'settings', ARRAY(
+            SELECT json_build_array(coalesce(datname, ''), unnest(setconfig))
+            FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase WHERE setrole = r.oid),
+        'sessions', ARRAY(
+            SELECT json_build_array(pid, backend_type) FROM pg_stat_activity
+            WHERE usesysid = r.oid AND backend_type IN ('client backend', 'walsender')))))
+FROM pg_authid r;
+"""
+# Up to version 14, every role may create tables in this schema.
+_CLOSE_PUBLIC: Final = f"""
+SELECT 'GRANT CREATE ON SCHEMA public TO {OWNER}', 'REVOKE CREATE ON SCHEMA public FROM PUBLIC'
+FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oid, 'CREATE') \\gexec
+"""
+
+_Settings = dict[tuple[str, str], tuple[str, ...]]  # by database, which is "" for all, and name
+
+
+class _Found(msgspec.Struct, frozen=True):
+    """A role as PostgreSQL has it. The defaults are those of CREATE ROLE."""
+
+    can_login: bool = False
+    is_superuser: bool = False
+    is_replicator: bool = False
+    verifier: str | None = None
+    expires: bool = False
+    has_no_connections: bool = False
+    is_marked: bool = False
+    cannot_connect: bool = True
+    owns_objects: bool = False
+    groups: tuple[str, ...] = ()
+    settings: tuple[tuple[str, str], ...] = ()
+    sessions: tuple[tuple[int, str], ...] = ()
+
+
+class _Catalog(msgspec.Struct, frozen=True):
+    is_standby: bool
+    is_closed: bool
+    roles: dict[str, _Found]
+
+    def role(self, name: str) -> _Found:
+        return self.roles.get(name, _Found())
+
+
+class _Wanted(NamedTuple):
+    """A role that may sign in if it has a password. None leaves an attribute to the administrator."""
+
+    name: str
+    password: str | None
+    is_superuser: bool | None = None
+    is_replicator: bool | None = None
+
+
+def _name(text: str) -> str:
+    return '"' + text.replace('"', '""') + '"'
+
+
+def _text(text: str) -> str:
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def _attributes(wanted: _Wanted, catalog: _Catalog) -> Iterator[str]:
+    """Yield what lets a role sign in. It keeps LOGIN without a password, because background jobs of extensions need that."""
+    found = catalog.role(wanted.name)
+    stored = wanted.password and verifier(wanted.password)
+    is_due = {
+        "LOGIN": not found.can_login,
+        "VALID UNTIL 'infinity'": found.expires,
+        "CONNECTION LIMIT -1": found.has_no_connections,
+        "SUPERUSER" if wanted.is_superuser else "NOSUPERUSER": wanted.is_superuser not in (None, found.is_superuser),
+        "REPLICATION" if wanted.is_replicator else "NOREPLICATION": wanted.is_replicator not in (None, found.is_replicator),
+        f"PASSWORD {_text(stored) if stored else 'NULL'}": stored != found.verifier,
+    }
+    if clauses := [clause for clause, differs in is_due.items() if differs]:
+        yield f"{'ALTER' if wanted.name in catalog.roles else 'CREATE'} ROLE {_name(wanted.name)} {' '.join(clauses)}"
+
+
+def _settings(found: _Found) -> _Settings:
+    settings: _Settings = {}
+    for database, setting in found.settings:
+        name, _, value = setting.partition("=")
+        items = re.findall(r'"((?:[^"]|"")*)"|([^,\s]+)', value) if _LIST_SETTINGS.fullmatch(name) else []
+        settings[database, name] = tuple(quoted.replace('""', '"') or plain.lower() for quoted, plain in items) or (value,)
+    return settings
+
+
+def _acting_as(user: str, role: str, catalog: _Catalog) -> Iterator[str]:
+    """Yield what makes a user's sessions like those of its role. PostgreSQL applies only the settings of the user."""
+    if role not in catalog.role(user).groups:
+        yield f"GRANT {_name(role)} TO {_name(user)}"
+    present = _settings(catalog.role(user))
+    wanted = {("", "role"): (role,), **_settings(catalog.role(role))}
+    for database, name in sorted(key for key in present | wanted if present.get(key) != wanted.get(key)):
+        values = wanted.get((database, name))
+        change = f"SET {_name(name)} = {', '.join(map(_text, values))}" if values else f"RESET {_name(name)}"
+        yield f"ALTER ROLE {_name(user)} {f'IN DATABASE {_name(database)} ' if database else ''}{change}"
+
+
+def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
+    found = catalog.role(role)
+    if role not in catalog.roles:
+        yield f"ALTER ROLE {_name(role)} SET tcp_user_timeout = 0"  # it would also end a client that pauses while it reads
+    if found.cannot_connect:
+        yield f"GRANT CONNECT ON DATABASE {DATABASE} TO {_name(role)}"
+    for group in (READS, WRITES) if access else ():
+        if group in GROUPS[access] and group not in found.groups:
+            yield f"GRANT {group} TO {_name(role)}"
+        elif group not in GROUPS[access] and group in found.groups:
+            yield f"REVOKE {group} FROM {_name(role)}"
+
+
+def _adoption(name: str, found: _Found, groups: Sequence[str]) -> Iterator[str]:
+    """Yield what takes an administrator's role down to what a fleet file may give."""
+    yield f"ALTER ROLE {_name(name)} NOSUPERUSER NOCREATEROLE NOCREATEDB NOBYPASSRLS"
+    yield from (f"REVOKE {_name(group)} FROM {_name(name)}" for group in found.groups if group not in groups)
+
+
+def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
+    if catalog.is_closed:
+        yield f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
+    kept: set[str] = set()
+    for role in logins.roles:
+        passwords = {role.name: None} | {login.user: login.password for login in role.accepted}
+        attributes = (False, role.access == "replication") if role.access else (None, None)
+        kept |= passwords.keys()
+        for user, password in passwords.items():
+            if user != OWNER and user in catalog.roles and not catalog.roles[user].is_marked:
+                yield from _adoption(user, catalog.roles[user], (role.name, *GROUPS.get(role.access, ())))
+            yield from _attributes(_Wanted(user, password, *attributes), catalog)
+            yield from _privileges(user, role.access, catalog) if user == role.name else _acting_as(user, role.name, catalog)
+            if not catalog.role(user).is_marked:
+                yield f"COMMENT ON ROLE {_name(user)} IS '{MARK}'"
+    for name, found in catalog.roles.items():
+        if found.is_marked and name not in kept and (found.can_login or found.verifier):
+            yield f"ALTER ROLE {_name(name)} NOLOGIN PASSWORD NULL"
+
+
+def _unwanted_sessions(logins: Logins, catalog: _Catalog) -> Iterator[int]:
+    access = {login.user: role.access for role in logins.roles for login in role.accepted}
+    for name, found in catalog.roles.items():
+        for pid, kind in found.sessions if found.is_marked else ():
+            if name not in access or (kind == "walsender" and access[name] in ("read", "write")):
+                yield pid
+
+
+def _read(sql: Callable[[str], str]) -> _Catalog:
+    return msgspec.json.decode(sql(_SESSION + _CATALOG), type=_Catalog)
+
+
+def _change(sql: Callable[[str], str], statements: Sequence[str]) -> None:
+    sql(_SESSION + ";\n".join(("BEGIN", *statements, "COMMIT;")))
+
+
+def _described(statements: Sequence[str]) -> list[str]:
+    return [re.sub(r" E'.*", "", statement, flags=re.DOTALL) for statement in statements]
+
+
+def reconcile(server: Server, logins: Logins) -> list[str]:
+    """Let exactly these of the application's logins work, and end the sessions of former ones. Raises DatabaseError.
+
+    The result has the statements that were needed, without their values. A standby only ends sessions.
+    """
+
+    def sql(text: str) -> str:
+        return server.sql(text, database="postgres")
+
+    catalog = _read(sql)
+    statements = [] if catalog.is_standby else list(_repairs(logins, catalog))
+    if statements:
+        _change(sql, statements)
+        catalog = _read(sql)
+        if again := list(_repairs(logins, catalog)):  # the users of a role that was just created lack its settings
+            _change(sql, again)
+    if pids := list(_unwanted_sessions(logins, catalog)):
+        sql(f"SELECT pg_terminate_backend(pid, 1000) FROM unnest(ARRAY{pids}) pid")
+    if not catalog.is_standby:
+        _tidy_objects(server, logins, catalog)
+    return _described(statements)
+
+
+def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:
+    """A session that leaves its role creates objects in the name of its user, which the next user could not reach."""
+    script = _CLOSE_PUBLIC if any(role.access for role in logins.roles) else ""
+    for role in logins.roles:
+        for user in user_of(role.name, 1), user_of(role.name, 2):
+            if catalog.role(user).is_marked and catalog.role(user).owns_objects:
+                script += f"REASSIGN OWNED BY {_name(user)} TO {_name(role.name)};\n"
+    if script:
+        server.sql(_SESSION + script)
+
+
+def reconcile_internal(sql: Callable[[str], str], passwords: Mapping[str, str]) -> list[str]:
+    """Do the same for the roles with which the instances and the agents sign in. Raises DatabaseError."""
+    catalog = _read(sql)
+    wanted = (
+        _Wanted(SUPERUSER, passwords[SUPERUSER], is_superuser=True),
+        _Wanted(REPLICATOR, passwords[REPLICATOR], is_replicator=True),
+        _Wanted(KEEPER, None, is_superuser=True),
+    )
+    statements = [] if catalog.is_standby else [statement for each in wanted for statement in _attributes(each, catalog)]
+    if statements:
+        _change(sql, statements)
+    return _described(statements)

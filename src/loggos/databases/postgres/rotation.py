@@ -1,0 +1,89 @@
+"""An agent's part in the logins of its node's instances. The application's roles are reconciled here, and not by an instance.
+
+An instance whose agent has died would keep outdated logins, and impose them if it were promoted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.databases.postgres.keeper import TAG
+from loggos.databases.postgres.launch import DatabaseStep
+from loggos.databases.postgres.logins import LOGINS_FILE, Logins
+from loggos.databases.postgres.programs import DatabaseError, find_programs, run
+from loggos.databases.postgres.roles import reconcile
+from loggos.databases.postgres.server import wal_position
+from loggos.fleet.state.table_rows import RotationStage
+
+if TYPE_CHECKING:
+    from loggos.databases.postgres.server import Server
+    from loggos.fleet.agent.managed_parts import Host
+    from loggos.fleet.state.table_rows import Task
+
+_FORMER_PASSWORD: Final = ("password authentication failed", "not authenticated")  # from PostgreSQL, and from Patroni
+
+logger = logging.getLogger("loggos.fleet")
+
+
+async def enforce(host: Host, task: Task) -> None:
+    """Give an instance the present logins, and have its PostgreSQL accept only those. Raises LoggosError or OSError."""
+    databases = DatabaseStep(host)
+    logins = await databases.logins(task.workload)
+    rotation = host.agent.machine.rotation_of(task.workload)
+    server = await databases.server(task)
+    await host.agent.runner.put_file(task.id, LOGINS_FILE, msgspec.json.encode(logins))
+    if not task.is_ready and not task.is_primary:
+        return
+    is_changing = rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round
+    try:
+        for statement in await asyncio.to_thread(reconcile, server, logins):
+            logger.info("reconciled a role", {"database": task.workload, "statement": statement})
+        if is_changing:
+            await asyncio.to_thread(server.api, "/reload", {})  # which Patroni refuses until it has the password
+    except DatabaseError as error:
+        if is_changing and any(each in str(error) for each in _FORMER_PASSWORD):
+            raise DatabaseError("it has not changed its internal passwords yet") from None
+        raise
+    if rotation.stage is RotationStage.OFFERED and task.is_primary:
+        await asyncio.to_thread(_sign_in, server, logins)
+
+
+async def written(host: Host, task: Task) -> int | None:
+    """Return an instance's position in the WAL, or None if it does not tell. No role is repaired on a standby, so that has 0."""
+    if not task.is_primary:
+        return 0
+    try:
+        server = await DatabaseStep(host).server(task)
+        return wal_position(await asyncio.to_thread(server.api, "/patroni"))
+    except (LoggosError, OSError):
+        return None
+
+
+def _sign_in(server: Server, logins: Logins) -> None:
+    for login in (role.accepted[-1] for role in logins.roles):
+        variables = server.libpq() | {"PGUSER": login.user, "PGPASSWORD": login.password}
+        run([find_programs() / "psql", "-Xqw", "--command=SELECT"], "", variables, timeout_s=10)
+
+
+async def why_internal_stays(host: Host, name: str) -> str:
+    """Return why the internal passwords cannot change, or "". An instance that missed them could not replicate."""
+    machine = host.agent.machine
+    stays = "The passwords of the superuser, the replicator and Patroni's API have not changed, because replica"
+    for task in (each for each in machine.open_tasks_of(name) if each.holds_room):
+        try:
+            server = await DatabaseStep(host).server(task) if machine.is_visible(task) and task.ports else None
+            status = await asyncio.to_thread(server.api, "/patroni") if server else None
+        except (LoggosError, OSError):
+            status = None
+        if not status:
+            return f"{stays} {task.number} does not respond. Rotate again when it does."
+        if not status.get("tags", {}).get(TAG):
+            return (
+                f"{stays} {task.number} was started by an earlier release. Run `loggos fleet restart {name}`, and rotate again."
+            )
+    return ""

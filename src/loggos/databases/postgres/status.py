@@ -1,0 +1,274 @@
+"""Derives a database's status from the fleet's rows, and from the znodes that Patroni renews in each of its loops and that each
+instance's probe publishes (probe.py).
+
+A node's control process has all of them, so this contacts no instance, and one that hangs delays nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.sizes import format_size
+from loggos.databases.postgres.connections import service_connections
+from loggos.databases.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
+from loggos.databases.postgres.locks import lock_finding
+from loggos.databases.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
+from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
+from loggos.fleet.managed.postgres.names import SUSPENDED_ZNODE, WARNINGS_ZNODE, member_name, namespace_of
+from loggos.fleet.managed.views import LOCKS, PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
+from loggos.fleet.rules.managed_parts import Trouble, Znodes
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.specs.lock_timeout import has_lock_timeout
+from loggos.fleet.specs.workloads import RELEASE, Kind, scoped
+from loggos.fleet.state.applications import scope_of
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.tables import FleetTables
+
+LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
+PROMOTION_MS: Final = 30_000  # after which an only instance that has the leader lock, and is still no primary, is down
+UNCHECKED: Final = "database_unchecked"
+# The worst first.
+_STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", LOCKS: "blocked", UNCHECKED: "unknown"}
+T = TypeVar("T")
+
+
+class _Member(msgspec.Struct, frozen=True):
+    state: str = ""
+    role: str = ""
+    replication_state: str = ""
+    timeline: int = 0
+    xlog_location: int = 0
+    replay_lsn: int = 0
+
+
+class _Sync(msgspec.Struct, frozen=True):
+    leader: str | None = None
+    sync_standby: str | None = None
+
+
+class _Settings(msgspec.Struct, frozen=True):
+    synchronous_mode_strict: bool = False
+
+
+def _data(tree: Znodes, path: str) -> bytes:
+    znode = tree.nodes.get(path.encode())
+    return bytes(znode.data or b"") if znode else b""
+
+
+def _decoded(tree: Znodes, path: str, kind: type[T]) -> T:
+    with suppress(msgspec.MsgspecError, UnicodeError):
+        return msgspec.json.decode(_data(tree, path), type=kind)
+    return kind()
+
+
+class _Scope:
+    """The znodes of a database's latest Patroni scope."""
+
+    def __init__(self, tree: Znodes, name: str) -> None:
+        namespace = tree.nodes.get(namespace_of(name).encode())
+        children = (path.rpartition(b"/")[2] for path in (namespace and namespace.children) or ())
+        scopes = [int(each) for each in children if each.isdigit()]
+        self._tree = tree
+        self._path = f"{namespace_of(name)}/{max(scopes, default=0)}"
+        self.leader = _data(tree, f"{self._path}/leader").decode(errors="replace")
+        sync = _decoded(tree, f"{self._path}/sync", _Sync)
+        self.synchronous = (sync.sync_standby or "").split(",")
+        self.candidates = sorted(filter(None, (sync.leader, *self.synchronous)))  # Patroni promotes no other member
+        self.is_strict = _decoded(tree, f"{self._path}/config", _Settings).synchronous_mode_strict
+
+    def member(self, name: str) -> _Member:
+        return _decoded(self._tree, f"{self._path}/members/{name}", _Member)
+
+    def is_promoting(self, wall_ms: int) -> bool:
+        """Return whether a running member has just taken the leader lock. Its readiness check passes before it is the primary."""
+        if self.member(self.leader).state != "running":
+            return False
+        locked_ms: int = self._tree.nodes[f"{self._path}/leader".encode()].ctime
+        return abs(wall_ms - locked_ms) < PROMOTION_MS
+
+
+def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
+    """Return the status of a workload that is a database."""
+    name = workload.name
+    scope = _Scope(tree, name)
+    replicas = {task.number for task in fleet.open_tasks_of(name)} | set(range(0 if workload.is_stopped else workload.replicas))
+    specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
+    volumes = [each.id for each in fleet.volumes_of(name) if each.state is VolumeState.CREATED]
+    found = DatabaseView(
+        name=name,
+        state="",
+        replicas=workload.replicas,
+        instances=tuple(_instance(fleet, scope, name, replica) for replica in sorted(replicas)),
+        archive=_decoded(tree, f"{namespace_of(name)}/{STATUS_ZNODE}", ArchiveStatus),
+        used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
+        waiting=tuple(why_waiting(fleet, workload)),
+        warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
+        suspended=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{SUSPENDED_ZNODE}", list))),
+        upgrade=_decoded(tree, f"{namespace_of(name)}/{UPGRADE_ZNODE}", Upgrade).within(volumes).notice(name),
+    )
+    state = _state(found, workload, scope, wall_ms)
+    found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
+    if state == "stopped":
+        return found
+    reports, stale = _reports(fleet, tree, found, wall_ms)
+    if (primary := found.primary) and primary.replica in reports and primary.replica not in stale:
+        report = reports[primary.replica] = _with_lock_finding(fleet, name, reports[primary.replica])
+        if report.holders:  # an earlier release's probe reports none
+            found = replace(found, connections=service_connections(report.holders, _replicas_of(fleet, found.used_by)))
+    return _with_evidence(found, reports, stale)
+
+
+def _with_lock_finding(fleet: FleetTables, name: str, report: Report) -> Report:
+    if report.blockage is None:
+        return report
+    command = fleet.workloads.get(scoped(scope_of(name), RELEASE))
+    has_timeout = command is not None and has_lock_timeout(fleet.spec_of(command))
+    release = command.name if command else ""
+    is_releasing = any(task.state is TaskState.RUNNING for task in fleet.open_tasks_of(release))
+    finding = lock_finding(name, report.blockage, release, has_lock_timeout=has_timeout, is_releasing=is_releasing)
+    return replace(report, findings=(finding, *report.findings))
+
+
+def _replicas_of(fleet: FleetTables, names: tuple[str, ...]) -> dict[str, int]:
+    """Return how many replicas run, for those of the workloads that are services."""
+    services = (name for name in names if fleet.spec_of(fleet.workloads[name]).kind is Kind.SERVICE)
+    return {name: sum(task.state is TaskState.RUNNING for task in fleet.open_tasks_of(name)) for name in services}
+
+
+def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, Report], list[int]]:
+    """Return the report of each replica's present task, and the running replicas whose reports are stale.
+
+    A launcher publishes a report before it starts Patroni. So an instance that runs without one has no probe.
+    """
+    reports = {}
+    stale = []
+    for each in view.instances:
+        path = f"{namespace_of(view.name)}/{report_znode(each.replica)}"
+        task = _task_of(fleet, view.name, each.replica)
+        report = _decoded(tree, path, Report)
+        if task is not None and report.task == task.id:
+            is_stale = wall_ms - tree.nodes[path.encode()].mtime > STALE_MS
+            kinds = (DAMAGED,) if is_stale or each.role != PRIMARY else KINDS  # the others are about a primary at present
+            reports[each.replica] = replace(report, findings=tuple(one for one in report.findings if one.kind in kinds))
+            if is_stale and (each.role == PRIMARY or each.state == STREAMING):
+                stale.append(each.replica)
+    return reports, stale
+
+
+def _with_evidence(view: DatabaseView, reports: dict[int, Report], stale: list[int]) -> DatabaseView:
+    """Return the view with the probes' findings. They can only make its state worse than Patroni's."""
+    name = view.name
+    found: dict[str, Finding] = {}
+    for each in (each for report in reports.values() for each in report.findings):
+        found[each.kind] = replace(each, cause=f"{found[each.kind].cause}. {each.cause}") if each.kind in found else each
+    if view.state == "read-only":  # which says the same, and why
+        found.pop(WAITING, None)
+    if stale:
+        cause = f"The probe of {' and '.join(f'replica {each}' for each in stale)} has not reported for {STALE_MS // 1000} s"
+        remedy = f"See `loggos fleet logs {name}`. If its machine is neither overloaded nor cut off, restart the database"
+        found[UNCHECKED] = Finding(UNCHECKED, f"The health of database {name} is unknown", cause, remedy)
+    view = replace(view, problems=tuple(found.values()))
+    if (primary := view.primary) is None:
+        return view
+    report = reports.get(primary.replica)
+    if report is None:
+        view = replace(view, unchecked=f"An earlier release started its primary. Checks begin at `loggos fleet restart {name}`.")
+    else:
+        view = replace(view, wrote_ms=report.wrote_ms, activity=None if primary.replica in stale else report.activity)
+    if not view.is_writable:
+        return view
+    state = next((state for kind, state in _STATES.items() if kind in found), "")
+    if not state and report is not None and not report.is_proven:
+        state = "unknown" if report.wrote_ms or found else "starting"
+    return replace(view, state=state or view.state)
+
+
+def _task_of(fleet: FleetTables, name: str, replica: int) -> Task | None:
+    return next((each for each in fleet.open_tasks_of(name) if each.number == replica and each.holds_room), None)
+
+
+def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
+    present = {member_name(each.replica) for each in view.instances if each.role}
+    if not present or not scope.candidates or present.intersection(scope.candidates):
+        return ""
+    candidates = " or ".join(scope.candidates).replace("-", " ")
+    wanted = {member_name(each.replica) for each in view.instances}
+    regrow = "" if wanted.issuperset(scope.candidates) else "Raise `replicas` until the database has that replica again. "
+    return (
+        f"Only {candidates} can become the primary, because the others may lack commits. {regrow}If that data is gone for good, "
+        f"check the archive with `loggos db restore {view.name} --as NAME`. Then `loggos volume rm {view.name} --start-empty` "
+        "recovers from it, and loses the commits that were not archived."
+    )
+
+
+def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> InstanceView:
+    task = _task_of(fleet, name, replica)
+    if task is None:
+        return InstanceView(replica, 0, "waiting")
+    member = scope.member(member_name(replica))
+    if not member.state:
+        state = "starting" if task.state <= TaskState.RUNNING else "stopping"
+        return InstanceView(replica, task.node, state if fleet.is_visible(task) else "unknown")
+    if member.role == "uninitialized":  # it has no data, even if the record of the synchronous standby names it
+        return InstanceView(replica, task.node, "starting")
+    if member_name(replica) == scope.leader and (member.role, member.state) == (PRIMARY, "running"):
+        return InstanceView(replica, task.node, member.state, PRIMARY, member.timeline)
+    role = SYNC_STANDBY if member_name(replica) in scope.synchronous else STANDBY
+    state = member.replication_state or ("not streaming" if member.state == "running" else member.state)
+    written = scope.member(scope.leader).xlog_location
+    lag_bytes = max(written - member.replay_lsn, 0) if written and member.replay_lsn else None
+    return InstanceView(replica, task.node, state, role, member.timeline, lag_bytes)
+
+
+def _state(view: DatabaseView, workload: Workload, scope: _Scope, wall_ms: int) -> str:
+    if workload.is_stopped or not workload.replicas:
+        return "stopped"
+    if view.primary is None:
+        is_new = workload.rollout is RolloutState.ROLLING and workload.revision == 1
+        return "starting" if is_new or (workload.replicas == 1 and scope.is_promoting(wall_ms)) else "down"
+    if scope.is_strict and not any(each.role == SYNC_STANDBY and each.state == STREAMING for each in view.instances):
+        return "read-only"
+    return "ready" if view.working >= workload.replicas else "degraded"
+
+
+def troubles(view: DatabaseView) -> Iterator[Trouble]:
+    """Yield a database's problems, apart from those that any service can have."""
+    name = view.name
+    remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
+    states = ", ".join(f"replica {each.replica} is {each.state}" for each in view.instances)
+    if view.state == "down":
+        advice = view.failover_obstacle or remedy
+        yield Trouble("database_no_primary", f"Database {name} has no primary", states.capitalize(), advice, is_outage=True)
+    elif view.state == "read-only" and all(each.kind != WAITING for each in view.problems):
+        cause = f"Each commit waits for a synchronous standby, and there is none: {states}"
+        yield Trouble("database_read_only", f"Database {name} cannot commit", cause, remedy, is_outage=True)
+    elif view.primary and (behind := ", ".join(_lags(view))):
+        yield Trouble("database_lag", f"A standby of database {name} is behind", f"Its {behind}", remedy)
+    elif view.primary and view.working < view.replicas:
+        advice = f"See `loggos fleet why {name}`"
+        yield Trouble("database_standby_missing", f"Database {name} lacks a standby", states.capitalize(), advice, is_outage=True)
+    for each in view.problems:
+        yield Trouble(each.kind, each.what, each.cause, each.remedy, is_outage=each.kind in (WAITING, UNCHECKED))
+    if view.warnings and view.state != "stopped":
+        yield Trouble("database_extension_missing", f"Database {name} runs without an extension", " ".join(view.warnings), remedy)
+    if view.archive.failure and view.state != "stopped":
+        remedy = f"WAL that is not archived fills the volume, and cannot be restored. {remedy}"
+        yield Trouble("database_archive_failing", f"The archive of database {name} is failing", view.archive.failure, remedy)
+    elif view.archive.damage and view.state != "stopped" and all(each.kind != DAMAGED for each in view.problems):
+        remedy = f"No instance reports such pages at present. The next base backup replaces it. {remedy}"
+        yield Trouble("database_archive_failing", f"The archive of database {name} is damaged", view.archive.damage, remedy)
+
+
+def _lags(view: DatabaseView) -> Iterator[str]:
+    for each in view.instances:
+        if each.lag_bytes is not None and each.lag_bytes > LAG_BYTES_MAX:
+            yield f"replica {each.replica} has yet to replay {format_size(each.lag_bytes)} of WAL"
+        elif each.role not in ("", PRIMARY) and each.state != STREAMING:
+            yield f"replica {each.replica} is {each.state}"

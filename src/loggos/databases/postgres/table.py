@@ -1,0 +1,100 @@
+"""Expands the table [postgres.NAME] into a service with a volume and a stable address."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.key import PAIR, Key, key_table
+from loggos.fleet.fleet_file.keys import DATABASE_KEYS, SHARED_KEYS
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import each, integer, parse_disk, parse_duration, parse_text, shown
+from loggos.fleet.fleet_file.workload import default_spec, read_database
+from loggos.fleet.managed.postgres.names import API_PORT, VOLUME
+from loggos.fleet.managed.postgres.role_rules import role_problem
+from loggos.fleet.managed.postgres.rules import REPLICAS_MAX, UPGRADE_LEVEL, VERSION_MIN, setting_problem
+from loggos.fleet.specs.levels import CAPACITY_LEVEL
+from loggos.fleet.specs.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
+
+MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
+SIZE_MIB_MIN: Final = 256
+_DAY_MS: Final = 86_400_000
+# A start may include a clone or a restore.
+_DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": "2m"}
+
+
+def expand(name: str, section: Section) -> WorkloadSpec:
+    """Return the specification of the database with this full name."""
+    spec = replace(default_spec(name), postgres=Postgres())
+    return replace(
+        read_database(spec, section, KEYS, _DEFAULTS, "size", "version", "settings", "extensions", "retention"),
+        command=("python", "-m", "loggos.fleet.postgres.launcher"),
+        ports=(API_PORT,),
+        ready=f"{API_PORT}:/readiness?lag=64MB",
+        live=f"{API_PORT}:/liveness",
+        primary=f'{API_PORT}:/primary#"role":%20"primary"',  # the status is 200 even before the promotion has finished
+    )
+
+
+def _read_size(section: Section, spec: WorkloadSpec) -> tuple[VolumeSpec, ...]:
+    size_mib = section.get("size", parse_disk, 4_096)
+    for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
+        if mib < least:
+            raise section.error(key, f'is too little for a database: use at least "{least}MiB"')
+    return (VolumeSpec(VOLUME, size_mib),)
+
+
+def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
+    table = section.table("settings")
+    return tuple(sorted((key.lower(), table.get(key, partial(_parse_setting, key), "")) for key in table.values))
+
+
+def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
+    roles = section.table("roles")
+    for name, access in roles.values.items():
+        if problem := role_problem(name, access):
+            raise roles.error(name, problem)
+        if access == "replication" and ("wal_level", "logical") not in _read_settings(section, spec):
+            raise roles.error(name, 'logical replication needs another setting: add settings.wal_level = "logical"')
+    return tuple(sorted((name, str(access)) for name, access in roles.values.items()))
+
+
+def _parse_setting(name: str, value: object) -> str:
+    if not isinstance(value, str | int | float):
+        raise InputError("a setting is a text, a number, true or false; write a name that contains a dot in quotes")
+    text = ("off", "on")[value] if isinstance(value, bool) else str(value)
+    if problem := setting_problem(name.lower(), text):
+        raise InputError(problem)
+    return text
+
+
+def _parse_extension(value: object) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9_-]{1,63}", name := parse_text(value)):
+        raise InputError(f'{shown(value)} is not the name of an extension, such as "pg_stat_statements"')
+    return name
+
+
+def _parse_days(value: object) -> int:
+    days, rest_ms = divmod(parse_duration(value), _DAY_MS)
+    if rest_ms or not days:
+        raise InputError(f'{shown(value)} is not a number of whole days, such as "7d"')
+    return days
+
+
+_UPGRADED: Final = {"postgres.is_upgraded": UPGRADE_LEVEL}  # which `loggos db upgrade` sets
+KEYS: Final = key_table(
+    Key("replicas", "count", integer(1, REPLICAS_MAX), default=1),
+    Key("version", "postgres.version", integer(VERSION_MIN, 99), shown="PostgreSQL", further_fields=_UPGRADED),
+    SHARED_KEYS["memory"],
+    Key("size", "volumes", read=_read_size),
+    Key("settings", "postgres.settings", read=_read_settings, shown={"settings": PAIR}),
+    Key("extensions", "postgres.extensions", each(_parse_extension), shown="extensions"),
+    Key("retention", "postgres.retention_days", _parse_days, default=7, shown={"retention": "{} d"}),
+    Key("roles", "database_roles", read=_read_roles, level=CAPACITY_LEVEL, shown={"database roles": PAIR}),
+    Key("drill_query", "drill_query", parse_text, level=CAPACITY_LEVEL, shown="drill query"),
+    *DATABASE_KEYS,
+)

@@ -1,0 +1,337 @@
+"""An instance's part in an upgrade or a revert (upgrade_record.py).
+
+To stop, the launcher exits, because a running one must pass its liveness check. It is started again, and `settle` then does the
+work or waits for it. Nothing that the database needs is changed before the record says DONE, so any interruption is a failure
+after which the instances just start.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from kazoo.exceptions import BadVersionError, KazooException, NoNodeError
+from msgspec.structs import replace
+
+from loggos.base.sizes import format_size
+from loggos.databases.postgres import pg_upgrade
+from loggos.databases.postgres.archive import Archive
+from loggos.databases.postgres.bootstrap import checked, first_backup, write_label
+from loggos.databases.postgres.configuration import LOOP_S, tunable_settings
+from loggos.databases.postgres.generation_record import GENERATION_ZNODE, Generation
+from loggos.databases.postgres.generations import SyncRecord
+from loggos.databases.postgres.instance import Instance
+from loggos.databases.postgres.leases import end_leases
+from loggos.databases.postgres.modules import modules_of
+from loggos.databases.postgres.programs import DatabaseError
+from loggos.databases.postgres.upgrade_record import (
+    ANSWER_MS,
+    CHECKING,
+    DONE,
+    FAILED,
+    REHEARSING,
+    STOPPED,
+    STOPPING,
+    UPGRADE_ZNODE,
+    WORKING,
+    Upgrade,
+    WayBack,
+)
+from loggos.fleet.managed.postgres.names import DATABASE, VERSION_ZNODE, member_name
+
+if TYPE_CHECKING:
+    from kazoo.client import KazooClient
+
+POLL_S: Final = 1.0
+CALM_S: Final = 30.0  # between two readings of a record that needs nothing and has not changed; its way back can expire
+ABSENT_S: Final = 45  # after the end of the worker's session, until the others give it up
+CHECKPOINT_S: Final = 600
+_SIZE: Final = "SELECT sum(pg_database_size(oid)) FROM pg_database"
+_OBSTACLES: Final = """
+SELECT format('commit or roll back the prepared transaction %L', gid) FROM pg_prepared_xacts UNION ALL
+SELECT format('drop the replication slot %I once it is consumed, because it would be lost', slot_name)
+FROM pg_replication_slots WHERE slot_type = 'logical' UNION ALL
+SELECT format('drop the subscription %I, because it would lose its position', subname) FROM pg_subscription UNION ALL
+SELECT format('drop the tablespace %I', spcname) FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')
+"""
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+class Upgrader:
+    """The launcher calls `settle`, then `start`, and `has_stopped` if it has ended PostgreSQL because of `wants_stop`."""
+
+    def __init__(self, instance: Instance, zookeeper: KazooClient, archive: Archive) -> None:
+        self._instance = instance
+        self._zookeeper = zookeeper
+        self._archive = archive
+        self._path = f"{instance.namespace}/{UPGRADE_ZNODE}"
+        self._own = instance.volume_id
+        self._earlier = instance.volume / "pgdata.earlier"  # the way back
+        self._later = instance.volume / "pgdata.later"  # never needed, unless the record has just become DONE
+        self._attempt_ms = 0  # identifies the record on which this instance is acting
+        self._announced_ms = 0
+        self._abandoned = 0
+        self._seen_s = time.monotonic()  # the worker
+        self.wants_stop = False
+
+    def settle(self) -> Instance:
+        """Return the instance once it may start, with its data in place. Raises KazooException or OSError."""
+        label = self._instance.volume / "generation"
+        while (record := self._load()).is_active and label.exists() and label.read_text() == str(record.generation):
+            if record.phase == CHECKING and record.is_revert and self._own not in record.answered:  # it may be unable to run
+                self._attempt(self._check, record)
+            elif record.phase == CHECKING or (record.phase == REHEARSING and record.worker != self._own):
+                break
+            elif record.worker != self._own:
+                self._change(lambda now: self._answered(now) if now.phase in (STOPPED, WORKING) else now)
+                self._await_worker()
+            elif record.phase == STOPPED:
+                self._attempt(self._work, record)
+            else:
+                self._change(lambda now: now.failed(f"replica {self._instance.replica} was interrupted while {now.step}"))
+        if record.phase == DONE and label.exists() and label.read_text() == str(record.generation):
+            self._switch(record)
+        if record.phase == DONE and record.worker == self._own:
+            self._change(lambda now: replace(now, step=""))
+        is_resuming = record.phase == DONE and not record.resumed_ms  # Patroni's next scope needs the present number
+        return replace(self._instance, replicas=record.replicas) if is_resuming else self._instance
+
+    def start(self, instance: Instance) -> None:
+        """Follow the record in the background, for the instance as it runs."""
+        self._instance = instance
+        threading.Thread(target=self._watch, daemon=True).start()
+
+    def has_stopped(self) -> None:
+        """Let the other instances stop, since they have all of the primary's WAL. Raises KazooException."""
+        self._change(lambda now: replace(now, phase=STOPPED) if (now.phase, now.worker) == (STOPPING, self._own) else now)
+
+    def _watch(self) -> None:
+        has_changed = threading.Event()
+
+        def on_change(_: object) -> None:  # kazoo also calls it when the connection is lost
+            has_changed.set()
+
+        while not self.wants_stop:
+            time.sleep(POLL_S)
+            with suppress(KazooException, DatabaseError, OSError):  # the next round tries again
+                has_changed.clear()
+                self._zookeeper.exists(self._path, watch=on_change)
+                record = self._load()
+                self._follow(record)
+                awaits_resumption = record.paused_ms and not record.resumed_ms
+                if not record.is_active and not awaits_resumption:
+                    has_changed.wait(CALM_S)
+
+    def _follow(self, record: Upgrade) -> None:
+        if not record.is_active:
+            self._tidy(record)
+        elif record.generation != int(self._instance.scope):
+            self._change(lambda now: now.failed("the database was recovered from its archive meanwhile"))
+        elif record.phase == CHECKING:
+            self._seen_s = time.monotonic()
+            if self._own not in record.answered:
+                self._attempt(self._check, record)
+            elif not record.silent and not record.is_revert and self._instance.server.is_primary():
+                self._attempt(self._prepare, record)
+        elif record.phase == REHEARSING and record.worker == self._own:  # it could not record its failure
+            self._change(lambda now: now.failed("the cluster was not available during the rehearsal"))
+        elif record.phase == REHEARSING:
+            self._await_worker()
+        else:
+            while record.worker != self._own and self._load().phase == STOPPING:
+                self._await_worker()
+            end_leases(self._instance.server)
+            self.wants_stop = True  # also after a failure, because a start ends Patroni's pause
+
+    def _await_worker(self) -> None:
+        time.sleep(POLL_S)
+        if self._zookeeper.get_children(self._path):
+            self._seen_s = time.monotonic()
+        elif time.monotonic() - self._seen_s > ABSENT_S:
+            self._change(lambda now: now.failed(f"replica {now.volumes.get(now.worker)} has stopped responding"))
+
+    def _check(self, record: Upgrade) -> None:
+        instance = self._instance
+        if not record.is_revert:
+            listed = (instance.server.sql("SELECT extname FROM pg_extension", database=each) for each in (DATABASE, "postgres"))
+            postgres = replace(instance.postgres, extensions=tuple("\n".join(listed).splitlines()))
+            instance = replace(instance, postgres=postgres, added_modules=modules_of(postgres))
+        elif record.worker == self._own and not (self._earlier / "PG_VERSION").exists():
+            raise DatabaseError(f"{self._earlier} is missing")
+        checked(replace(instance, version=record.target))
+        if not self._change(self._answered).silent and record.is_revert:
+            self._advance(CHECKING, phase=STOPPED, answered=(), paused_ms=_now_ms(), step="stopping the instances")
+
+    def _prepare(self, record: Upgrade) -> None:
+        """Do on the primary what needs no pause, and then begin that."""
+        instance = self._instance
+        self._advance(CHECKING, phase=REHEARSING, worker=self._own, answered=(), step="rehearsing on a copy of the schema")
+        if obstacles := instance.server.sql(_OBSTACLES):
+            raise DatabaseError(f"first {'; '.join(obstacles.splitlines())}")
+        needed = 2 * int(instance.server.sql(_SIZE, 60))
+        if (free := shutil.disk_usage(instance.volume).free) < needed:
+            raise DatabaseError(f"a copy and a base backup need {format_size(needed)}, but only {format_size(free)} are free")
+        shutil.rmtree(self._later, ignore_errors=True)
+        later = replace(instance, version=record.target)
+        pg_upgrade.rehearse(instance.bin, later.bin, instance.server.libpq("postgres"), self._later, tunable_settings(instance))
+        instance.server.sql("CHECKPOINT", CHECKPOINT_S)  # which shortens the shutdown
+        end_leases(instance.server)
+        try:
+            self._advance(REHEARSING, phase=STOPPING, paused_ms=_now_ms(), step="stopping the instances")
+            instance.server.api("/config", {"pause": True}, method="PATCH")
+            time.sleep(3 * LOOP_S)
+            if not instance.server.is_primary():
+                raise DatabaseError("it is not the primary any more")
+            self._advance(STOPPING, paused_ms=_now_ms())
+        except (DatabaseError, KazooException) as error:
+            self._fail(error)  # before the launcher can report the stop
+        finally:
+            self.wants_stop = True
+
+    def _work(self, record: Upgrade) -> None:
+        self._advance(STOPPED, phase=WORKING)
+        self._await_others(record)
+        number = max(record.generation, record.next_generation, self._archive.last_generation()) + 1
+        self._advance(WORKING, next_generation=number, saved_ms=_now_ms())
+        self._require_generation(record)  # so no recovery has taken one of the numbers below this one
+        self._archive.abandon(range(record.generation + 1, number))
+        instance = checked(replace(self._instance, version=record.target, scope=str(number), added_modules=()))
+        shutil.rmtree(self._later, ignore_errors=True)
+        if record.is_revert:
+            with suppress(FileNotFoundError):  # Patroni's own file names the standbys, for which commits would wait
+                (self._earlier / "postgresql.base.conf").replace(self._earlier / "postgresql.conf")
+            (self._earlier / "patroni.dynamic.json").unlink(missing_ok=True)
+        else:
+            shutil.rmtree(self._earlier, ignore_errors=True)
+            self._advance(WORKING, step="running pg_upgrade, updating extensions and analyzing")
+            old = replace(instance, version=record.source).bin
+            pg_upgrade.upgrade(old, instance.bin, instance.data, self._later, tunable_settings(instance))
+        self._advance(WORKING, step="taking a base backup")
+        first_backup(instance, self._archive, self._earlier if record.is_revert else self._later)
+        self._commit()
+
+    def _await_others(self, record: Upgrade) -> None:
+        """Return once no instance can commit, and for an upgrade only if this one has every commit."""
+        deadline_ms = _now_ms() + ANSWER_MS
+        while (now := self._change(self._answered)).silent and now.is_active:
+            if _now_ms() > deadline_ms:
+                raise DatabaseError(f"{now.silent} did not stop")
+            time.sleep(POLL_S / 4)
+        if record.is_revert:
+            return
+        with suppress(NoNodeError):  # Patroni records a standby there before it promotes it.
+            sync = self._zookeeper.get(f"{self._instance.namespace}/{record.generation}/sync")[0]
+            if msgspec.json.decode(sync or b"{}", type=SyncRecord).leader not in (None, member_name(self._instance.replica)):
+                raise DatabaseError("another replica has become the primary")
+        if any(self._instance.data.glob("pg_wal/archive_status/*.ready")):
+            raise DatabaseError("its last WAL was not archived")
+
+    def _require_generation(self, record: Upgrade) -> int:
+        """Return the version of the generation's znode. Raises DatabaseError if another generation has begun."""
+        data, status = self._zookeeper.get(f"{self._instance.namespace}/{GENERATION_ZNODE}")
+        if msgspec.json.decode(data, type=Generation).number != record.generation:
+            raise DatabaseError("the database was recovered from its archive meanwhile")
+        return int(status.version)
+
+    def _commit(self) -> None:
+        namespace = self._instance.namespace
+        record, version = self._read()
+        if record.started_ms != self._attempt_ms or record.phase != WORKING:
+            raise DatabaseError("the other replicas have given it up")
+        generation_version = self._require_generation(record)
+        way_back = None if record.is_revert else WayBack(record.source, self._own, record.paused_ms)
+        founded = Generation(record.next_generation, (self._own,), record.next_generation)
+        done = replace(record, phase=DONE, way_back=way_back, step="exchanging the data")
+        transaction = self._zookeeper.transaction()
+        transaction.set_data(self._path, msgspec.json.encode(done), version)
+        transaction.set_data(f"{namespace}/{GENERATION_ZNODE}", msgspec.json.encode(founded), generation_version)
+        transaction.set_data(f"{namespace}/{VERSION_ZNODE}", b"%d\n" % record.target)
+        if any(isinstance(result, Exception) for result in transaction.commit()):
+            self._commit()  # One of the znodes has changed.
+
+    def _switch(self, record: Upgrade) -> None:
+        """Put the next generation's data in place, or make room for a clone. This can be repeated after a crash."""
+        data = self._instance.data
+        incoming, outgoing = (self._earlier, self._later) if record.is_revert else (self._later, self._earlier)
+        if record.worker != self._own:
+            shutil.rmtree(data, ignore_errors=True)
+        elif incoming.exists():
+            if data.exists():
+                data.rename(outgoing)
+            incoming.rename(data)
+        write_label(self._instance, record.next_generation)
+
+    def _tidy(self, record: Upgrade) -> None:
+        scope = int(self._instance.scope)
+        if record.paused_ms and not record.resumed_ms and self._instance.server.is_primary():
+            roles = [member["role"] for member in self._instance.server.api("/cluster")["members"]]
+            if "sync_standby" in roles or not self._instance.server.api("/config").get("synchronous_mode_strict"):
+                self._change(lambda now: now.resumed(scope, _now_ms()))
+        shutil.rmtree(self._later, ignore_errors=True)
+        if record.way_back is None or record.way_back.volume != self._own:
+            shutil.rmtree(self._earlier, ignore_errors=True)
+        if record.phase == FAILED and scope == record.generation < record.next_generation != self._abandoned:
+            self._archive.abandon([record.next_generation])
+            self._abandoned = record.next_generation
+
+    def _attempt(self, step: Callable[[Upgrade], None], record: Upgrade) -> None:
+        try:
+            step(record)
+        except (DatabaseError, OSError, KazooException) as error:
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        reason = f"replica {self._instance.replica}: {str(error) or repr(error)}"
+        logger.warning("the move to another major version has failed on %s", reason, exc_info=isinstance(error, OSError))
+        self._change(lambda now: now.failed(reason))
+
+    def _answered(self, record: Upgrade) -> Upgrade:
+        return replace(record, answered=tuple(sorted({*record.answered, self._own})))
+
+    def _advance(self, expected: str, **fields: Any) -> None:
+        """Change the record, which must be in the `expected` phase. Raises DatabaseError."""
+        record = self._change(lambda now: replace(now, **fields) if now.phase == expected else now)
+        if record.started_ms != self._attempt_ms or record.phase != fields.get("phase", expected):
+            raise DatabaseError("the other replicas have given it up")
+        if "step" in fields:
+            logger.warning("moving to PostgreSQL %d: %s", record.target, record.step)
+        self._announce(record)
+
+    def _load(self) -> Upgrade:
+        """Read the record, and act on that attempt from here on."""
+        record = self._read()[0]
+        self._attempt_ms = record.started_ms
+        self._announce(record)
+        return record
+
+    def _announce(self, record: Upgrade) -> None:
+        if record.is_active and record.worker == self._own and self._announced_ms != record.started_ms:
+            self._zookeeper.create(f"{self._path}/worker-", ephemeral=True, sequence=True)
+            self._announced_ms = record.started_ms
+
+    def _read(self) -> tuple[Upgrade, int]:
+        try:
+            data, status = self._zookeeper.retry(self._zookeeper.get, self._path)
+        except NoNodeError:
+            return Upgrade(), 0
+        return msgspec.json.decode(data or b"{}", type=Upgrade).at(_now_ms()), status.version
+
+    def _change(self, change: Callable[[Upgrade], Upgrade]) -> Upgrade:
+        while True:
+            record, version = self._read()
+            if record.started_ms != self._attempt_ms or (wanted := change(record)) == record:
+                return record
+            with suppress(BadVersionError):
+                self._zookeeper.set(self._path, msgspec.json.encode(wanted), version)
+                return wanted

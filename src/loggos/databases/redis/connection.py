@@ -1,0 +1,134 @@
+"""Connections to Redis, to Sentinel and to a launcher. The protocol is RESP2 for the first two, and lines for the third."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.databases.redis.election import LEASE_S, Report
+from loggos.databases.redis.instance import Instance, secret_path
+from loggos.fleet.managed.redis import names
+from loggos.lib.task_clock import TaskClock, task_timeout
+
+REPORT: Final = "report"
+WAKE: Final = "wake"  # asks for the report too; 0.23 rejects it, but never reports that it is settled
+SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
+FAILURES: Final = (OSError, LoggosError, ValueError)  # of any call here
+
+
+class RedisError(LoggosError):
+    """Redis has rejected a command, or cannot run."""
+
+
+def trusting(instance: Instance, authority: str = "") -> ssl.SSLContext | None:
+    """Return the TLS context for connections to a Redis's instances. Its CA signs no other certificate."""
+    if not instance.is_secured:
+        return None
+    context = ssl.create_default_context(cadata=authority or secret_path(names.AUTHORITY_FILE).read_text())
+    context.check_hostname = False
+    return context
+
+
+class Connection:
+    """Connects on demand, and again after a failure. It serves one caller at a time. `timeout_s` runs on `clock`, if given."""
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None,
+        *login: str,
+        timeout_s: float = LEASE_S,
+        clock: TaskClock | None = None,
+    ) -> None:
+        self.address = (host, port)
+        self._tls = tls
+        self._login = login
+        self.timeout_s = timeout_s
+        self._clock = clock
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    def close(self) -> None:
+        """End the connection, if there is one."""
+        if self._streams is not None:
+            self._streams[1].transport.abort()
+            self._streams = None
+
+    async def call(self, *words: object) -> Any:
+        """Return the reply to a command, with text for bytes."""
+        async with self._exchange() as (reader, writer):
+            _send(writer, _encoded(*words))
+            return await _reply(reader)
+
+    async def follow_events(self, on_event: Callable[[], None]) -> None:
+        """Call `on_event` after subscribing to all channels, and for each message. Raises one of FAILURES when that ends."""
+        async with self._exchange() as (reader, writer):
+            _send(writer, _encoded("PSUBSCRIBE", "*"))
+            await _reply(reader)
+        with suppress(EOFError, asyncio.LimitOverrunError):
+            while True:
+                on_event()
+                await _reply(reader)
+        raise ConnectionError("it has closed the connection")
+
+    async def fields(self, *words: object) -> dict[str, str]:
+        """Return the reply to INFO, or one that alternates names and values."""
+        reply = await self.call(*words)
+        if isinstance(reply, list):
+            return dict(zip(reply[::2], reply[1::2], strict=True))
+        return dict(line.split(":", 1) for line in reply.splitlines() if ":" in line)
+
+    async def ask(self, line: str) -> bytes:
+        """Return a launcher's answer."""
+        async with self._exchange() as (reader, writer):
+            _send(writer, f"{line}\n".encode())
+            return await reader.readuntil()
+
+    async def report(self, request: str = REPORT) -> Report:
+        """Return a launcher's report."""
+        return msgspec.json.decode(await self.ask(request), type=Report)
+
+    @asynccontextmanager
+    async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+        try:
+            async with task_timeout(self.timeout_s, self._clock):
+                if self._streams is None:
+                    self._streams = await asyncio.open_connection(*self.address, ssl=self._tls)
+                    if self._login:
+                        _send(self._streams[1], _encoded("AUTH", *self._login))
+                        await _reply(self._streams[0])
+                yield self._streams
+        except BaseException as error:
+            self.close()
+            if isinstance(error, EOFError | TimeoutError | asyncio.LimitOverrunError):
+                raise ConnectionError("it does not answer") from None
+            raise
+
+
+def _send(writer: asyncio.StreamWriter, data: bytes) -> None:
+    if writer.is_closing():  # uvloop would raise RuntimeError
+        raise EOFError
+    writer.write(data)
+
+
+def _encoded(*words: object) -> bytes:
+    parts = [str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
+async def _reply(reader: asyncio.StreamReader) -> Any:
+    line = (await reader.readuntil(b"\r\n"))[:-2].decode(errors="replace")
+    kind, text = line[:1], line[1:]
+    if kind == "-":
+        raise RedisError(text)
+    if kind == "*":
+        return [await _reply(reader) for _ in range(int(text))]
+    if kind == "$" and int(text) >= 0:
+        return (await reader.readexactly(int(text) + 2))[:-2].decode(errors="replace")
+    return text

@@ -1,0 +1,177 @@
+"""The launch step that gives a Redis's instances their files, and the workloads that use it their URL."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+import msgspec
+
+from loggos.databases.postgres.launch import DatabaseStep
+from loggos.databases.redis.connection import SWITCHOVER, Connection, RedisError, trusting
+from loggos.databases.redis.instance import Instance, Member, local_host
+from loggos.databases.redis.programs import find_server
+from loggos.fleet.agent import node_ca
+from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.managed.redis import names
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.settings import LOOPBACK
+from loggos.fleet.specs.uses import variable_prefix
+from loggos.fleet.state.table_rows import VolumeState
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from loggos.databases.postgres.credentials import Credentials
+    from loggos.fleet.agent.managed_parts import Host
+    from loggos.fleet.runner.interface import Launch
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
+
+_CLIENTS: Final = ("redis-cli", "valkey-cli")
+
+
+async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+    """Return the launch of an instance or of a client. Raises LaunchError."""
+    if spec.redis is not None:
+        credentials = await DatabaseStep(host).credentials(spec.name)
+        files = {
+            names.INSTANCE_FILE: msgspec.json.encode(await instance_of(host, task)),
+            names.CERTIFICATE_FILE: credentials.certificate([LOOPBACK, "localhost", host.agent.config.own_address[0]]).encode(),
+            names.AUTHORITY_FILE: credentials.authority().encode(),
+        }
+        return replace(launch, files={**launch.files, **files})
+    machine = host.agent.machine
+    used = [row.name for row in map(machine.workloads.get, spec.uses) if row and machine.spec_of(row).redis is not None]
+    for name in used:
+        launch = await _with_url(host, name, variable_prefix(spec, name), launch, is_only=len(used) == 1)
+    if spec.session is not None and used == [spec.session.workload] and launch.command[0] in _CLIENTS:
+        launch = _signed_in(launch, variable_prefix(spec, used[0]), is_secured=bool(host.keys()))
+    return launch
+
+
+def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
+    """Return the replicas that may have data, apart from those that a lower `replicas` has ended."""
+    tasks = {volume: task for task in fleet.open_tasks_of(name) if not task.is_orphaned for volume in task.volumes}
+    members = []
+    for volume in fleet.volumes_of(name):
+        is_wanted = volume.replica < fleet.workloads[name].replicas or volume.id in tasks
+        # A copy that has no node yet is not waited for, so that a cluster can be restored on one machine.
+        may_have_data = volume.has_data or (volume.state is VolumeState.NEW and bool(volume.source) and volume.id in tasks)
+        if volume.name == names.VOLUME and (volume.id in own.volumes or (is_wanted and may_have_data)):
+            task = tasks.get(volume.id)
+            node = fleet.nodes.get(task.node) if task else None
+            ports = map(task.port_of, ("", names.SENTINEL_PORT, names.API_PORT)) if task and node else ()
+            members.append(Member(volume.replica, volume.id, node.offer.host if node else "", *ports))
+    return members
+
+
+def dormant_of(fleet: FleetTables, own: Task, members: list[Member]) -> tuple[int, ...]:
+    """Return the replicas that have left data behind and, unless this one has a copy too, those whose copies await a node."""
+    has_copy = any(fleet.volumes[each].source for each in own.volumes if each in fleet.volumes)
+    replicas = set()
+    for volume in fleet.volumes_of(own.workload):
+        is_wanted = volume.replica < fleet.workloads[own.workload].replicas
+        is_awaited = volume.state is VolumeState.NEW and bool(volume.source) and is_wanted and not has_copy
+        if volume.name == names.VOLUME and (volume.has_data or is_awaited):
+            replicas.add(volume.replica)
+    return tuple(sorted(replicas - {each.replica for each in members}))
+
+
+async def instance_of(host: Host, task: Task) -> Instance:
+    """Return what an instance should know at present. Raises LaunchError."""
+    credentials = await DatabaseStep(host).credentials(task.workload)
+    fleet = host.agent.machine
+    if task.id not in fleet.tasks or not any(volume in fleet.volumes for volume in task.volumes):
+        raise LaunchError("its volume was deleted")
+    spec = fleet.spec_of(task)
+    assert spec.redis is not None
+    members = members_of(fleet, spec.name, task)
+    revisions = sorted(fleet.revisions_of(spec.name), key=lambda each: each.number)
+    resizings = [revisions[0], *(later for earlier, later in pairwise(revisions) if earlier.spec.count != later.spec.count)]
+    own = next(each for each in members if each.volume in task.volumes)
+    return Instance(
+        name=spec.name,
+        task=task.id,
+        own=own,
+        others=tuple(each for each in members if each.replica != own.replica),
+        program=_server(),
+        memory_mib=spec.resources.memory_mib,
+        settings=spec.redis.settings,
+        admin_password=credentials.password(names.ADMIN),
+        logins=dict(_login(credentials, each) for each in fleet.rotation_of(spec.name).accepted),
+        is_secured=bool(host.keys()),
+        revision_ms=max(each.wall_ms for each in revisions),
+        resized_ms=max(1, resizings[-1].wall_ms),
+        dormant=dormant_of(fleet, task, members),
+    )
+
+
+async def launcher_of(host: Host, task: Task, instance: Instance, timeout_s: float) -> Connection:
+    """Return a connection to the launcher of a running instance on any node. Raises LaunchError."""
+    address, tls = await _way_to(host, task, instance)
+    return Connection(address, task.port_of(names.API_PORT), tls, timeout_s=timeout_s)
+
+
+async def server_of(host: Host, task: Task, timeout_s: float) -> Connection:
+    """Return a connection to a running instance on any node, as its administrator. Raises LaunchError."""
+    instance = await instance_of(host, task)
+    address, tls = await _way_to(host, task, instance)
+    return Connection(address, task.port, tls, names.ADMIN, instance.admin_password, timeout_s=timeout_s)
+
+
+async def _way_to(host: Host, task: Task, instance: Instance) -> tuple[str, SSLContext | None]:
+    config = host.agent.config
+    authority = (await DatabaseStep(host).credentials(task.workload)).authority()
+    return local_host(config.host) if task.node == config.id else instance.own.host, trusting(instance, authority)
+
+
+async def switch_over(host: Host, task: Task, timeout_s: float) -> None:
+    """Have a primary hand over to a standby. Raises LoggosError or OSError."""
+    instance = await instance_of(host, task)
+    with closing(await launcher_of(host, task, instance, timeout_s)) as launcher:
+        if failure := (await launcher.ask(f"{SWITCHOVER} {instance.admin_password}")).decode().strip():
+            raise RedisError(failure)
+
+
+def _server() -> str:
+    try:
+        return find_server()
+    except RedisError as error:
+        raise LaunchError(str(error)) from None
+
+
+def _login(credentials: Credentials, round_number: int) -> tuple[str, str]:
+    user = f"app-{round_number}"
+    return user, credentials.password(user)
+
+
+async def _with_url(host: Host, name: str, prefix: str, launch: Launch, *, is_only: bool) -> Launch:
+    credentials = await DatabaseStep(host).credentials(name)
+    user, password = _login(credentials, host.agent.machine.rotation_of(name).given)
+    authority = Layout(Path(host.agent.section.directory)).secrets(launch.task) / f".{name}.ca.pem"
+    address = launch.environment[f"{prefix}_ADDRESS"]
+    location = f"{user}:{password}@{address}/0"
+    url = f"redis://{location}"
+    relay_adds_tls = host.passthrough_of(address) != address
+    if host.keys() and not relay_adds_tls:  # redis-py and Celery read these options
+        url = f"rediss://{location}?ssl_cert_reqs=required&ssl_ca_certs={quote(str(authority))}"
+    if host.keys():
+        launch = node_ca.trusting(launch, credentials.authority())
+    variables = names.login_variables(prefix, url, user, password, str(authority), is_only=is_only)
+    files = {**launch.files, authority.name: credentials.authority().encode()}
+    return replace(launch, environment={**variables, **launch.environment}, files=files)
+
+
+def _signed_in(launch: Launch, prefix: str, *, is_secured: bool) -> Launch:
+    """Let the command `redis-cli` connect without options. The password stays out of its arguments, which `ps` would show."""
+    variables = launch.environment
+    options = ["-h", variables[f"{prefix}_HOST"], "-p", variables[f"{prefix}_PORT"], "--user", variables[f"{prefix}_USER"]]
+    options += ["--tls", "--cacert", variables[f"{prefix}_CA_FILE"]] if is_secured else []
+    command = (_server().removesuffix("server") + "cli", *options, *launch.command[1:])
+    return replace(launch, command=command, environment={"REDISCLI_AUTH": variables[f"{prefix}_PASSWORD"], **variables})

@@ -1,0 +1,164 @@
+"""The main process of a Redis's task. It runs Redis and Sentinel as its children, and answers checks and the other launchers."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import os
+import signal
+import ssl
+import sys
+from collections.abc import Callable
+from time import monotonic
+from typing import Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.databases.redis.api import ApiConnection
+from loggos.databases.redis.connection import FAILURES, REPORT, SWITCHOVER, WAKE, RedisError
+from loggos.databases.redis.evidence import Publish, keep_publishing, keep_testing, znode_writer
+from loggos.databases.redis.instance import Instance, own_port, secret_path
+from loggos.databases.redis.pace import CALM_STEP_S, LATE_S, Pace
+from loggos.databases.redis.queues import QueueWatch, keep_measuring
+from loggos.databases.redis.replica import Replica
+from loggos.databases.redis.starvation import keep_clock, keep_reporting, keep_sentinel_patient
+from loggos.fleet.managed.redis import names
+from loggos.host.loop import new_loop
+from loggos.host.process_role import show_role
+
+logger = logging.getLogger("loggos.redis")
+
+HUNG_S: Final = 60.0  # without an answer from Redis, on its clock
+QUIET_S: Final = 10.0  # for which steps may fail before that is logged
+SYNC_S: Final = CALM_STEP_S - LATE_S  # at least between two syncs of the position, so that each calm second has one
+
+
+class Launcher:
+    """Runs one instance. Create it in the running event loop."""
+
+    def __init__(self) -> None:
+        self._pace = Pace()
+        self._replica = Replica(self._pace)
+        self._is_stopping = False
+        self._quiet_until_s = monotonic() + QUIET_S
+        self._switchover: asyncio.Future[bytes] | None = None
+        self._has_stepped = asyncio.Event()
+
+    async def run(self, publish: Publish) -> None:
+        """Return after SIGTERM. Raises RedisError if Redis ends."""
+        replica = self._replica
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGTERM, self._stop)
+        tls = None
+        if replica.instance.is_secured:
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            tls.load_cert_chain(secret_path(names.CERTIFICATE_FILE))
+        await loop.create_server(lambda: ApiConnection(self), os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
+        others = {0, 1, 2} - {replica.instance.own.replica}
+        watch = QueueWatch()
+        reporting = (keep_testing(replica), keep_measuring(replica, watch), keep_publishing(replica, watch, publish))
+        loops = (*map(replica.peers.listen, others), replica.follow_sentinel(), *reporting, self._keep_syncing())
+        starvation = (keep_clock(replica), keep_reporting(replica), keep_sentinel_patient(replica))
+        tasks = list(map(asyncio.create_task, (*starvation, *loops)))
+        try:
+            while not self._is_stopping:
+                for ended in filter(asyncio.Task.done, tasks):
+                    ended.result()
+                await self._step()
+                await self._pace.next_round()
+            if replica.report.leads and replica.instance.others and (failure := await self._hand_over()):
+                logger.warning("the primary stops without a successor: %s", failure)
+        finally:
+            await replica.stop_server()
+            replica.sentinel.kill()
+            replica.volume.sync()
+
+    def _stop(self) -> None:
+        self._is_stopping = True
+        self._pace.disturb()
+
+    async def _step(self) -> None:
+        replica = self._replica
+        await replica.check_server()
+        if replica.instance.is_secured != (replica.tls is not None):
+            raise RedisError("the cluster's security has changed, so this instance restarts")
+        if self._switchover is not None:
+            self._switchover.set_result((await self._hand_over()).encode())
+            self._switchover = None
+        await replica.peers.await_answers()
+        try:
+            await replica.step()
+            self._quiet_until_s = monotonic() + QUIET_S
+        except FAILURES as error:  # usually, Redis is starting or busy
+            self._pace.disturb()
+            if monotonic() >= self._quiet_until_s:
+                logger.warning("Redis cannot be checked or configured: %s", error)
+                self._quiet_until_s = monotonic() + HUNG_S
+        self._has_stepped.set()
+        self._pace.end_round(replica.calm_step_s)
+
+    async def _hand_over(self) -> str:
+        try:
+            await self._replica.hand_over()
+        except FAILURES as error:
+            return str(error)
+        return ""
+
+    async def _keep_syncing(self) -> None:
+        """Make the position durable right after a step has recorded it, without delaying the next step."""
+        volume = self._replica.volume
+        due_s = 0.0
+        while True:
+            await self._has_stepped.wait()
+            self._has_stepped.clear()
+            if not volume.is_synced and monotonic() >= due_s:
+                due_s = monotonic() + SYNC_S
+                await asyncio.to_thread(volume.sync)
+
+    def passes(self, check: str) -> bool:
+        """Return whether the instance passes the check with this path."""
+        replica = self._replica
+        passes = {
+            "/primary": replica.is_serving,
+            "/ready": replica.is_serving or replica.report.is_standby,
+            "/live": replica.clock.monotonic() - replica.answered_s < HUNG_S,
+        }
+        return passes.get(check, False)
+
+    def answer(self, words: list[str]) -> bytes | asyncio.Future[bytes] | None:
+        """Return the answer to another launcher or to an agent, or None if the request is unknown."""
+        replica = self._replica
+        if words == [WAKE]:
+            self._pace.wake()
+        if words in ([REPORT], [WAKE]):
+            replica.report.is_settled = self._pace.is_settled
+            return msgspec.json.encode(replica.report)
+        if not hmac.compare_digest(" ".join(words).encode(), f"{SWITCHOVER} {replica.instance.admin_password}".encode()):
+            return None
+        self._switchover = self._switchover or asyncio.get_running_loop().create_future()
+        self._pace.disturb()
+        return self._switchover
+
+
+async def _run(make_publisher: Callable[[Instance], Publish]) -> None:
+    await Launcher().run(make_publisher(Instance.load()))
+
+
+def main(make_publisher: Callable[[Instance], Publish] = znode_writer) -> str | None:
+    """Run the instance, and return why it has failed."""
+    os.umask(0o077)
+    logging.basicConfig(format="%(asctime)s %(levelname)s: %(message)s")
+    logger.setLevel(logging.INFO)
+    try:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(_run(make_publisher))
+    except (LoggosError, OSError) as failure:
+        return str(failure)
+    return None
+
+
+if __name__ == "__main__":
+    show_role("database")
+    sys.exit(main())

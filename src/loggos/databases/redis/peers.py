@@ -1,0 +1,78 @@
+"""Asks the other replicas' launchers for their reports, once in each round."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from ssl import SSLContext
+from time import monotonic
+
+from loggos.databases.redis.connection import FAILURES, REPORT, WAKE, Connection
+from loggos.databases.redis.election import LEASE_S, Report
+from loggos.databases.redis.instance import Member
+from loggos.databases.redis.pace import LATE_S, Pace
+
+
+class Peers:
+    """`members` returns the other members at present. A launcher has `timeout_s` to answer."""
+
+    def __init__(self, members: Callable[[], Iterable[Member]], tls: SSLContext | None, pace: Pace) -> None:
+        self.timeout_s: float = LEASE_S
+        self._members = members
+        self._tls = tls
+        self._pace = pace
+        self._answers: dict[int, tuple[float, Report]] = {}  # by replica, with the time of the request
+        self._awaited: set[int] = set()  # the replicas that have yet to answer
+        self._have_answered = asyncio.Event()
+
+    @property
+    def answers(self) -> list[tuple[float, Report]]:
+        """The members' reports, each after the time at which it was requested."""
+        volumes = {each.volume for each in self._members()}
+        return [(asked_s, report) for asked_s, report in self._answers.values() if report.volume in volumes]
+
+    async def await_answers(self) -> None:
+        """Return once the requests of the round that has just begun are answered, or after LATE_S."""
+        await asyncio.sleep(0)  # so that each `listen` has begun the round too
+        if self._awaited:
+            self._have_answered.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LATE_S):
+                    await self._have_answered.wait()
+
+    async def listen(self, replica: int) -> None:
+        """Keep a replica's report current, until cancelled."""
+        connection = None
+        while True:
+            await self._pace.next_round()
+            member = next((each for each in self._members() if each.replica == replica and each.port), None)
+            if connection is not None and (member is None or connection.address != (member.host, member.api_port)):
+                connection.close()
+                connection = None
+            try:
+                if member is None:
+                    raise ConnectionError
+                connection = connection or Connection(member.host, member.api_port, self._tls)
+                await self._ask(replica, connection)
+            except FAILURES:
+                self._answers.pop(replica, None)
+
+    async def _ask(self, replica: int, launcher: Connection) -> None:
+        """Get a report, which counts only within LEASE_S. A settled launcher is woken if this one is not settled."""
+        may_sleep = replica in self._answers and self._answers[replica][1].is_settled
+        launcher.timeout_s = self.timeout_s
+        asked_s = monotonic()
+        expiry = asyncio.get_running_loop().call_later(LEASE_S, self._answers.pop, replica, None)
+        self._awaited.add(replica)
+        try:
+            report = await launcher.report(WAKE if may_sleep and not self._pace.is_settled else REPORT)
+        finally:
+            expiry.cancel()
+            self._awaited.remove(replica)
+            if not self._awaited:
+                self._have_answered.set()
+        if monotonic() - asked_s < LEASE_S:
+            self._answers[replica] = (asked_s, report)
+        else:
+            self._answers.pop(replica, None)

@@ -1,0 +1,91 @@
+"""Finds the machine's Redis or Valkey, and runs it as a server or as a Sentinel."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from loggos.databases.redis.connection import Connection, RedisError
+
+_FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
+_ON_UBUNTU: Final = "On Ubuntu 22.04, whose Redis is too old, first add the APT repository from redis.io"
+_TRIAL_SOCKET: Final = "trial.sock"
+_TRIAL_OPTIONS: Final = ("--port", "0", "--unixsocket", _TRIAL_SOCKET, "--appendonly", "yes", "--databases", "4096")
+
+
+def find_server() -> str:
+    """Return the server's path. Redis comes first, so that installing Valkey beside it changes nothing. Raises RedisError."""
+    for name in "redis-server", "valkey-server":
+        if found := shutil.which(name, path=_FOLDERS):
+            return found
+    raise RedisError(
+        "this machine has no Redis or Valkey: on every node, run `apt install redis-server`, on RHEL 9 `dnf install redis`, "
+        f"or on Fedora `dnf install valkey`. {_ON_UBUNTU}"
+    )
+
+
+def check_version(server: str) -> int:
+    """Return a server's major version, or 0 if it is unknown. Raises RedisError if it is too old for its configuration."""
+    done = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r"v=(\d+)\.(\d+)", done.stdout)
+    if found and (int(found[1]), int(found[2])) < (6, 2):
+        remedy = f"install Redis 6.2 or later, or Valkey, on every node. {_ON_UBUNTU}"
+        raise RedisError(f"{server} has the version {found[1]}.{found[2]}: {remedy}")
+    return int(found[1]) if found else 0
+
+
+def cannot_load(server: str, folder: Path) -> bool:
+    """Return whether a server fails on a folder's files even without its settings and ports. This blocks while it loads them.
+
+    The check-aof programs reject some sound files, and accept some that the server rejects.
+    """
+    has_begun = False
+    try:
+        with subprocess.Popen([server, *_TRIAL_OPTIONS], cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as trial:
+            for line in trial.stdout or ():
+                has_begun |= b"Server initialized" in line
+                if b"ready to accept connections" in line.lower():
+                    trial.kill()
+    finally:
+        (folder / _TRIAL_SOCKET).unlink(missing_ok=True)
+    return has_begun and trial.returncode != -signal.SIGKILL
+
+
+class Program:
+    """A child process, and the launcher's connection to it. Its configuration `file` is in the task's working directory."""
+
+    def __init__(self, connection: Connection, program: str, file: str, *options: str) -> None:
+        self.connection = connection
+        self._file = Path(file).absolute()
+        self._command = [program, str(self._file), *options]
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, lines: Iterable[str]) -> None:
+        """Start it, in place of any earlier process."""
+        self.kill()
+        self._file.write_text("\n".join(lines) + "\n")
+        self.process = subprocess.Popen(self._command)
+
+    def kill(self) -> None:
+        """End it at once."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+        self.process = None
+        self.connection.close()
+
+    async def stop(self, timeout_s: float) -> None:
+        """Let it sync its files and exit, and kill it if it does not."""
+        try:
+            if self.process is not None:
+                self.process.terminate()
+                await asyncio.to_thread(self.process.wait, timeout_s)
+        except subprocess.TimeoutExpired:
+            pass
+        self.kill()

@@ -1,0 +1,410 @@
+"""Keeps one instance's Redis and Sentinel in line with the highest term. election.py has the theory."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
+from math import inf
+from time import monotonic, time_ns
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.databases.redis.configuration import FENCED, GROUP, sentinel_lines, server_lines, user_rules
+from loggos.databases.redis.connection import FAILURES, Connection, RedisError, trusting
+from loggos.databases.redis.election import (
+    DOWN_AFTER_S,
+    LEASE_S,
+    PATIENCE_S,
+    Position,
+    Report,
+    Term,
+    claim_obstacle,
+    claimed_term,
+    is_steady,
+    may_claim,
+)
+from loggos.databases.redis.instance import Instance, local_host, own_port, volume_path
+from loggos.databases.redis.pace import CALM_STEP_S, LEASE_STEP_S, STEP_S, Pace
+from loggos.databases.redis.peers import Peers
+from loggos.databases.redis.programs import Program, cannot_load, check_version
+from loggos.databases.redis.volume import Volume
+from loggos.fleet.managed.redis import names
+from loggos.lib.task_clock import TaskClock
+
+logger = logging.getLogger("loggos.redis")
+
+CATCH_UP_S: Final = 20.0  # for which a primary that hands over waits for a standby
+STOP_S: Final = 20.0
+_GUARD: Final = "min-replicas-to-write"
+_INFO_SECTIONS: Final = ("replication", "persistence", "memory", "clients")  # Redis 6.2 accepts only one, or none for all
+_RELAY_S: Final = 0.3  # after which a relay checks the primary again before it passes a connection on
+
+
+def _loaded() -> Instance:
+    """Return the instance with its own ports, which the agent learns only after the start."""
+    instance = Instance.load()
+    return replace(instance, own=replace(instance.own, port=own_port()))
+
+
+class Replica:
+    """One task calls `step` and `hand_over`, and others run `follow_sentinel` and `peers.listen`."""
+
+    def __init__(self, pace: Pace) -> None:
+        self.pace = pace
+        self.instance = instance = _loaded()
+        self._info_sections = _INFO_SECTIONS if check_version(instance.program) >= 7 else ()
+        self.tls = trusting(instance)
+        self.host = local_host(os.environ["LOGGOS_HOST"])
+        self.volume = Volume(volume_path())
+        self.clock = clock = TaskClock(monotonic)  # of its Redis; starvation.py keeps it, and `down_after_s`
+        self.down_after_s: int = DOWN_AFTER_S
+        admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password, clock=clock)
+        self.server = Program(admin, instance.program, "redis.conf")
+        sentinel_port = own_port(names.SENTINEL_PORT)
+        sentinel = Connection(self.host, sentinel_port, self.tls, instance.admin_password, timeout_s=1, clock=clock)
+        self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
+        self.report = Report(instance.own.replica, instance.own.volume, instance.task)
+        self.info: dict[str, str] = {}
+        self.answered_s = clock.monotonic()
+        self.peers = Peers(lambda: self.instance.others, self.tls, pace)
+        self._headed_s = monotonic()  # when there was last a sign of a primary
+        self._serves_until_s = -inf
+        self._confirmed_s = -inf
+        self._may_lead_until_s = -inf
+        self._is_synced = False
+        self._is_deposed = False
+        self._applied: dict[str, object] = {}  # settings of the running server
+        self._watched: object = None  # the members with which Sentinel was started
+        self._note()
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the stable address may lead here."""
+        return monotonic() < self._serves_until_s
+
+    @property
+    def primary(self) -> Report | None:
+        """The report of the instance that leads in the highest term."""
+        term = self.volume.record.term
+        return next((each for each in (self.report, *self._others) if each.leads and each.term == term), None)
+
+    @property
+    def _may_lead(self) -> bool:
+        return monotonic() < self._may_lead_until_s
+
+    @property
+    def _others(self) -> list[Report]:
+        return [report for _, report in self.peers.answers]
+
+    @property
+    def calm_step_s(self) -> float:
+        """The time between two rounds while this launcher is settled."""
+        if not all(each.is_settled for each in self._others):
+            return STEP_S
+        return LEASE_STEP_S if self.report.leads and self.instance.others else CALM_STEP_S
+
+    def connect_sentinel(self) -> Connection:
+        """Return a further connection to Sentinel, for another task."""
+        return Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, self.instance.admin_password, clock=self.clock)
+
+    async def follow_sentinel(self) -> None:
+        """Disturb the pace at each of Sentinel's events, and while they could be missed. This runs until it is cancelled."""
+        while True:
+            await self.pace.next_round()
+            if self.instance.others:
+                self.pace.disturb()
+            if self.sentinel.process is not None:
+                with suppress(*FAILURES), closing(self.connect_sentinel()) as sentinel:
+                    await sentinel.follow_events(self.pace.disturb)
+                self.pace.disturb()
+
+    async def step(self) -> None:
+        """Do what the reports call for. Raises one of FAILURES if Redis does not answer."""
+        if (instance := _loaded()) != self.instance:
+            self.instance = instance
+            self.pace.disturb()
+        try:
+            await self._learn_term()
+            if self.server.process is None:
+                self.answered_s = self.clock.monotonic()
+                self.report.users = tuple(self.instance.logins)
+                self._join()
+            else:
+                await self._observe()
+                await self._accept_logins()
+            await self._claim_if_due()
+            self._watch_members()
+        finally:
+            self._note()
+        is_ready = self.is_serving or self.report.is_standby
+        is_busy = self.down_after_s > DOWN_AFTER_S
+        if not is_ready or is_busy or not is_steady(self.instance, [self.report, *self._others]):
+            self.pace.disturb()
+
+    def _note(self) -> None:
+        record = self.volume.record
+        self.volume.write()
+        self.report.position = record.position
+        self.report.is_witness = record.witnessed_ms >= self.instance.resized_ms
+        self.report.is_damaged = self.volume.is_damaged
+        self.report.is_running = self.server.process is not None
+        self.report.term = record.term
+
+    # --- terms ------------------------------------------------------------------------------------------------------------------
+
+    async def _sentinel_term(self) -> Term | None:
+        with suppress(*FAILURES):
+            sentinel = self.sentinel.connection
+            master = await sentinel.fields("SENTINEL", "MASTER", GROUP)
+            epoch = master["config-epoch"]
+            if (int(epoch), master["ip"], int(master["port"])) == self.volume.record.term:
+                return self.volume.record.term
+            # During a fail-over, the epoch changes before that address does.
+            host, port = await sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", GROUP)
+            if (await sentinel.fields("SENTINEL", "MASTER", GROUP))["config-epoch"] == epoch:
+                return Term(int(epoch), host, int(port))
+        return None
+
+    async def _learn_term(self) -> None:
+        may_have_news = self.sentinel.process is not None and not self.pace.is_settled  # see `follow_sentinel`
+        own = await self._sentinel_term() if may_have_news else None
+        terms = [each.term for each in self._others]
+        if own and own.address in (each.address for each in (self.instance.own, *self.instance.others)):
+            terms.append(own)
+        if (highest := max(terms, default=Term())) > self.volume.record.term:
+            await self._enter(highest)
+        if own and own != self.volume.record.term:
+            self._watched = None
+
+    async def _enter(self, term: Term) -> None:
+        logger.info("the primary is %s:%d in epoch %d", term.host, term.port, term.epoch)
+        self.pace.disturb()
+        if self.report.leads and term.address != self.instance.own.address:
+            self._is_deposed = True
+            self._watched = None  # a Sentinel that has stalled with its primary would take no part in a fail-over for 30 s (TILT)
+            self._may_lead_until_s = -inf
+        self.report.leads = self.report.is_linked = False
+        self._serves_until_s = self._confirmed_s = -inf
+        self._headed_s = monotonic()
+        self.volume.record.term = term
+        self.volume.write()
+        await asyncio.to_thread(self.volume.sync)
+
+    async def _claim_if_due(self) -> None:
+        self._note()
+        others = self._others
+        if self.primary or any(each.is_linked for each in (self.report, *others)):
+            self._headed_s = monotonic()
+            self.report.obstacle = ""
+            return
+        if (obstacle := claim_obstacle(self.instance, [self.report, *others])) != self.report.obstacle and obstacle:
+            logger.info("%s", obstacle)
+        self.report.obstacle = obstacle
+        if may_claim(self.instance, self.report, others, monotonic() - self._headed_s):
+            logger.info("no instance is the primary, and this one has the newest data")
+            await self._enter(claimed_term(self.volume.record.term, self.instance.own.address, time_ns() // 1_000_000))
+            if self.server.process is None:
+                self._start(None)
+            else:
+                await self.server.connection.call("REPLICAOF", "NO", "ONE")
+            self._may_lead_until_s = monotonic() + PATIENCE_S
+
+    def _watch_members(self) -> None:
+        """Restart Sentinel if it has other addresses or another term. It is left alone while it may be holding an election."""
+        instance = self.instance
+        has_ended = self.sentinel.process is None or self.sentinel.process.poll() is not None
+        if not instance.others:
+            self.sentinel.kill()
+        elif self.primary and (has_ended or self._watched != instance.others):
+            self.sentinel.start(sentinel_lines(instance, self.volume.record.term, (instance.own, *instance.others)))
+            self._watched = instance.others
+
+    # --- the server -------------------------------------------------------------------------------------------------------------
+
+    def _join(self) -> None:
+        """Start Redis if there is a primary to follow. Damaged files are given up only once that has loaded its own."""
+        primary = self.primary
+        if primary and self.volume.is_damaged and primary.position.epoch == primary.term.epoch:
+            logger.warning("the damaged files are deleted, and the primary's data is copied")
+            self.volume.clear()
+        if primary and not self.volume.is_damaged:
+            self._start(self.volume.record.term)
+
+    async def check_server(self) -> None:
+        """Raise RedisError if Redis has ended, unless its files are the cause: a restart would not repair those."""
+        if self.server.process is None or (code := self.server.process.poll()) is None:
+            return
+        has_loaded = self.info.get("loading") == "0"
+        await self.stop_server()
+        if has_loaded or not await asyncio.to_thread(cannot_load, self.instance.program, volume_path()):
+            raise RedisError(f"Redis has ended with the code {code}: see the lines above")
+        logger.error("Redis cannot load its files in %s: see the lines above", volume_path())
+        self.volume.is_damaged = True
+
+    def _start(self, primary: Term | None) -> None:
+        self.server.start(server_lines(self.instance, primary))
+        self._applied = {}
+
+    async def _set(self, name: str, value: object) -> None:
+        if self._applied.get(name) != value:
+            self._applied[name] = None  # unknown, if the call fails
+            await self.server.connection.call("CONFIG", "SET", name, value)
+            self._applied[name] = value
+
+    async def _fence(self) -> None:
+        """Reject all writes, and make the clients connect again, which they do through the stable address."""
+        self._serves_until_s = -inf
+        if self._applied.get(_GUARD, FENCED) != FENCED:
+            await asyncio.sleep(_RELAY_S)
+            # In one transaction, so that no client sees the error, which most would not retry.
+            kills = [("CLIENT", "KILL", "USER", user) for user in (*self.report.users, "default")]
+            for command in (("MULTI",), ("CONFIG", "SET", _GUARD, FENCED), *kills, ("EXEC",)):
+                await self.server.connection.call(*command)
+            self._applied[_GUARD] = FENCED
+
+    async def _observe(self) -> None:
+        try:
+            self.info = info = await self.server.connection.fields("INFO", *self._info_sections)
+        except FAILURES:
+            self.report.is_linked = self.report.is_standby = False
+            raise
+        self.answered_s = self.clock.monotonic()
+        is_named = self.volume.record.term.address == self.instance.own.address
+        if not is_named or info["role"] != "master":
+            await self._follow(info)
+        elif self._may_lead:
+            await self._lead(info)
+        else:  # Sentinel would make the others copy its data.
+            logger.warning("no majority has confirmed this instance as the primary in time, so its Redis stops")
+            await self.stop_server()
+
+    async def _lead(self, info: dict[str, str]) -> None:
+        report, record, instance = self.report, self.volume.record, self.instance
+        others = self._others
+        if not report.leads:  # it may write alone only if it knows that no other member could take over
+            report.needs_majority = sum(not each.is_witness for each in others) < len(instance.others)
+        report.needs_majority = bool(instance.others) and (report.needs_majority or any(each.is_linked for each in others))
+        report.leads = True
+        report.is_linked = report.is_standby = self._is_synced = self._is_deposed = False
+        # Among at most three members, one other makes a majority.
+        agreed_s = (asked_s for asked_s, each in self.peers.answers if each.term == record.term)
+        self._confirmed_s = max([self._confirmed_s, *agreed_s])
+        until_s = self._confirmed_s + LEASE_S if report.needs_majority else inf
+        if until_s > -inf:
+            self._may_lead_until_s = inf
+        is_confirmed = monotonic() < until_s and info["loading"] == "0"
+        if is_confirmed:
+            record.position = Position(record.term.epoch, int(info["master_repl_offset"]))
+            record.witnessed_ms = instance.revision_ms
+        has_standby = any("state=online" in value and _lag_s(value) <= LEASE_S for value in info.values())
+        if is_confirmed and (has_standby or not report.needs_majority):
+            await self._set(_GUARD, int(report.needs_majority))  # with which Redis also stops if this process hangs
+            self._serves_until_s = until_s
+        else:
+            await self._fence()
+
+    async def _follow(self, info: dict[str, str]) -> None:
+        report, record = self.report, self.volume.record
+        report.leads = False
+        self._may_lead_until_s = min(self._may_lead_until_s, monotonic() + PATIENCE_S)
+        await self._fence()
+        primary = self.primary
+        is_aimed = (info.get("master_host"), int(info.get("master_port", 0))) == record.term.address
+        # Any other Redis that calls itself a master is being promoted, and the term that says so is on its way.
+        if primary and not is_aimed and (info["role"] != "master" or self._is_deposed):
+            await self.server.connection.call("REPLICAOF", *record.term.address)
+        self._is_deposed &= info["role"] == "master"
+        report.is_linked = is_aimed and 0 <= int(info["master_last_io_seconds_ago"]) < DOWN_AFTER_S
+        # After a full copy, the volume has the former data until the AOF is rewritten.
+        is_stored = info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+        self._is_synced = report.is_linked and (self._is_synced or is_stored)
+        if self._is_synced:
+            record.position = Position(record.term.epoch, int(info["slave_repl_offset"]))
+            is_witness = primary is not None and primary.needs_majority
+            if is_witness:
+                record.witnessed_ms = self.instance.revision_ms
+            if is_witness or self._may_lead:
+                self._may_lead_until_s = monotonic() + PATIENCE_S
+        await self._set("replica-priority", int(self._may_lead))
+        report.is_standby = self._is_synced and self._may_lead
+
+    async def _accept_logins(self) -> None:
+        """Follow a rotation. Deleting a user closes its connections, but those of `default` may have either password."""
+        logins = self.instance.logins
+        if self.report.users != tuple(logins):
+            call = self.server.connection.call
+            for user, rules in user_rules(logins).items():
+                await call("ACL", "SETUSER", user, *rules.split())
+            for user in set(self.report.users) - logins.keys():
+                await call("ACL", "DELUSER", user)
+                await call("CLIENT", "KILL", "USER", "default")
+            self.report.users = tuple(logins)
+
+    # --- handing over -----------------------------------------------------------------------------------------------------------
+
+    async def hand_over(self) -> None:
+        """Have Sentinel promote a standby that has every write. The next step makes this one follow. Raises one of FAILURES."""
+        if not self.report.leads or not any(each.is_standby for each in self._others):
+            raise RedisError("this instance is not a primary with a standby")
+        await self._fence()
+        record = self.volume.record
+        term = record.term
+        record.position = Position(term.epoch, int((await self.server.connection.fields("INFO"))["master_repl_offset"]))
+
+        def complete() -> list[int]:
+            return [each.volume for each in self._others if each.is_standby and each.position >= record.position]
+
+        async def is_decided() -> bool:
+            return bool(complete()) or not any(each.is_standby for each in self._others)
+
+        await _until(is_decided, CATCH_UP_S)
+        if not (successors := [each for each in self.instance.others if each.volume in complete()]):
+            raise RedisError("no standby has caught up")
+        await self.stop_server()  # or its pings would take the other standby past the successor's history
+        self.sentinel.start(sentinel_lines(self.instance, term, successors[:1]))
+        self._watched = None
+
+        async def is_promoted() -> bool:
+            with suppress(*FAILURES):  # until Sentinel has reached the successor, and while the fail-over is under way
+                await self.sentinel.connection.call("SENTINEL", "FAILOVER", GROUP)
+            await asyncio.sleep(STEP_S)
+            await self._learn_term()
+            self._note()
+            return record.term > term
+
+        await _until(is_promoted, 2 * DOWN_AFTER_S)
+        await _until(self._has_primary, DOWN_AFTER_S)  # this launcher's report may be needed for the majority
+
+    async def _has_primary(self) -> bool:
+        return self.primary is not None
+
+    async def stop_server(self) -> None:
+        """Stop Redis, and record the position at which it has stopped."""
+        if self.report.leads:
+            with suppress(*FAILURES):
+                await self._fence()
+                info = await self.server.connection.fields("INFO")
+                if info["loading"] == "0" and self.report.position.epoch == self.report.term.epoch:
+                    self.volume.record.position = Position(self.report.term.epoch, int(info["master_repl_offset"]))
+        # Redis refuses to stop during the first rewrite after a copy, which the position does not count yet.
+        await self.server.stop(STOP_S if self._may_lead else 0)
+        self.report.leads = self.report.is_linked = self.report.is_standby = False
+        self._is_synced = self._is_deposed = False
+        self._may_lead_until_s = -inf
+        self._headed_s = monotonic()
+        self.info = {}
+        self._note()
+
+
+def _lag_s(replica: str) -> int:
+    return int(replica.partition("lag=")[2].partition(",")[0])
+
+
+async def _until(condition: Callable[[], Awaitable[bool]], timeout_s: float) -> None:
+    give_up_s = monotonic() + timeout_s
+    while not await condition() and monotonic() < give_up_s:  # noqa: ASYNC110 (it polls)
+        await asyncio.sleep(STEP_S / 4)

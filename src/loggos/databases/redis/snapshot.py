@@ -1,0 +1,56 @@
+"""The backup command of a Redis's volume. It runs beside the instance, and fills the folder that backups copy."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from typing import Final
+
+import msgspec
+
+from loggos.databases.redis.connection import FAILURES, Connection, RedisError, trusting
+from loggos.databases.redis.election import EMPTY
+from loggos.databases.redis.instance import Instance, local_host, own_port, volume_path
+from loggos.databases.redis.volume import DUMP, RECORD, read_record
+from loggos.fleet.managed.redis import names
+
+POLL_S: Final = 0.1
+ANSWER_S: Final = 60.0
+
+
+async def _await_idle(redis: Connection) -> dict[str, str]:
+    while True:
+        info = await redis.fields("INFO", "persistence")
+        if info["rdb_bgsave_in_progress"] == info["aof_rewrite_in_progress"] == info["loading"] == "0":
+            return info
+        await asyncio.sleep(POLL_S)
+
+
+async def take_snapshot() -> None:
+    """Have Redis save its data as of one moment. Raises one of FAILURES."""
+    instance = Instance.load()
+    volume = volume_path()
+    login = (names.ADMIN, instance.admin_password)
+    redis = Connection(local_host(os.environ["LOGGOS_HOST"]), own_port(), trusting(instance), *login, timeout_s=ANSWER_S)
+    await _await_idle(redis)
+    if (record := read_record(volume)) is None or record.position == EMPTY:
+        raise RedisError("it has not received its data yet")
+    if (await redis.fields("INFO", "replication")).get("master_link_status", "up") != "up":
+        raise RedisError(f"it is not connected to a primary, so its data may be old: see `loggos db show {instance.name}`")
+    (volume / DUMP).unlink(missing_ok=True)  # so that a failure cannot pass off an earlier one
+    await redis.call("BGSAVE")
+    if (await _await_idle(redis))["rdb_last_bgsave_status"] != "ok":
+        raise RedisError(f"it cannot write the file: see `loggos fleet logs {instance.name}`")
+    folder = volume / names.SNAPSHOT
+    folder.mkdir(exist_ok=True)
+    (volume / DUMP).rename(folder / DUMP)
+    (folder / RECORD).write_bytes(msgspec.json.encode(record))
+
+
+if __name__ == "__main__":
+    os.umask(0o077)
+    try:
+        asyncio.run(take_snapshot())
+    except FAILURES as failure:
+        sys.exit(f"Redis has saved no snapshot: {failure}")

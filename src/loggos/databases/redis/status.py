@@ -1,0 +1,130 @@
+"""Derives a Redis's status from the fleet's rows, and from the reports that its launchers publish. It contacts no instance."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from loggos.base.sizes import format_size
+from loggos.databases.redis.election import Report
+from loggos.fleet.managed.archive_status import ArchiveStatus
+from loggos.fleet.managed.redis.names import namespace_of
+from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, Activity, DatabaseView, Finding, InstanceView
+from loggos.fleet.rules.managed_parts import Trouble, Znodes
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, Workload
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.tables import FleetTables
+
+STALE_MS: Final = 60_000  # four times the interval at which a launcher publishes
+NEARLY_FULL: Final = 0.9
+
+
+def _report(fleet: FleetTables, tree: Znodes, task: Task, wall_ms: int) -> Report | None:
+    znode = tree.nodes.get(f"{namespace_of(task.workload)}/{task.number}".encode())
+    if znode and fleet.is_visible(task) and wall_ms - znode.mtime < STALE_MS:
+        with suppress(msgspec.MsgspecError, UnicodeError):
+            report = msgspec.json.decode(bytes(znode.data or b""), type=Report)
+            return report if report.task == task.id else None
+    return None
+
+
+def _instance(fleet: FleetTables, replica: int, task: Task | None, report: Report | None) -> InstanceView:
+    if task is None:
+        return InstanceView(replica, 0, "waiting")
+    if report is None:
+        is_unknown = task.is_ready or not fleet.is_visible(task)
+        return InstanceView(replica, task.node, "unknown" if is_unknown else "starting" if task.is_active else "stopping")
+    if report.leads and task.is_primary:
+        return InstanceView(replica, task.node, "running", PRIMARY)
+    if report.is_standby and task.is_ready:
+        return InstanceView(replica, task.node, STREAMING, STANDBY, lag_bytes=report.lag_bytes)
+    state = "waiting for a standby" if report.leads else "not streaming" if report.is_running else "waiting for a primary"
+    return InstanceView(replica, task.node, state if task.state <= TaskState.RUNNING else "stopping")
+
+
+def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
+    """Return the status of a workload that is a Redis."""
+    name = workload.name
+    tasks = {task.number: task for task in fleet.open_tasks_of(name) if task.holds_room}
+    reports = {replica: report for replica, task in tasks.items() if (report := _report(fleet, tree, task, wall_ms))}
+    replicas = sorted({*tasks, *range(0 if workload.is_stopped else workload.replicas)})
+    specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
+    found = DatabaseView(
+        name=name,
+        state="",
+        kind="redis",
+        has_archive=False,
+        replicas=workload.replicas,
+        instances=tuple(_instance(fleet, each, tasks.get(each), reports.get(each)) for each in replicas),
+        archive=ArchiveStatus(),
+        used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
+        waiting=tuple(why_waiting(fleet, workload)),
+    )
+    primary = reports[found.primary.replica] if found.primary else None
+    is_unknown = any(task.is_primary and fleet.is_visible(task) and task.number not in reports for task in tasks.values())
+    state = _state(found, workload, primary, is_unknown=is_unknown)
+    is_serving = any(report.leads and tasks[replica].is_ready for replica, report in reports.items())
+    if state == "down" and workload.replicas == 1 and is_serving:
+        state = "starting"  # Its agent checks for a primary less often than for readiness, which has ended the rollout.
+    obstacles = (each.obstacle for each in reports.values() if each.obstacle and state == "down")
+    return replace(
+        found,
+        state=state,
+        failover_obstacle=next(obstacles, ""),
+        wrote_ms=primary.wrote_ms if primary else 0,
+        activity=Activity(primary.used_bytes, primary.connections) if primary else None,
+        queues=primary.queues if primary else None,
+        problems=() if state == "stopped" else tuple(_findings(name, primary, reports)),
+    )
+
+
+def _state(view: DatabaseView, workload: Workload, primary: Report | None, *, is_unknown: bool) -> str:
+    if workload.is_stopped:
+        return "stopped"
+    if primary is None and workload.rollout is RolloutState.ROLLING and workload.revision == 1:
+        return "starting"
+    if primary is None:
+        return "unknown" if is_unknown else "down"
+    if primary.write_failure:
+        return "failing"
+    if not primary.wrote_ms:
+        return "starting"
+    return "ready" if view.working >= workload.replicas else "degraded"
+
+
+def _findings(name: str, primary: Report | None, reports: dict[int, Report]) -> Iterator[Finding]:
+    logs = f"See `loggos fleet logs {name}`"
+    if primary and primary.write_failure:
+        reason = primary.write_failure.removesuffix(".")
+        remedy = "Raise its `memory`, or delete keys" if reason.startswith("OOM") else logs
+        yield Finding("database_unusable", f"Redis {name} takes no writes", f"A test write failed: {reason}", remedy)
+    elif primary and 0 < primary.limit_bytes * NEARLY_FULL <= primary.used_bytes:
+        cause = f"It holds {format_size(primary.used_bytes)}, and rejects writes at {format_size(primary.limit_bytes)}"
+        remedy = "Raise its `memory`, or let more workers empty its queues. For a cache, set `maxmemory-policy`"
+        yield Finding("redis_memory", f"The memory of Redis {name} is nearly full", cause, remedy)
+    if failures := [f"Replica {each.replica} cannot {each.disk_failure}" for each in reports.values() if each.disk_failure]:
+        remedy = f"Check the space in `loggos volume ls {name}`. {logs}"
+        yield Finding("redis_persistence", f"Redis {name} cannot write to its disk", ". ".join(failures), remedy)
+
+
+def troubles(view: DatabaseView) -> Iterator[Trouble]:
+    """Yield a Redis's problems, apart from those that any service can have."""
+    name = view.name
+    remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
+    states = ", ".join(f"replica {each.replica} is {each.state}" for each in view.instances if not each.role).capitalize()
+    if view.state == "down":
+        advice = view.failover_obstacle or remedy
+        yield Trouble("database_no_primary", f"Redis {name} has no primary", states, advice, is_outage=True)
+    elif view.state == "degraded":
+        cause = f"{states}, so one more failure may stop it"
+        yield Trouble("database_standby_missing", f"Redis {name} lacks a standby", cause, remedy, is_outage=True)
+    elif view.state == "unknown":
+        cause = "Its primary has not reported a test write for a minute"
+        yield Trouble("database_unchecked", f"The health of Redis {name} is unknown", cause, remedy, is_outage=True)
+    yield from (Trouble(*astuple(each)) for each in view.problems)

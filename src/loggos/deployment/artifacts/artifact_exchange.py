@@ -1,0 +1,252 @@
+"""The agent's side of fleet/code/link.py: it claims and publishes artifacts on the log, and moves their files.
+
+A ticket proves that a caller belongs to one of the node's tasks. It reaches only the artifacts of that task's application.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+import logging
+import os
+import socket
+import sys
+import tempfile
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, Literal
+
+import msgspec
+
+from loggos.base.errors import InputError, LoggosError
+from loggos.base.state_machine import Command
+from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.code.request import BUILD, ENVIRONMENT
+from loggos.fleet.state.artifacts import (
+    Artifact,
+    ClaimArtifact,
+    PublishArtifact,
+    artifacts_of,
+    binding_of,
+    failure_holds,
+    is_being_made,
+    key_of,
+    pin_of,
+)
+from loggos.fleet.state.table_rows import Task, TaskState
+from loggos.operations.code_store import MissingArchiveError
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.operations.code_store import CodeStore
+
+CALL_BYTES_MAX: Final = 256 << 10
+CALLS_MAX: Final = 64  # that are served at a time, so that callers cannot use up the agent's descriptors
+CALL_S: Final = 3.0  # for a caller to send its line
+WAIT_S: Final = 5.0  # for a change of the tables, before the caller asks again
+SECRET_BYTES: Final = 32
+_PAST: Final = "the task is no longer being prepared"
+
+logger = logging.getLogger("loggos.fleet")
+
+Reply = dict[str, Any]  # `file` is the path of a file that goes with it
+
+
+class _Call(msgspec.Struct, frozen=True):
+    action: Literal["find", "publish", "fail", "revision"]
+    ticket: str
+    kind: str = ""
+    platform: str = ""
+    inputs: str = ""
+    variables: tuple[str, ...] = ()
+    wants_file: bool = False
+    waits: bool = True  # for another task that has the claim
+    said: str = ""  # the reason for waiting that the caller knows already
+    damaged: str = ""  # the digest that the file of the last reply did not have
+    failure: str = ""
+    revision: int = 0
+
+
+class ArtifactExchange:
+    """Serves the `prepare` commands of a node. The secret in `directory` keeps the address and tickets through a restart."""
+
+    def __init__(self, agent: Agent, store: CodeStore, directory: Path) -> None:
+        self._agent = agent
+        self._store = store
+        path = directory / "prepare-secret"
+        directory.mkdir(parents=True, exist_ok=True)
+        try:
+            self._listen(path.read_bytes())
+        except OSError:  # It is the first start, or another process has taken the address.
+            self._listen(os.urandom(SECRET_BYTES))
+            path.touch(0o600)
+            with suppress(OSError):  # A full disk must not keep the agent from starting.
+                path.write_bytes(self._secret)
+        agent.env.spawner.spawn(self._accept(), "artifact exchange")
+
+    def _listen(self, secret: bytes) -> None:
+        if len(secret) != SECRET_BYTES:
+            raise OSError("the secret is incomplete")
+        self._secret = secret
+        name = f"loggos-{self._sign('address')[:24]}"
+        self.address = f"\0{name}" if sys.platform == "linux" else os.path.join(tempfile.gettempdir(), name)
+        if sys.platform != "linux":
+            Path(self.address).unlink(missing_ok=True)
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.setblocking(False)
+        self._listener.bind(self.address)
+        self._listener.listen(socket.SOMAXCONN)
+
+    def _sign(self, text: str) -> str:
+        return hmac.digest(self._secret, text.encode(), "sha256").hex()
+
+    def ticket(self, task: Task) -> str:
+        """Return what identifies a task until it ends."""
+        return f"{task.id}:{self._sign(f'{task.id} {task.token}')}"
+
+    # --- the socket -------------------------------------------------------------------------------------------------------------
+
+    async def _accept(self) -> None:
+        room = asyncio.Semaphore(CALLS_MAX)
+        with self._listener:
+            while not await self._agent.catch_up():  # A mirror that is behind would not know the callers.
+                pass
+            while True:
+                await room.acquire()
+                try:
+                    connection, _ = await self._agent.env.loop.sock_accept(self._listener)
+                except OSError as error:
+                    logger.warning("a task's request for its artifact was not accepted: %s", error)
+                    room.release()
+                    await asyncio.sleep(WAIT_S)
+                else:
+                    serving = self._agent.env.spawner.spawn(self._serve(connection), "artifact call")
+                    serving.add_done_callback(lambda _: room.release())
+
+    async def _serve(self, connection: socket.socket) -> None:
+        with ExitStack() as stack, suppress(OSError, ValueError, msgspec.MsgspecError):  # The caller repeats its call.
+            stack.enter_context(connection).setblocking(False)
+            line, files = b"", list[IO[bytes]]()
+            async with asyncio.timeout(CALL_S):
+                while not line.endswith(b"\n"):
+                    await self._readable(connection)
+                    data, descriptors, _, _ = socket.recv_fds(connection, CALL_BYTES_MAX, 1)
+                    for descriptor in descriptors:
+                        stack.callback(os.close, descriptor)
+                        files.append(os.fdopen(descriptor, "rb", closefd=False))
+                    line += data
+                    if not data or len(line) > CALL_BYTES_MAX or len(files) > 1:
+                        return
+            reply = await self._reply(msgspec.json.decode(line, type=_Call), files)
+            if path := reply.pop("file", None):
+                socket.send_fds(connection, [_line(reply)], [stack.enter_context(path.open("rb")).fileno()])
+            else:
+                connection.send(_line(reply))
+
+    async def _readable(self, connection: socket.socket) -> None:
+        is_readable = asyncio.Event()
+        self._agent.env.loop.add_reader(connection.fileno(), is_readable.set)
+        try:
+            await is_readable.wait()
+        finally:
+            self._agent.env.loop.remove_reader(connection.fileno())
+
+    async def _reply(self, call: _Call, files: list[IO[bytes]]) -> Reply:
+        task = self._agent.machine.tasks.get(int(call.ticket.partition(":")[0]))
+        is_known = task is not None and hmac.compare_digest(call.ticket.encode(), self.ticket(task).encode())
+        if task is None or not is_known or not task.holds_room:
+            return {"error": "the task has ended"}
+        if task.state is not TaskState.PLACED and call.action in ("publish", "fail"):  # A volume's backup command only reads.
+            return {"error": _PAST}
+        try:
+            if call.action == "find":
+                return await self._find(task, call)
+            if call.action == "revision":
+                return await self._find_revision(task, call.revision)
+            return await self._publish(task, call, files)
+        except (OSError, LoggosError) as error:
+            is_final = isinstance(error, InputError) or (isinstance(error, LaunchError) and not error.is_passing)
+            return {"error" if is_final else "retry": str(error) or type(error).__name__}
+
+    # --- the calls --------------------------------------------------------------------------------------------------------------
+
+    async def _find(self, task: Task, call: _Call, lost: str = "") -> Reply:
+        machine = self._agent.machine
+        spec = machine.spec_of(task)
+        if not (inputs := self._inputs(task, call)):
+            return {"needs_inputs": True}
+        row = self._bound_row(task, call)
+        wall_ms = self._agent.env.clock.wall_ms()
+        if lost or not row or not (row.sha256 or is_being_made(machine, row) or failure_holds(machine, row, task, wall_ms)):
+            claim = ClaimArtifact(task.node, task.epoch, task.id, call.kind, inputs, call.platform, call.variables, lost)
+            row = await self._commit(claim, task, call)
+        if row.sha256:
+            try:
+                return await self._lend(row.sha256, call.damaged) if call.wants_file else {"sha256": row.sha256}
+            except MissingArchiveError as error:
+                if call.kind == ENVIRONMENT and not lost and task.id in machine.tasks:
+                    return await self._find(task, call, row.sha256)
+                raise InputError(f"the stored {call.kind} {error.path} is missing: apply with --rebuild") from None
+        maker = machine.tasks.get(row.task)
+        if row.task == task.id and not row.failure:
+            is_pinned = spec.code is not None and any(pin.kind == BUILD for pin in spec.code.pinned)
+            return {"note": f"The promoted release has no build for {call.platform}"} if is_pinned else {}
+        # The builder ends first, so that the release's failure names the task that has the output.
+        if row.failure and (maker is None or maker.state is not TaskState.PLACED or machine.is_unattended(maker)):
+            raise InputError(f"in task {row.task} of {row.workload}, {row.failure}")
+        why = f"task {row.task} of {row.workload} is making the {call.kind}"
+        if call.said == why:
+            await self._agent.changed(WAIT_S)
+        return {"wait" if call.waits else "error": why}
+
+    def _inputs(self, task: Task, call: _Call) -> str:
+        """Return the inputs of a build that the revision, or that of a session's workload, already has, or else the call's."""
+        machine = self._agent.machine
+        revisions = [machine.revisions[task.workload, task.revision]]
+        spec = revisions[0].spec
+        if pin := pin_of(spec, call.kind, call.platform):
+            return pin.sha256
+        if spec.session and (source := machine.workloads.get(spec.acts_as)) and machine.spec_of(source).code == spec.code:
+            revisions.append(machine.revisions[source.name, source.revision])
+        rows = (row for each in revisions for row in artifacts_of(machine, [each]) if row.kind == call.kind == BUILD)
+        return next((row.inputs for row in rows if row.platform == call.platform), call.inputs)
+
+    def _bound_row(self, task: Task, call: _Call) -> Artifact | None:
+        machine = self._agent.machine
+        revision = machine.revisions[task.workload, task.revision]
+        row = machine.artifacts.get(key_of(revision.spec, call.kind, self._inputs(task, call), call.platform))
+        return row if row is not None and binding_of(revision) in row.bindings else None
+
+    async def _commit(self, command: Command, task: Task, call: _Call) -> Artifact:
+        """Return the call's row after a command. It is rejected while this agent has yet to adopt the task."""
+        if task.state is not TaskState.PLACED:
+            raise InputError(_PAST)
+        outcome = await self._agent.propose(command)
+        if outcome is None or not outcome.is_done or task.id not in self._agent.machine.tasks:
+            raise LoggosError(outcome.reason if outcome else "the cluster has no quorum")
+        if (row := self._bound_row(task, call)) is None:
+            raise LoggosError("the node's copy of the fleet's state is behind")
+        return row
+
+    async def _lend(self, sha256: str, damaged: str = "") -> Reply:
+        return {"sha256": sha256, "file": await self._store.fetch(sha256, is_damaged=damaged == sha256)}
+
+    async def _publish(self, task: Task, call: _Call, files: list[IO[bytes]]) -> Reply:
+        inputs = self._inputs(task, call)
+        sha256 = await self._store.add(files[0]) if files else ""
+        command = PublishArtifact(task.node, task.epoch, task.id, call.kind, inputs, call.platform, sha256, call.failure)
+        row = await self._commit(command, task, call)
+        return {"sha256": row.sha256, "is_own": row.sha256 == sha256}
+
+    async def _find_revision(self, task: Task, number: int) -> Reply:
+        machine = self._agent.machine
+        revision = machine.revisions.get((machine.spec_of(task).acts_as, number))
+        if revision is None or revision.spec.code is None:
+            raise InputError(f"revision {number} is not kept, or has no code")
+        builds = (row.sha256 for row in artifacts_of(machine, [revision]) if row.kind == BUILD and row.sha256)
+        return await self._lend(next(builds, revision.spec.code.archive))
+
+
+def _line(reply: Reply) -> bytes:
+    return json.dumps(reply).encode() + b"\n"

@@ -1,0 +1,73 @@
+"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/releases.md)."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import InputError
+from loggos.deployment.artifacts.uploads import upload_sources
+from loggos.fleet.code.request import BUILD
+from loggos.fleet.state.applications import is_released
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+    from loggos.fleet.api.views import Promotable
+    from loggos.fleet.fleet_file.reader import FleetFile
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+_RELIED_ON: Final = {"command": "command", "build": "build", "environment": "env", "uses": "uses"}  # by code; with their keys
+
+
+def promoted_specs(
+    api: FleetClient, source: FleetFile, release: Promotable, target: FleetFile, warn: Callable[[str], None], *, is_dry_run: bool
+) -> list[WorkloadSpec]:
+    """Return the specifications of `target` with the code and images of a release of `source`. Raises InputError."""
+    ran = {_own_name(spec): spec for spec in release.specs}
+    if differences := list(_differences(source, ran)):
+        what = f"release {release.number} of {source.application} was not applied from this file ({'; '.join(differences)})"
+        advice = f"check out the commit {release.commit.short}" if release.commit else "use the file that it came from"
+        raise InputError(f"{source.path}: {what}: {advice}, or apply {source.application} again")
+    models = {target.sources[spec.name]: ran[_own_name(spec)] for spec in target.specs if _own_name(spec) in ran}
+    specs: list[WorkloadSpec] = []
+    for spec in target.specs:
+        origin = target.sources[spec.name]
+        model = ran.get(_own_name(spec)) or models.get(origin)
+        if origin.image and model is None:
+            warn(f"{source.application} does not run the image of {spec.name}, so it is taken as by `loggos fleet apply`")
+            specs += upload_sources(dataclasses.replace(target, specs=(spec,)), api, is_dry_run=is_dry_run)
+        elif origin.folder or origin.image:
+            specs.append(_with_artifact(spec, model, target, source.application))
+        else:
+            specs.append(spec)
+    if any(new.build != old.build for old, new in zip(target.specs, specs, strict=True)):
+        warn(f"{source.application} has another build command, and {target.application} gets the result of that one")
+    return specs
+
+
+def _own_name(spec: WorkloadSpec) -> str:
+    return spec.name.partition(".")[2]
+
+
+def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator[str]:
+    written = {_own_name(spec): spec for spec in source.specs if is_released(spec)}
+    for name in sorted(written.keys() | ran.keys()):
+        if name not in written or name not in ran:
+            yield f"only the {'release' if name in ran else 'file'} has {name}"
+        elif keys := [key for field, key in _RELIED_ON.items() if getattr(written[name], field) != getattr(ran[name], field)]:
+            yield f"{name} differs in {', '.join(keys)}"
+
+
+def _with_artifact(spec: WorkloadSpec, model: WorkloadSpec | None, target: FleetFile, source: str) -> WorkloadSpec:
+    is_folder = target.sources[spec.name].folder is not None
+    if model is None or (model.code if is_folder else model.image) is None:
+        what = f"no workload of {source} runs this {'folder with these requirements' if is_folder else 'image'}"
+        raise target.error(spec.name, "", f"{what}, so there is nothing to promote: run it there too, or use apply")
+    if model.code and model.build and all(pin.kind != BUILD for pin in model.code.pinned):
+        raise target.error(spec.name, "", f"{model.name} has never run, so it has no build to promote: start it once")
+    if model.image and spec.kind is model.kind and "image_port" not in target.sections[spec.name]:
+        spec = replace(spec, image_port=0 if spec.port == model.image_port else model.image_port)
+    return replace(spec, code=model.code, image=model.image, build=model.build, build_variables=model.build_variables)

@@ -1,0 +1,324 @@
+"""Puts together the fleet file of a project, from what it declares or else from its code."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.deployment.init import fly, frameworks, go, heroku, layout, node, packages, settings, storage, uploads
+from loggos.deployment.init.command_lines import adapted, bound_to_port
+from loggos.deployment.init.declared import Declared, warn_of_script
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.project import Project
+from loggos.deployment.init.variables import EXAMPLE_FILES, Variable, declared_variables, read_examples, read_variables
+from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
+from loggos.fleet.code.folder import IGNORE_NAME
+from loggos.fleet.code.python_version import names_python
+from loggos.fleet.code.requirements import Requirements, application_source, declared_extras, optional_text
+from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
+from loggos.fleet.fleet_file.identity import folder_name
+from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
+from loggos.fleet.specs.workloads import RELEASE
+
+IMAGE_ARCHIVE: Final = "image.tar"
+_START_SCRIPTS: Final = r"((docker-)?entrypoint|boot(strap)?|start(up)?)\.sh"
+_LARGE_PACKAGES: Final = {
+    "2GiB": ("torch", "tensorflow", "transformers", "sentence-transformers", "spacy"),
+    "1GiB": ("streamlit", "gradio", "dash", "panel", "pandas", "langchain", "wagtail", "next", "nuxt", "@strapi/strapi"),
+}
+_SOCKET_IO: Final = r"\b(SocketIO|socketio\.(Async|New)?Server)\("
+_SOCKETS_IN_MEMORY: Final = r"\b(SocketIO|Sock|socketio\.(Async)?Server|WebSocketRoute)\(|^ *@\w+\.websocket\(|InMemoryChannel"
+_SCHEDULER_NAME: Final = re.compile(r"(?<!heart)beat|clock|scheduler|cron")
+_SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqscheduler\b")
+
+
+def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
+    """Return a valid fleet file for a folder. Raises InputError if the project cannot be read, or has nothing to run."""
+    name = name or re.sub(r"[^a-z0-9]+", "-", folder_name(folder.resolve()).lower())[:APPLICATION_CHARS_MAX].strip("-") or "app"
+    root = Project(folder)
+    project = layout.find_server(folder)
+    draft = Draft(name, host or settings.default_host(project, name))
+    draft.put("application", "name", name, f"its workloads and secrets are called {name}.NAME")
+    draft.put("defaults", "memory", _memory(project), "what each replica reserves, and its limit")
+    manifest = heroku.read_app_json(project)
+    heroku.add_variables(draft, manifest)
+    declared = Declared(draft, root, project)
+    declared.add_variables()
+    if frameworks.manage_command(project):
+        settings.choose_django_settings(draft, project)
+    commands = _add_build(draft, root, project, declared)
+    heroku.add_predeploy(draft, project, manifest)
+    for process, command in commands.items():
+        _add_process(draft, project, process, command, declared.file_of(process))
+    heroku.add_operations(draft, project, manifest)
+    _add_variables(draft, root, project)
+    _add_dyno(draft, project)
+    storage.limit_lock_waits(draft)
+    heroku.warn_of_the_rest(draft, project, manifest)
+    fly.add_operations(draft, project)
+    declared.report()
+    draft.warnings = list(dict.fromkeys(draft.warnings))
+    frontend = layout.find_frontend(draft, root, project) if commands else None
+    is_alone = frontend is None and not (project.language == "node" and node.is_workspace(root))
+    layout.relocate(draft, root, project, is_alone=is_alone)
+    if frontend:
+        layout.add_frontend(draft, root, project, frontend)
+    if frontend or project.language == "node":
+        _ignore_node_modules(draft, project if is_alone else root, frontend or project)
+    if unknown := [each for each in dict.fromkeys(draft.open_variables) if not draft.has_variable(each)]:
+        advice = f"Set those that you need with `loggos secret set NAME --app {name}`"
+        draft.warnings.append(f"Cannot tell whether the project needs {', '.join(unknown)}. {advice}.")
+    try:
+        parse_fleet_file(draft.render(), Path(FILE_NAME))
+    except InputError as error:
+        raise InputError(f"the project's settings give no valid fleet file: {str(error).partition(': ')[2]}") from None
+    return draft
+
+
+def _memory(project: Project) -> str:
+    for size, names in _LARGE_PACKAGES.items():
+        if project.requires(*names) or project.mentions(rf"^import ({'|'.join(names)})\b"):
+            return size
+    return "512MiB"
+
+
+def _add_variables(draft: Draft, root: Project, project: Project) -> None:
+    variables = read_variables(project)
+    examples = read_examples(root, *EXAMPLE_FILES) | read_examples(project, *EXAMPLE_FILES)
+    if project.language != "python":  # Their libraries for settings hide many names from a search.
+        variables = {name: Variable(name, "") for name in examples if project.mentions(rf"\b{name}\b")} | variables
+    if project.language == "node":
+        layout.add_public_variables(draft, project, has_server=False)
+    storage.add_storage(
+        draft, root, project, declared_variables(project, root) | variables, examples | read_examples(project, ".env")
+    )
+    uploads.add_aliases(draft, project)
+    settings.add_settings(draft, project, variables, examples)
+    for part in [each for each in (project, root) if each.has(".env")][:1]:
+        command = f"loggos secret import {shlex.quote(str(part.folder / '.env'))} --app {draft.name}"
+        draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
+        if own := ", ".join(sorted(draft.provided & read_examples(part, ".env").keys())):
+            draft.warnings.append(f"In .env, {own} would take precedence over the fleet's own: do not import that.")
+
+
+def _ignore_node_modules(draft: Draft, uploaded: Project, package: Project) -> None:
+    patterns = "\n".join(each.texts(".gitignore", IGNORE_NAME) for each in (uploaded, package))
+    if re.search(r"(?m)^(\*\*/|/)?node_modules/?\s*$", patterns):
+        return
+    if uploaded.has(IGNORE_NAME):
+        draft.warnings.append(f"Add the line node_modules to {IGNORE_NAME}: the build installs those packages.")
+    else:
+        draft.files[os.path.normpath(f"{draft.get('defaults', 'code') or '.'}/{IGNORE_NAME}")] = "node_modules\n"
+
+
+def _add_extras(draft: Draft, project: Project) -> None:
+    source = application_source(project.folder.resolve())
+    if source is None or source.name not in SOURCES_WITH_EXTRAS:
+        return
+    file = Path(os.path.relpath(source, project.folder.resolve())).as_posix()
+    names = sorted({extra.name for extra in declared_extras(project.folder)} - {"dev", "test", "tests", "docs", "lint"})
+    if chosen := ",".join(name for name in names if name in packages.PRODUCTION_EXTRAS):
+        draft.put("defaults", "requirements", f"{file}[{chosen}]", "with these extras or dependency groups")
+        draft.guesses.append(f"Production needs these optional requirements of pyproject.toml: {chosen}.")
+    if others := ", ".join(name for name in names if name not in packages.PRODUCTION_EXTRAS):
+        draft.guesses.append(f'These extras or groups are left out: {others}. Add one with `requirements = "{file}[NAME]"`.')
+
+
+def _warn_of_python(draft: Draft, project: Project) -> None:
+    """Name the version that a lock or the Dockerfile suggests, because pinned packages often have no wheels for another."""
+    source = application_source(project.folder.resolve())
+    if source and source.suffix == ".lock" and (last := _last_wheels(source)) and last[0] < sys.version_info.minor:
+        advice = f'If it cannot be installed, add python = "3.{last[0]}" to [defaults]'
+        draft.warnings.append(f"{source.name} has wheels of {last[1]} only up to Python 3.{last[0]}. {advice}.")
+        return
+    found = re.search(r"(?im)^FROM .*\bpython:(3\.\d+)", project.text("Dockerfile"))
+    if found and not names_python(Requirements(project.folder.resolve())):
+        advice = f'If a requirement cannot be installed, add python = "{found[1]}" to [defaults]'
+        draft.warnings.append(f"Only the Dockerfile names a version of Python, so the nodes' is used. {advice}.")
+
+
+def _last_wheels(lock: Path) -> tuple[int, str] | None:
+    """Return the last minor version of Python for which all packages with Linux wheels have one, and the package that ends it."""
+    wheels = re.findall(r"\b([\w.]+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
+    portable = {name for name, _, interface in wheels if interface in ("abi3", "none") or name.startswith("backports")}
+    minors = sorted((int(minor), name) for name, minor, _ in wheels if minor and name not in portable)
+    last = {name: minor for minor, name in minors}
+    return min(((minor, name) for name, minor in last.items()), default=None)
+
+
+def _add_build(draft: Draft, root: Project, project: Project, declared: Declared) -> dict[str, str]:
+    """Add the build, and return the commands by process type. There are none if the project runs as an image."""
+    commands = declared.commands()
+    for target, source in project.copies.items():
+        draft.append_command("build", f"cp ./{source} {target}")
+        draft.guesses.append(f"The build copies {source} to {target}, as the Dockerfile does.")
+    if project.language != "python":
+        draft.put("defaults", "requirements", False, "no Python packages")
+    if project.language == "node":
+        commands = node.add_node(draft, project, root, commands)
+    elif project.language == "go":
+        commands = go.add_go(draft, project, commands)
+    elif commands := _python_commands(draft, project, commands):
+        frameworks.warn_of_unwritten_migrations(draft, project, commands.get(RELEASE, ""))
+        packages.require_declared(draft, project)
+        _add_extras(draft, project)
+        _warn_of_python(draft, project)
+        _add_hook(draft, project, "bin/pre_compile")
+        uploads.add_bucket(draft, project)
+        frameworks.add_static_files(draft, project)
+        _add_hook(draft, project, "bin/post_compile")
+    for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:
+        warn_of_script(draft, script)
+    if commands:
+        _warn_of_templates(draft, project)
+    if not commands:
+        draft.tables["application"].pop("build", None)
+        _add_image(draft, project, declared)
+    elif project.has("Dockerfile"):
+        draft.guesses.append(
+            f"The project runs from its folder, without its Dockerfile. If it works only as an image, run "
+            f'`{"` and `".join(_image_steps(draft, project))}`, and put image = "{IMAGE_ARCHIVE}" in place of the commands.'
+        )
+    return commands
+
+
+def _python_commands(draft: Draft, project: Project, declared: dict[str, str]) -> dict[str, str]:
+    """Return the declared commands with those that seem to be missing. A Procfile can lack only the migrations."""
+    if declared and project.has("Procfile"):
+        return declared | frameworks.missing_migrations(draft, project, declared)
+    return frameworks.guess_processes(draft, project, declared)
+
+
+def _warn_of_templates(draft: Draft, project: Project) -> None:
+    """Name each file of settings of which the project has only an example."""
+    for path in project.named(r"[\w.-]*(config|settings|secrets|conf)[\w.-]*"):
+        target = re.sub(r"[._-](example|sample|template|dist|default)(?=(\.\w+)?$)", "", path)
+        name = os.path.basename(target)
+        is_read = project.mentions(
+            rf"import.*\b{name[:-3]}\b|from \S*\b{name[:-3]} " if name.endswith(".py") else re.escape(name)
+        )
+        if "." in name[1:] and target not in project.files and path not in project.copies.values() and is_read:
+            advice = f"If it needs that, copy {path} there, fill it in, and add the line !{name} to {IGNORE_NAME}"
+            draft.warnings.append(f"{is_read} reads {target}, which would not be uploaded. {advice}.")
+
+
+def _add_hook(draft: Draft, project: Project, hook: str) -> None:
+    if script := project.text(hook):
+        draft.append_command("build", f"chmod +x {hook} && {hook}" if script.startswith("#!") else f"bash {hook}")
+        draft.guesses.append(f"The build runs {hook}, after the requirements are installed.")
+        if re.search(r"(?m)^[^#\n]*\bmigrate\b", script):
+            draft.warnings.append(f"{hook} runs migrations, but a build does not run for every release: move them to `release`.")
+
+
+def _add_image(draft: Draft, project: Project, declared: Declared) -> None:
+    if not project.has("Dockerfile"):
+        example = "web: python app.py"
+        hint = f". {', '.join(unread)} may have the command and its variables" if (unread := declared.unread_files()) else ""
+        raise InputError(
+            f"found nothing to run in {project.folder.resolve()}: add a Procfile with a line such as `{example}`{hint}"
+        )
+    draft.put("defaults", "image", IMAGE_ARCHIVE, "built from the Dockerfile")
+    draft.put(f"service.{WEB}", "route", draft.host, "the host name that the proxy sends here")
+    for name, command in declared.use_image().items():
+        if name == RELEASE:
+            draft.append_command(RELEASE, command, file=declared.file_of(name))
+        elif command:
+            draft.put(f"service.{name}", "command", command, f"from {declared.file_of(name)}")
+        elif name != WEB:
+            draft.put(f"service.{name}", "replicas", 1, "it runs the image's own command")
+    draft.guesses.append("Nothing of the project can run from its folder, so it runs as the image of its Dockerfile.")
+    draft.guesses.append("That image is a web server, on $PORT or on a port that it exposes.")
+    draft.steps += _image_steps(draft, project)
+
+
+def _image_steps(draft: Draft, project: Project) -> list[str]:
+    build = ["docker", "build", "-t", draft.name, str(project.folder)]
+    return [shlex.join(build), shlex.join(["docker", "save", "-o", str(project.folder / IMAGE_ARCHIVE), draft.name])]
+
+
+def _add_process(draft: Draft, project: Project, name: str, written: str, file: str) -> None:
+    """Add a process that `file` declares, or that is guessed if that is ""."""
+    command = adapted(draft, project, written)
+    bound = bound_to_port(command) if name == WEB else None
+    command = bound or command
+    if project.has(".profile"):
+        command = f"source .profile; {command}"
+    if re.search(r"(^|[;&] *)source |\[\[ |<\(|&>", command):  # Heroku's shell is bash.
+        command = f"bash -c {shlex.quote(command)}"
+    if command != written:
+        purpose = "to listen on $LOGGOS_HOST and $PORT" if bound else "to the fleet: compare it with yours"
+        draft.guesses.append(f"The command of {name} is adapted {purpose}.")
+    if name == RELEASE:
+        draft.append_command(RELEASE, command, file=file)
+        return
+    table = f"service.{name}"
+    draft.put(table, "command", command, f"from {file}" if file else "guessed")
+    if name == WEB:
+        _add_web(draft, project, command, is_bound=bound is not None)
+        return
+    draft.put(table, "healthy_after", "20s", "a crash within this time reverts a release; keep it above the time to start")
+    is_scheduler = bool(_SCHEDULER_NAME.search(name) or _SCHEDULER_COMMAND.search(command))
+    if is_scheduler:
+        draft.put(table, "singleton", True, "never two at once, not even during a release")
+        draft.guesses.append(f"{name} schedules jobs, so it is a singleton.")
+    if not is_scheduler or " worker" in command:
+        draft.put(table, "stop_timeout", "10m", "make this longer than any job")
+        draft.guesses.append(f"{name} runs jobs, so it gets 10 minutes to finish them when it is replaced.")
+    if "huey" in command:
+        draft.put(table, "stop_signal", "SIGINT", "on SIGTERM, huey interrupts its jobs")
+
+
+def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) -> None:
+    table = f"service.{WEB}"
+    draft.put(table, "route", draft.host, "the host name that the proxy sends here")
+    draft.remark(table, f"After `loggos fleet scale {draft.name}.{WEB} 2`, the site outlasts the loss of a node.")
+    draft.put(table, "ready", "tcp", 'a path, such as "/health", also finds a release that cannot respond')
+    draft.put(table, "stop_timeout", "30s")
+    scripts = project.texts(*re.findall(r"\b\w[\w/-]*\.sh\b", command))
+    if scripts or re.search(";|&&", command):
+        draft.put(table, "start_timeout", "5m", "the command has steps before the server starts")
+    draft.guesses.append(f"{WEB} gets the requests for {draft.host}.")
+    names_loopback = re.search(r"localhost|127\.0\.0\.1", command)
+    is_passed = re.search(r"\$\{?PORT\b", command) or project.mentions(r"\bPORT\b")
+    if project.has("Procfile") and not is_bound and (names_loopback or not is_passed):
+        draft.warnings.append(f"Check that {WEB} listens on $PORT, at $LOGGOS_HOST or 0.0.0.0. If its port is fixed, set `port`.")
+    if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", f"{command}\n{scripts}"):
+        draft.warnings.append(f"Each replica of {WEB} runs the migrations. Move them to `release` before you add replicas.")
+    is_streamlit = "streamlit run" in f"{command}\n{scripts}"
+    if is_streamlit or project.requires("socket.io") or project.mentions(_SOCKET_IO):
+        draft.put(table, "sticky", True, "a visitor's session is in the memory of one replica")
+    if is_streamlit:
+        draft.put(table, "drain_timeout", "5s", "in a release, an open page cannot upload until it reconnects after this time")
+    if project.language == "python":
+        packages.require_servers(draft, project, command)
+        _add_workers(draft, project, command)
+
+
+def _add_workers(draft: Draft, project: Project, command: str) -> None:
+    table = f"service.{WEB}"
+    for path, _ in project.search(_SOCKETS_IN_MEMORY):
+        draft.remark(table, "Keep one replica: more need a message queue between them.")
+        draft.add_variable("WEB_CONCURRENCY", "1", "a process knows only its own WebSocket clients")
+        draft.guesses.append(f"{path} keeps WebSocket clients in memory, so {WEB} should have one process.")
+        break
+    # With several processes, uvicorn kills each that takes 5 s to start. On a busy node, none would ever serve.
+    is_uvicorn = re.search(r"\b(uvicorn|fastapi run) ", command)
+    draft.add_variable("WEB_CONCURRENCY", "1" if is_uvicorn else "2", "the processes of gunicorn or uvicorn in each replica")
+
+
+def _add_dyno(draft: Draft, project: Project) -> None:
+    """Set $DYNO for code that takes it as the sign of production, which usually turns on a redirect to HTTPS."""
+    for path, _ in project.search(r"""["']DYNO["']"""):
+        if draft.is_local:
+            draft.warnings.append(f"{path} detects Heroku by $DYNO, which is not set for a local host. Set it for production.")
+            return
+        draft.add_variable("DYNO", "run.1", f"{path} reads it")
+        for table in [each for each in draft.tables if each.startswith("service.")]:
+            draft.put(table, "env.DYNO", f"{table.removeprefix('service.')}.1")
+        draft.guesses.append(f"{path} detects Heroku by $DYNO, so that is set. Its settings for Heroku may need HTTPS.")
+        return

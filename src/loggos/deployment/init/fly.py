@@ -1,0 +1,92 @@
+"""Reads the processes and settings of a fly.toml (Fly's reference, "App configuration")."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from loggos.deployment.init.command_lines import REMAP_HARM, REMAP_SIGTERM
+from loggos.deployment.init.dockerfile import Stage, read_dockerfile, shell_text
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.processes import Process
+from loggos.deployment.init.project import Project
+from loggos.fleet.code.requirements import toml_table
+from loggos.fleet.rules.secret_variables import variable_problem
+from loggos.fleet.specs.workloads import RELEASE
+
+FILE: Final = "fly.toml"
+_DEFAULT_GROUP: Final = "app"
+_OF_FLY: Final = re.compile(r"^/|:/+(?!\w+[.:])|://\W*/|\.(fly\.dev|internal|flycast)\b|^0\.0\.0\.0")  # paths and hosts there
+
+
+def fly_image(project: Project) -> Stage | None:
+    """Return the image that [build] chooses, if it names a Dockerfile or a stage."""
+    build = toml_table(project.folder / FILE, "build")
+    file = posixpath.normpath(str(build.get("dockerfile") or "Dockerfile"))
+    if file.startswith(("/", "../")) or build.keys().isdisjoint(("dockerfile", "build-target")):
+        return None
+    return read_dockerfile(project, file, str(build.get("build-target") or ""))
+
+
+def fly_processes(project: Project, stage: Stage | None) -> Iterator[Process]:
+    """Yield the process groups and the release command. They run in `stage`, unless Fly builds with a buildpack."""
+    settings = toml_table(project.folder / FILE)
+    groups = settings["processes"] if isinstance(settings.get("processes"), dict) else {}
+    served = [group for service in _services(settings) for group in _groups_of(service)]
+    web = next((group for group in served if group in groups), next(iter(groups), "") if served else "")
+    for group, command in groups.items():
+        yield Process(
+            WEB if group == web else group.lower(), f"The process {group} of {FILE}", FILE, shell_text(str(command)), stage
+        )
+    if command := toml_table(project.folder / FILE, "deploy").get("release_command"):
+        yield Process(RELEASE, f"The release command of {FILE}", FILE, shell_text(str(command)), stage)
+
+
+def add_variables(draft: Draft, project: Project) -> None:
+    """Add the variables whose values also hold outside Fly, and name the others."""
+    left_out = []
+    for name, written in toml_table(project.folder / FILE, "env").items():
+        value = str(written).lower() if isinstance(written, bool) else str(written)
+        if name == REMAP_SIGTERM:
+            draft.left_out.append(f"{REMAP_SIGTERM} in {FILE}: {REMAP_HARM}.")
+        elif variable_problem(name) or name.startswith(("FLY_", "PRIMARY_REGION")) or name == "PORT" or _OF_FLY.search(value):
+            left_out.append(name)
+        else:
+            draft.add_variable(name, value, f"from {FILE}")
+    if left_out:
+        draft.left_out.append(
+            f"The variables {', '.join(left_out)} of {FILE}: they may name Fly's port, paths or hosts. Add any that do not."
+        )
+
+
+def add_operations(draft: Draft, project: Project) -> None:
+    """Add the health check to a draft that has its services, and name the settings that are not translated."""
+    settings = toml_table(project.folder / FILE)
+    table = f"service.{WEB}"
+    checks = [check for service in _services(settings) for key in ("checks", "http_checks") for check in _tables(service, key)]
+    path = next((each["path"] for each in checks if str(each.get("path")).startswith("/")), "")
+    if path and table in draft.tables:
+        draft.put(table, "ready", path, f"from {FILE}")
+    for mount in _tables(settings, "mounts"):
+        if not draft.get(table, "volumes"):
+            advice = 'Add volumes = ["data"], and have the program keep those files in $LOGGOS_VOLUME_DATA'
+            draft.warnings.append(f"{FILE} keeps data in {mount.get('destination')}, which is no volume here. {advice}.")
+    for folder in _tables(settings, "statics"):
+        draft.warnings.append(f"Fly serves {folder.get('url_prefix')} by itself, and the proxy does not: the program must.")
+
+
+def _groups_of(service: dict[str, Any]) -> list[str]:
+    groups = service.get("processes")
+    return list(map(str, groups)) if isinstance(groups, list) and groups else [_DEFAULT_GROUP]
+
+
+def _services(settings: dict[str, Any]) -> list[dict[str, Any]]:
+    return _tables(settings, "http_service") + _tables(settings, "services")
+
+
+def _tables(table: dict[str, Any], key: str) -> list[dict[str, Any]]:
+    """Return the value of a key that may be one table or an array of them."""
+    value = table.get(key)
+    return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict)]

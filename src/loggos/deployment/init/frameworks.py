@@ -1,0 +1,303 @@
+"""Guesses the commands that a Python project does not declare, and builds Django's static files."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterable
+from typing import Final
+
+from loggos.deployment.init import heroku, node, packages
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.ports import SERVES, listening
+from loggos.deployment.init.project import Project, module_name
+from loggos.fleet.code.requirements import application_source
+from loggos.fleet.specs.workloads import RELEASE
+
+_WSGI_SERVERS: Final = {"gunicorn": "gunicorn", "waitress": "waitress-serve"}
+_ASGI_SERVERS: Final = {
+    "uvicorn": "uvicorn",
+    **dict.fromkeys(packages.WITH_UVICORN, "uvicorn"),
+    "daphne": "daphne",
+    "channels[daphne]": "daphne",
+    "hypercorn": "hypercorn",
+    "granian": "granian --interface asgi",
+}
+_INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("
+_FACTORIES: Final = r"(?:create|make|get|init|initiali[sz]e|build|start|setup)_(?:\w+_)?app(?:lication)?"
+_ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")
+# What the entry point of each has, and its command.
+_DATA_APPLICATIONS: Final = {
+    "Streamlit": (r"^(import|from) streamlit\b", "streamlit run {} --server.headless true --server.fileWatcherType none"),
+    "Gradio": (r"\.launch\(", "GRADIO_SERVER_NAME=$LOGGOS_HOST GRADIO_SERVER_PORT=$PORT python {}"),
+    "Dash": (r"^\w+ *= *\w+\.server$|\.run(_server)?\(", "HOST=$LOGGOS_HOST PORT=$PORT python {}"),
+    "Panel": (r"\.servable\(", "panel serve {} --address $LOGGOS_HOST --port $PORT --allow-websocket-origin '*'"),
+    "Shiny": (r"^from shiny\b", "shiny run {} --host $LOGGOS_HOST --port $PORT"),
+}
+_CREATE_TABLES: Final = (  # Flask-SQLAlchemy before version 3 registers a wrapper.
+    "import sys, flask.cli; app = flask.cli.ScriptInfo(sys.argv[1]).load_app(); app.app_context().push(); "
+    "own = app.extensions['sqlalchemy']; getattr(own, 'db', own).create_all()"
+)
+_INSTRUCTIONS: Final = ("Dockerfile*", "*compose.y*ml", "Makefile", "[Jj]ustfile", "*.sh", "README.md", "README.rst", "app.json")
+
+
+def manage_command(project: Project) -> str:
+    """Return the command that runs Django's manage.py, or "" for another kind of project."""
+    if enter := _enter_django(project):
+        return f"{enter}python manage.py"
+    return (path := manage_path(project)) and f"python {shlex.quote(path)}"
+
+
+def _enter_django(project: Project) -> str:
+    """Return the step that enters the folder of manage.py, or "" if the project runs from its own. Relative paths start there."""
+    folder = posixpath.dirname(manage_path(project))
+    if not folder:
+        return ""
+    if procfile := project.text("Procfile"):
+        is_entered = bool(re.search(rf"(?m)^web *:.*(\bcd|--chdir)[ =](\./)?{re.escape(folder)}/?(?![^\s;&])", procfile))
+    else:
+        entries = project.search(r"get_[aw]sgi_application\(|\bCelery\(")
+        is_inside = all(path.startswith(f"{folder}/") for path, _ in entries)
+        is_called_from_above = re.search(rf"(?<![\w/-])(\./)?{re.escape(folder)}/manage\.py \w", project.texts(*_INSTRUCTIONS))
+        is_entered = is_inside and not is_called_from_above
+    return f"cd {shlex.quote(folder)} && " if is_entered else ""
+
+
+def manage_path(project: Project) -> str:
+    """Return the path of Django's manage.py, or ""."""
+    return next((path for path, _ in project.search("django") if posixpath.basename(path) == "manage.py"), "")
+
+
+def django_root(project: Project) -> str:
+    """Return the folder from which Django imports the project, if that is not the project's own."""
+    return posixpath.dirname(manage_path(project)) or _source_root(project)
+
+
+def _source_root(project: Project) -> str:
+    return "." if project.mentions(r"^(from|import) src\b") else "src"
+
+
+def guess_processes(draft: Draft, project: Project, declared: dict[str, str]) -> dict[str, str]:
+    """Return the commands that a Procfile would have, beginning with those that other files have `declared`."""
+    if WEB in declared:
+        commands = declared | missing_migrations(draft, project, declared)
+    else:
+        commands = _django(draft, project, django_root(project)) if manage_command(project) else _other_web(draft, project)
+        commands = (commands or _data_application(draft, project)) | declared
+    root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
+    enter = _enter_django(project)
+    has_celery = any("celery" in command for command in declared.values())
+    for path, found in () if has_celery else project.search(_INSTANCE.format("Celery")):
+        celery = f"{enter}celery --app {shlex.quote(module_name(path, root))}:{found[1]}"
+        commands["worker"] = f"{celery} worker"
+        if any(project.search("(?i)beat_schedule|add_periodic_task")):
+            commands["beat"] = f"{celery} beat"
+        draft.guesses.append(f"{path} has the Celery application.")
+        break
+    if commands and not enter and any(path.startswith(f"{root}/") for path in project.modules):
+        draft.add_variable("PYTHONPATH", root, "where the project's modules are")
+    if not commands and project.scripts:
+        script, *others = project.scripts
+        commands[WEB if project.mentions(r"""["']PORT["']""") else "main"] = shlex.quote(script)
+        rest = f" The others are left out: {', '.join(others)}." if others else ""
+        draft.guesses.append(f"The script {script} of pyproject.toml keeps running. If it ends, make it a [task.NAME].{rest}")
+    _warn_of_daemons(draft, project)
+    return commands or _script(draft, project)
+
+
+def _likeliest(paths: Iterable[str]) -> str:
+    """Return the likeliest entry point among some modules, or ""."""
+    return min(paths, key=lambda path: ("pages/" in path, not _ENTRY.search(path), path.count("/")), default="")
+
+
+def _data_application(draft: Draft, project: Project) -> dict[str, str]:
+    for name, (pattern, template) in _DATA_APPLICATIONS.items():
+        is_imported = project.mentions(rf"^(import|from) {name.lower()}\b")
+        if is_imported and (path := _likeliest(each for each, _ in project.search(pattern))):
+            packages.require(draft, project, name.lower())  # Their own hosting services install them.
+            draft.guesses.append(f"{path} is a {name} application.")
+            if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
+                root = _import_root(draft, project, path)
+                program = _server(project, _WSGI_SERVERS) or "gunicorn"
+                return {WEB: f"{program} {shlex.quote(module_name(path, root))}:{server[1]}"}
+            command = template.format(shlex.quote(path))
+            is_fixed = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
+            return {WEB: listening(draft, project, command) if is_fixed else command}
+    return {}
+
+
+def _script(draft: Draft, project: Project) -> dict[str, str]:
+    """Return the command of a script that starts its own server."""
+    path = _likeliest(path for path, _ in project.search(SERVES))
+    if not path or not application_source(project.folder.resolve()):
+        return {}
+    draft.guesses.append(f"{path} starts a web server.")
+    if "/" in path and not _import_root(draft, project, path):
+        draft.add_variable("PYTHONPATH", ".", "where the project's modules are")
+    return {WEB: listening(draft, project, f"python {shlex.quote(path)}")}
+
+
+def _working_folder(project: Project, path: str) -> str:
+    """Return the folder in which a module finds the templates that it names by a relative path, or "" for the project's."""
+    for name in re.findall(r"""directory *= *["']([\w.][\w./-]*)["']""", project.modules[path])[:1]:
+        folders = ("/".join(path.split("/")[:count]) for count in range(path.count("/") + 1))
+        return next((folder for folder in folders if (project.folder / folder / name).is_dir()), "")
+    return ""
+
+
+def _import_root(draft: Draft, project: Project, path: str) -> str:
+    """Return the folder from which a module imports the project's others, and put it on Python's path."""
+    imported = re.findall(r"(?m)^\s*(?:from|import) (\w+)", project.modules[path])
+    folders = path.split("/")[:-1]
+    for prefix in ("".join(f"{each}/" for each in folders[:count]) for count in range(len(folders) + 1)):
+        starts = tuple(f"{prefix}{name}{end}" for name in imported for end in (".py", "/"))
+        if any(other.startswith(starts) for other in project.modules if other != path):
+            if prefix:
+                draft.add_variable("PYTHONPATH", prefix[:-1], "where the project's modules are")
+            return prefix[:-1]
+    return _source_root(project)
+
+
+def _warn_of_daemons(draft: Draft, project: Project) -> None:
+    for path in sorted([*project.folder.glob("uwsgi.ini"), *project.folder.glob("*/uwsgi.ini")]):
+        name = path.relative_to(project.folder).as_posix()
+        for command in re.findall(r"(?m)^\s*attach-daemon *= *(.*\S)", project.text(name)):
+            draft.warnings.append(f"{name} also starts `{command}`. If you need that, add a [service.NAME] for it.")
+
+
+def _server(project: Project, servers: dict[str, str]) -> str:
+    return next((command for package, command in servers.items() if project.requires(package)), "")
+
+
+def _socket_options(project: Project) -> str:
+    """Return gunicorn's options for Flask with WebSockets, each of which would occupy a synchronous worker."""
+    if not any(project.search(r"\b(SocketIO|Sock)\(")):
+        return ""
+    classes = {"eventlet": "eventlet", "gevent-websocket": "geventwebsocket.gunicorn.workers.GeventWebSocketWorker"}
+    worker_class = _server(project, classes | {"gevent": "gevent"})
+    return f" --worker-class {worker_class}" if worker_class else " --threads 100"
+
+
+def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
+    commands = {RELEASE: f"{manage_command(project)} migrate --noinput"}
+    entries = {found[1]: path for path, found in reversed(list(project.search(r"get_([aw]sgi)_application\(")))}
+    asgi_server = _server(project, _ASGI_SERVERS) if "asgi" in entries else ""
+    if "asgi" in entries and not asgi_server and any(project.search(r"\bProtocolTypeRouter\(")):  # Channels
+        asgi_server = "daphne"
+    if path := entries.get("asgi" if asgi_server else "wsgi"):
+        server = asgi_server or _server(project, _WSGI_SERVERS) or "gunicorn"
+        commands[WEB] = f"{_enter_django(project)}{server} {shlex.quote(module_name(path, root))}:application"
+        draft.guesses.append(f"This is a Django project. {path} serves it, and each release runs its migrations.")
+    return commands
+
+
+def _other_web(draft: Draft, project: Project) -> dict[str, str]:
+    kinds = (("FastAPI|Starlette|Litestar|Quart", _ASGI_SERVERS, "uvicorn"), ("Flask", _WSGI_SERVERS, "gunicorn"))
+    for classes, servers, usual in kinds:
+        if not any(project.search(rf"\b({classes})\(|^class \w+\(({classes})\)")):
+            continue
+        makers = project.search(rf"^class (\w+)\((?:{classes})\)|^def (\w+)\(.*\) *-> *(?:\w+\.)?(?:{classes}):")
+        own = "".join(f"|{found[1] or found[2]}" for _, found in makers)
+        instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}{own}")))
+        instances.sort(key=lambda each: (each[1][1] not in ("app", "application"), not _ENTRY.search(each[0])))
+        for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
+            server = _server(project, servers) or usual
+            server += _socket_options(project) if server == "gunicorn" else ""
+            folder = _working_folder(project, path)
+            target = f"{module_name(path, folder or _import_root(draft, project, path))}:{found[1]}"
+            option = "" if instances else {"uvicorn": "--factory ", "waitress-serve": "--call "}.get(server, "")
+            named = option + shlex.quote(target if instances or option else f"{target}()")
+            draft.guesses.append(f"`{found[1]}` in {path} is the web application.")
+            enter = folder and f"cd {shlex.quote(folder)} && "
+            return {WEB: f"{enter}{server} {named}", **_migrations(draft, project, target)}
+    return {}
+
+
+def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
+    """Return a release command for a project that leaves the migrations to the user, since the database starts empty."""
+    scripts = project.texts("bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
+    scripts += heroku.read_app_json(project).scripts.dokku.get("predeploy", "")
+    if RELEASE in commands or re.search(r"migrate|upgrade|flask deploy", " ".join([scripts, *commands.values()])):
+        return {}
+    if manage_command(project):
+        draft.guesses.append("The project declares no release command, so one is added that runs Django's migrations.")
+        return {RELEASE: f"{manage_command(project)} migrate --noinput"}
+    target = re.search(r"""(?<![\w:])(?!python:)[a-z_][\w.]*:[a-z_]\w*""", commands.get(WEB, ""))
+    return _migrations(draft, project, target[0]) if target else {}
+
+
+def warn_of_unwritten_migrations(draft: Draft, project: Project, release: str) -> None:
+    """Name the models for which the release command finds no migration."""
+    if re.search(r"alembic upgrade|db upgrade", release):
+        has_revisions = project.texts(*(f"{'*/' * depth}versions/**/*.py" for depth in range(1, 5))).strip()
+        if project.texts(*(f"{'*/' * depth}script.py.mako" for depth in range(1, 5))) and not has_revisions:
+            advice = "Run `alembic revision --autogenerate` or `flask db migrate`, and commit the result"
+            draft.warnings.append(f"Alembic has no revisions, so the release creates no tables. {advice}.")
+    elif "manage.py migrate" in release and "makemigrations" not in release:
+        modules = [path for path, found in project.search(r"^class \w+\(models\.Model\)") if "abstract" not in found.string]
+        folders = dict.fromkeys(posixpath.dirname(path) for path in modules if path.endswith("/models.py"))
+        if names := ", ".join(each for each in folders if not any((project.folder / each).glob("migrations/0*.py"))):
+            advice = "Run `manage.py makemigrations` with their names, and commit the result"
+            draft.warnings.append(f"These have models and no migrations, so they get no tables: {names}. {advice}.")
+
+
+def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
+    if project.requires("flask-migrate") and project.has("migrations/env.py"):
+        command = f"flask --app {shlex.quote(target)} db upgrade"
+    elif scripts := [name for name in project.named(r"pre_?start\.sh") if "alembic upgrade" in project.text(name)]:
+        command = f"PYTHONPATH=. bash -e {shlex.quote(scripts[0])}"
+    elif files := project.named(r"alembic\.ini"):
+        folder = posixpath.dirname(files[0])
+        command = (folder and f"cd {shlex.quote(folder)} && ") + _alembic(draft, project, files[0])
+    elif project.requires("aerich") and (project.has("aerich.ini") or "[tool.aerich]" in project.text("pyproject.toml")):
+        command = "aerich upgrade"
+    elif project.requires("flask-sqlalchemy") and project.mentions(r"\.create_all\("):
+        draft.guesses.append("The project has no migrations, so each release creates the tables that are missing.")
+        return {RELEASE: f'python -c "{_CREATE_TABLES}" {shlex.quote(target)}'}
+    else:
+        return {}
+    draft.guesses.append(f"Each release runs the migrations, with `{command}`.")
+    return {RELEASE: command}
+
+
+def _alembic(draft: Draft, project: Project, file: str) -> str:
+    """Return the command that migrates the fleet's database, even if only alembic.ini names one."""
+    fixed = re.search(r"(?m)^sqlalchemy\.url *= *(postgres[\w+]*):", project.text(file))
+    scripts = project.texts(*(f"{'*/' * depth}env.py" for depth in range(1, 5)))
+    if not fixed or re.search(r"(?m)^[^#\n]*(set_\w+_option|environ|getenv|settings|create_\w*engine\(|url.\] *=)", scripts):
+        finds_project = re.search(r"(?m)^prepend_sys_path *= *\.$", project.text(file)) or project.has("alembic/__init__.py")
+        is_imported = re.search(r"(?m)^(from|import) (?!alembic|sql|logging|asyncio|os\b|__future__)", scripts)
+        return "PYTHONPATH=.:$PYTHONPATH " * bool(is_imported and not finds_project) + "alembic upgrade head"
+    draft.guesses.append(f"{file} names a database of its own, so the release replaces that by the fleet's.")
+    url = f"{fixed[1]}://%(DB_USER)s:%(DB_PASSWORD)s@%(DB_ADDRESS)s/%(DB_NAME)s"
+    code = (
+        "import os; from alembic import command, config; own = config.Config('alembic.ini'); "
+        f"own.set_main_option('sqlalchemy.url', '{url}' % os.environ); command.upgrade(own, 'head')"
+    )
+    return f'python -c "{code}"'
+
+
+def _has_unbuilt_sources(project: Project) -> bool:
+    """Return whether a bundler makes static files that the build does not, so that collecting would drop them."""
+    package = Project(project.folder, "node")
+    return package.requires(*node.BUNDLERS) and not node.build_script(package)
+
+
+def add_static_files(draft: Draft, project: Project) -> None:
+    """Collect Django's static files in the build, as Heroku's buildpack does."""
+    if not manage_command(project) or draft.get("defaults.env", "DISABLE_COLLECTSTATIC"):
+        return
+    if path := project.mentions(r"""^STATIC_ROOT *= *["']/"""):
+        advice = f"Put it below BASE_DIR, and add `{manage_command(project)} collectstatic --noinput` to `build`"
+        draft.warnings.append(f"STATIC_ROOT in {path} is outside the project, where a build's files are not kept. {advice}.")
+    elif (manifests := project.named(r"staticfiles\.json")) and _has_unbuilt_sources(project):
+        draft.guesses.append(f"{manifests[0]} is part of the project, so its static files are served as they were collected.")
+    elif any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
+        draft.append_command("build", f"{manage_command(project)} collectstatic --noinput")
+        draft.guesses.append("The build collects Django's static files.")
+        if any(project.search(r"^COMPRESS_OFFLINE *= *(?! |False)")):
+            draft.append_command("build", f"{manage_command(project)} compress --force")
+            draft.guesses.append("The build runs django-compressor, because COMPRESS_OFFLINE is set.")
+    else:
+        draft.guesses.append("Django's settings have no STATIC_ROOT, so no static files are collected.")

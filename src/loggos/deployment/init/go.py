@@ -1,0 +1,54 @@
+"""The build and the command of a Go module. They use the nodes' own Go."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.ports import SERVES, listening
+from loggos.deployment.init.project import Project
+
+
+def main_packages(project: Project) -> list[str]:
+    """Return the folders that have a program, with the likeliest server first. The module's own folder is ""."""
+    paths = [path for path, found in project.search(r"^package main\b") if "\nfunc main()" in found.string]
+    folders = dict.fromkeys(posixpath.dirname(path) for path in paths if "go:build ignore" not in project.modules[path])
+    serving = {posixpath.dirname(path) for path, _ in project.search(SERVES)}
+
+    def rank(folder: str) -> tuple[bool, bool, bool]:
+        is_tool = re.search("migrat|seed|gen|tool|script|cli|worker|admin", folder) is not None
+        is_usual = re.search(r"(^|/|-)(server|web|api|app|http)$|^$", folder) is not None
+        return is_tool, not is_usual, folder not in serving
+
+    return sorted(folders, key=rank)
+
+
+def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
+    """Add the build, and return the commands. `commands` are those of a Procfile, which may name any of the programs."""
+    settings = dict(re.findall(r'(?m)^(module|go) +"?([^\s"]+)', project.text("go.mod")))
+    module = re.sub(r"/v\d+$", "", settings.get("module", "app"))
+    programs = {posixpath.basename(folder or module): folder for folder in reversed(main_packages(project))}
+    if not programs:
+        return commands
+    *others, first = programs
+    if project.named(r".*\.templ") and not project.named(r".*_templ\.go"):
+        version = re.search(r"a-h/templ (v\S+)|$", project.text("go.mod"))
+        draft.append_command("build", f"go run github.com/a-h/templ/cmd/templ@{(version and version[1]) or 'latest'} generate")
+    built = [shlex.quote(f"./{programs[name]}".rstrip("/")) for name in (programs if commands else [first])]
+    draft.append_command("build", f"go build {'' if project.has('go.sum') else '-mod=mod '}-o bin/ {' '.join(built)}")
+    draft.need(f"Go {settings.get('go', '1')} or later", "go.mod")
+    if project.mentions(r"godotenv\.Load\(\)|SetConfigFile\(\"\.env"):
+        draft.append_command("build", "touch .env")  # Programs often exit without that file, and it is not uploaded.
+    if commands:
+        program = re.compile(rf"^({'|'.join(map(re.escape, programs))})(?!\S)")
+        return {process: program.sub(r"bin/\1", command) for process, command in commands.items()}
+    rest = f" The other programs are left out: {', '.join(others)}." if others else ""
+    draft.guesses.append(f"The main package in ./{programs[first]} is the program.{rest}")
+    command = shlex.quote(f"bin/{first}")
+    for _, found in project.search(r'\b(?:Use|Name): +"(serve|server)\b'):  # a subcommand of Cobra or urfave/cli
+        command += f" {found[1]}"
+        break
+    is_web = project.mentions(SERVES) or project.mentions(r"\bhttp\.Serve")
+    return {WEB: listening(draft, project, command)} if is_web else {"main": command}

@@ -1,0 +1,170 @@
+"""Finds the server and the frontend among a repository's folders, and fits their commands to the folder that is uploaded."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+
+from loggos.deployment.init import go, node
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.packages import FRAMEWORKS
+from loggos.deployment.init.project import Project
+from loggos.deployment.init.variables import EXAMPLE_FILES, read_examples, read_variables
+from loggos.fleet.code.requirements import application_source, toml_table
+
+FOLDERS_MAX: Final = 40  # that are candidates for the server
+_MANIFESTS: Final = r"requirements(\.txt|/\w+\.txt)|pyproject\.toml|Pipfile|setup\.py|go\.mod|package\.json"
+_PYTHON_SERVER: Final = r"^\s*(import|from) (django|fastapi|flask|starlette|litestar|quart|streamlit|gradio|dash|aiohttp)\b"
+_SERVES_BUILD: Final = (
+    r"""(?i)(static|send_?file|embed|front|client|\bweb|\bui\b|\.\./).*(?<=["'/ :])(dist|build|out)(["'/]|$)"""
+    r"""|["']dist["']|django_vite|webpack_loader|go:embed .*\b(static|public)\b"""
+)
+_READS_PACKAGES: Final = r"node_modules|\bnpm\.finders"
+_PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")
+_LOCAL_ORIGIN: Final = re.compile(r"https?://(localhost|127\.0\.0\.1)(:\d+)?")
+
+
+def find_server(folder: Path) -> Project:
+    """Return the part of a repository that has its server, or else the repository."""
+    python, javascript = Project(folder), Project(folder, "node")
+    if procfile := python.text("Procfile"):
+        is_node = re.search(r"(?m)^web *:.*\b(node|npm|npx|yarn|pnpm) ", procfile) or not python.modules
+        if python.has("go.mod") and not application_source(folder):
+            return Project(folder, "go")
+        return javascript if is_node and javascript.package else python
+    folders = [folder / name for name in _folders(python, _MANIFESTS, "server|backend|api|app|src")]
+    servers = [each for each in map(_server_in, folders[:FOLDERS_MAX]) if each]
+    if toml_table(folder / "pyproject.toml", "tool", "uv", "workspace") and len(servers) > 1:
+        servers = servers[1:]  # The workspace's root has the modules of all its members.
+    if servers and servers[0].language == "python" and not servers[0].requires(*FRAMEWORKS, "streamlit", "gradio", "wagtail"):
+        servers.sort(key=lambda each: not (each.language == "python" and each.requires(*FRAMEWORKS)))  # past a list of tools
+    if servers or python.mentions(_PYTHON_SERVER):
+        return servers[0] if servers else python
+    packages = [each for path in folders[:FOLDERS_MAX] if _is_runnable(each := Project(path, "node"))]
+    sites = [each for each in packages if each.requires(*node.BUNDLERS)]
+    return python if application_source(folder) or not packages else (sites or packages)[0]
+
+
+def _folders(root: Project, manifests: str, usual: str) -> list[str]:
+    names = dict.fromkeys(re.sub(rf"(^|/)({manifests})$", "", path) for path in root.named(manifests) if path.count("/") < 4)
+    return sorted(names, key=lambda name: (name != "", not re.search(rf"(^|/)({usual})$", name)))
+
+
+def _server_in(folder: Path) -> Project | None:
+    if application_source(folder.resolve()) and (project := Project(folder)).mentions(_PYTHON_SERVER):
+        return project
+    if (project := Project(folder, "go")).has("go.mod") and go.main_packages(project):
+        return project
+    return project if (project := Project(folder, "node")).requires(*node.SERVERS) else None
+
+
+def _is_runnable(project: Project) -> bool:
+    has_entry = project.package_table("scripts").keys() & {"start", "build"} or project.has("server.js")
+    return bool(project.package and (has_entry or project.has(str(project.package.get("main")))))
+
+
+def find_frontend(draft: Draft, root: Project, server: Project) -> Project | None:
+    """Return the package that is built beside the server, and warn of those that are left out."""
+    folders = {name: root.folder / name for name in _folders(root, r"package\.json", "frontend|client|web|ui")}
+    chosen = None
+    own_build = server.package_table("scripts").get(node.build_script(server), "") if server.language == "node" else ""
+    for name, folder in list(folders.items())[:FOLDERS_MAX]:
+        package = Project(folder, "node")
+        is_covered = server.language == "node" and (folder == server.folder or not name or name in own_build)
+        if is_covered or "workspaces" in package.package:
+            continue
+        is_bundled = node.build_script(package) and package.requires(*node.BUNDLERS)
+        is_read = server.language != "node" and package.package_table("dependencies") and server.mentions(_READS_PACKAGES)
+        if chosen is None and (is_bundled or (is_read and not node.build_script(package))):
+            chosen = package
+        else:
+            path = posixpath.join(name, "package.json")
+            draft.warnings.append(f"{path} is not built. If the site needs it, add its commands to `build`.")
+    return chosen
+
+
+def relocate(draft: Draft, root: Project, server: Project, *, is_alone: bool) -> None:
+    """Fit a draft that was made for the server's folder to the repository, of which only that is uploaded if it `is_alone`."""
+    base = _relative(root, server)
+    if base == ".":
+        return
+    draft.guesses.insert(0, f"The server is in {base}.")
+    draft.files = {f"{base}/{name}": text for name, text in draft.files.items()}
+    if is_alone:
+        draft.put("defaults", "code", base, "the folder that is uploaded")
+        return
+    draft.prefix_commands(f"cd {shlex.quote(base)}", "build", "release", "command")
+    if server.language == "python" and (source := application_source(server.folder.resolve())):
+        own = posixpath.relpath(source, server.folder.resolve())
+        name = posixpath.normpath(posixpath.join(base, str(draft.get("defaults", "requirements") or own)))
+        draft.put("defaults", "requirements", name)
+        if version := re.search(r"\d\.\d+", server.texts(".python-version", "runtime.txt")):
+            draft.put("defaults", "python", version[0])
+
+
+def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project) -> None:
+    """Build the frontend before the server, and give it a service if the server does not serve it."""
+    base = _relative(root, frontend)
+    steps = node.build_steps(draft, frontend, root)
+    is_site = (
+        frontend.has("index.html") or frontend.has("public/index.html") or frontend.requires(*node.RENDERERS, "@angular/cli")
+    )
+    builds_elsewhere = re.search(r"out(put)?Dir:.*(\.\./|static)", frontend.texts("vite.config.*", "vue.config.*"))
+    command = ""
+    if is_site and not builds_elsewhere and not server.mentions(_SERVES_BUILD):
+        command = node.site_command(draft, frontend, steps)
+    if not command and server.language != "node" and not server.mentions(_READS_PACKAGES):
+        steps.append("rm -rf node_modules")
+    enter = [] if base == "." else [f"cd {shlex.quote(base)}"]
+    draft.append_command("build", " && ".join([*enter, *steps]), is_first=True)
+    draft.guesses.append(f"The frontend in ./{base.removeprefix('.')} is built first.")
+    if command:
+        _add_site(draft, server, " && ".join([*enter, command]))
+    add_public_variables(draft, frontend, has_server=True)
+
+
+def _add_site(draft: Draft, server: Project, command: str) -> None:
+    draft.put("service.frontend", "command", command)
+    draft.put("service.frontend", "route", draft.host)
+    if f"service.{WEB}" not in draft.tables:
+        return
+    has_prefix = server.mentions(r"""["'`]\^?/?api[/"'`]""")
+    paths = ["api", *(["admin", "static"] if server.has("manage.py") else [])]
+    routes = [f"{draft.host}/{path}" for path in paths] if has_prefix else [f"api.{draft.host}"]
+    draft.put(f"service.{WEB}", "route", routes, "the frontend gets the other requests")
+    draft.warnings.append(f"The frontend has its own service, and {WEB} gets only {', '.join(routes)}. Check that it calls that.")
+
+
+def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -> None:
+    """Provide the variables that a bundler writes into the pages. They are public, so they may come from .env."""
+    examples = read_examples(frontend, *EXAMPLE_FILES, ".env", ".env.production")
+    for name, variable in read_variables(frontend).items():
+        value = examples.get(name) or variable.default or ""
+        if not _PUBLIC.fullmatch(name):
+            if has_server and re.search(r"(API|BACKEND)\w*_URL$", name) and _LOCAL_ORIGIN.match(value):
+                _lead_to_server(draft, name, _LOCAL_ORIGIN.sub("", value))
+            continue
+        if has_server and (_LOCAL_ORIGIN.match(value) or (not value and re.search("(API|BACKEND|SERVER)\\w*_URL", name))):
+            is_apart = draft.get(f"service.{WEB}", "route") == [f"api.{draft.host}"]
+            is_relative = not is_apart and not variable.default and not frontend.requires(*node.RENDERERS)
+            origin = "" if is_relative else draft.origin.replace("//", "//api." if is_apart else "//")
+            draft.add_variable(name, origin + _LOCAL_ORIGIN.sub("", value), "where the pages find the server")
+        elif examples.get(name) and not _LOCAL_ORIGIN.match(value):
+            draft.add_variable(name, value, "the build writes it into the pages")
+        elif variable.default is None or _LOCAL_ORIGIN.match(value):
+            draft.open_variables.append(name)
+
+
+def _lead_to_server(draft: Draft, name: str, path: str) -> None:
+    """Tell a frontend that renders its pages on a node where it reaches the server."""
+    if draft.tables.keys() >= {"service.frontend", f"service.{WEB}"}:
+        used = draft.get("defaults", "uses")
+        draft.put("service.frontend", "uses", [*(used if isinstance(used, list) else []), WEB])
+        draft.put("service.frontend", f"env.{name}", f"http://${{{WEB.upper()}_ADDRESS}}{path}")
+
+
+def _relative(root: Project, part: Project) -> str:
+    return part.folder.relative_to(root.folder).as_posix()

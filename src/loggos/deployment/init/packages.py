@@ -1,0 +1,95 @@
+"""Adds the Python packages that a project's commands need, and that it does not install in production."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.deployment.init.draft import Draft
+from loggos.deployment.init.project import Project, lists
+from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
+from loggos.fleet.code.requirements import (
+    Packaging,
+    application_source,
+    declared_dependencies,
+    declared_extras,
+    read_requirements,
+    toml_table,
+)
+
+FRAMEWORKS: Final = ("django", "flask", "fastapi", "starlette", "litestar", "quart")
+PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
+WITH_UVICORN: Final = ("fastapi[standard]", "fastapi[all]", "fastapi[standard-no-fastapi-cloud-cli]", "litestar[standard]")
+# By program: the requirement to add, and the others that provide it.
+_SERVERS: Final = {
+    "gunicorn": ("gunicorn",),
+    "uvicorn": ("uvicorn[standard]", "uvicorn", "uvicorn-worker", *WITH_UVICORN),  # The extra provides WebSockets.
+    "daphne": ("daphne", "channels[daphne]"),
+    "hypercorn": ("hypercorn", "quart"),
+    "granian": ("granian",),
+    "waitress-serve": ("waitress",),
+    "streamlit": ("streamlit",),
+}
+
+
+def is_installed(project: Project, *packages: str) -> bool:
+    """Return whether the requirements for production name one of the packages."""
+    folder = project.folder.resolve()
+    source = application_source(folder)
+    if source and source.suffix == ".txt":
+        try:
+            return lists("\n".join(read_requirements(folder, Packaging(is_application=True), lambda _: None).packages), *packages)
+        except InputError:  # `apply` reports that.
+            return project.requires(*packages)
+    if source is None or source.name not in SOURCES_WITH_EXTRAS:
+        return project.requires(*packages)
+    poetry = toml_table(folder / "pyproject.toml", "tool", "poetry", "dependencies")
+    lines = declared_dependencies(folder)
+    for name, entry in poetry.items():
+        options = entry if isinstance(entry, dict) else {}
+        lines += [] if options.get("optional") else [name, *(f"{name}[{extra}]" for extra in options.get("extras", ()))]
+    if not (lines or poetry):  # Only the build backend knows them.
+        return project.requires(*packages)
+    lines += [line for each in declared_extras(folder) if each.name in PRODUCTION_EXTRAS for line in (*each.lines, *each.poetry)]
+    return lists("\n".join(lines), *packages)
+
+
+def require(draft: Draft, project: Project, package: str, *alternatives: str) -> None:
+    """Add a package to the key `packages`, unless production has it or one of the alternatives."""
+    added = draft.get("defaults", "packages") or []
+    assert isinstance(added, list)
+    if lists("\n".join(added), package, *alternatives) or is_installed(project, package, *alternatives):
+        return
+    if application_source(project.folder.resolve()):
+        draft.put("defaults", "packages", [*added, package], "installed besides the project's requirements")
+        draft.guesses.append(f"The requirements for production do not name {package}, so `packages` adds it.")
+    elif (
+        warning := f"The project lists no requirements: add {package} and the others to a requirements.txt."
+    ) not in draft.warnings:
+        draft.warnings.append(warning)
+
+
+def require_declared(draft: Draft, project: Project) -> None:
+    """Add the dependencies of pyproject.toml, if only they have the framework and `apply` would take another file."""
+    declared = toml_table(project.folder / "pyproject.toml", "project").get("dependencies")
+    lines = list(map(str, declared)) if isinstance(declared, list) else []
+    installs_itself = re.search(r"(?m)^(-e +)?\.", project.texts("requirements.txt"))
+    if lists("\n".join(lines), *FRAMEWORKS) and not is_installed(project, *FRAMEWORKS) and not installs_itself:
+        missing = [line for line in lines if not is_installed(project, re.split(r"[^\w.-]", line)[0])]
+        added = draft.get("defaults", "packages") or []
+        assert isinstance(added, list)
+        draft.put("defaults", "packages", [*added, *missing], "installed besides the project's requirements")
+        draft.guesses.append("Only pyproject.toml names the framework, so `packages` adds its dependencies.")
+
+
+def require_servers(draft: Draft, project: Project, command: str) -> None:
+    """Add the servers that a command starts."""
+    for program, packages in _SERVERS.items():
+        if re.search(rf"(?<![\w./-]){program}(\s|\.workers\.)", command):
+            require(draft, project, *packages)
+    early = "gunicorn" in command and re.search(r"(?im)^gunicorn *== *(19|20)\b", project.texts("requirements.txt"))
+    if early and early[1] == "19":
+        require(draft, project, "setuptools<81", "setuptools")  # for pkg_resources
+    elif early and not project.requires("setuptools"):  # It requires any version, which `packages` cannot change.
+        draft.warnings.append("gunicorn 20 imports pkg_resources: upgrade it, or add setuptools<81 to requirements.txt.")

@@ -1,0 +1,157 @@
+"""Decides which variables get a value and which a secret, and warns of Django's settings that will not work."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from loggos.deployment.init import django_settings
+from loggos.deployment.init.draft import Draft
+from loggos.deployment.init.frameworks import django_root, manage_command
+from loggos.deployment.init.project import Project, module_name
+from loggos.deployment.init.variables import FOR_DEVELOPERS, Variable
+from loggos.fleet.rules.secret_variables import variable_problem
+
+# Any random value will do for these. Others, such as STRIPE_SECRET_KEY, come from elsewhere.
+_SIGNING_KEY: Final = re.compile(
+    r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY|RESET|PASSWORD|VERIFICATION)_)*"
+    r"(SECRET(_?KEY)?|SIGNING_KEY)"
+    r"|(SECURITY_PASSWORD|HASH(ING)?)_SALT|(JWT|SESSION)_KEY"
+)
+_OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
+_USERS_OWN: Final = re.compile(
+    r"SECRET|CREDENTIAL|(PASS|PASSWORD|PASSPHRASE|PWD|_PIN|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$"
+)
+_PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|^my[-_]|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
+_OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
+_FIXED_KEY: Final = r"""^(SECRET_KEY|\w+\.secret_key|\w+\.config\[.SECRET_KEY.\]) *= *b?["'][^"']"""
+_DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
+
+
+def add_settings(draft: Draft, project: Project, variables: dict[str, Variable], examples: dict[str, str]) -> None:
+    """Provide or ask for the variables that the code needs. `examples` are the values in files such as .env.example."""
+    for name, variable in variables.items():
+        if variable.purpose.endswith(("ALLOWED_HOSTS", "TRUSTED_ORIGINS")):
+            draft.withdraw_secret(name)  # app.json asks for them, because it cannot know the host.
+        if variable_problem(name) or name == "HOST" or draft.has_variable(name):
+            continue
+        example = examples.get(name)
+        is_needed = variable.is_required or (variable.default is None and example is not None)
+        if _SIGNING_KEY.fullmatch(variable.purpose) and not _OTHER_SERVICE.match(variable.prefix):
+            draft.add_secret(name, is_generated=True)
+        elif (value := _usual_value(draft, variable, is_needed)) is not None:
+            draft.add_variable(name, json.dumps([value]) if variable.is_json else value)
+        elif is_needed and example and not _is_users_own(name, example):
+            if variable.is_required or example.lower() not in ("true", "1"):  # An example often turns on aids for development.
+                draft.add_variable(name, example, "from the project's example")
+        elif variable.is_required:
+            draft.add_secret(name)
+            draft.guesses.append(f"{variable.path} requires {name}, whose value only you know.")
+        elif is_needed or (variable.default is None and re.search("(API_KEY|BOT_TOKEN|SHARED_SECRET|ADMIN_PASSWORD)$", name)):
+            draft.open_variables.append(name)
+    if path := project.mentions(r"\bst\.secrets\b"):
+        draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
+    has_key = any(_SIGNING_KEY.fullmatch(each.purpose) for each in variables.values())
+    fixed = [path for path, _ in project.search(_FIXED_KEY) if not FOR_DEVELOPERS.search(path)]
+    uses = [found[0] for path, found in project.search(r"(?<![\w.])SECRET_KEY\b") if not FOR_DEVELOPERS.search(path)]
+    is_replaceable = len(uses) == 1 and project.mentions(r"""^SECRET_KEY *= *["']""")  # No other setting is derived from it.
+    if is_replaceable and django_settings.extend(draft, project, django_settings.KEY, "takes SECRET_KEY from a secret"):
+        draft.add_secret("SECRET_KEY", is_generated=True)
+    elif fixed and not has_key:
+        draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
+    if manage_command(project):
+        _check_django(draft, project, variables)
+        django_settings.serve_static_files(draft, project)
+        django_settings.write(draft, project)
+
+
+def _is_users_own(name: str, example: str) -> bool:
+    return example.lower() not in ("true", "false") and bool(_USERS_OWN.search(name) or _PLACEHOLDER.search(example))
+
+
+def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
+    name = variable.purpose
+    is_local = "//localhost" in (variable.default or "")
+    if name.endswith("ALLOWED_HOSTS"):
+        return draft.host
+    if name.endswith("TRUSTED_ORIGINS") or (is_needed and re.search("(CORS|ALLOWED)_ORIGINS?$", name)):
+        return draft.origin
+    if _OWN_ADDRESS.fullmatch(name) and (is_local or (is_needed and name != "BASE_URL")):
+        return draft.origin
+    if re.fullmatch("((DEFAULT|SITE|APP|PUBLIC)_)?DOMAIN", name) and (variable.default or "").startswith("localhost"):
+        return draft.origin.partition("//")[2]
+    if name.endswith("SSL_REDIRECT") and draft.is_local:
+        return "False"
+    if not variable.is_required:
+        return None
+    usual = {r"(\w+_)?DEBUG": "0", "(PROJECT|APP)_NAME": draft.name, "(APP_)?ENV(IRONMENT)?": "production"}
+    usual["HOSTNAME"] = draft.host
+    usual["(JWT_)?ALGORITHM"] = "HS256"  # the one that takes a generated key
+    return next((value for pattern, value in usual.items() if re.fullmatch(pattern, name)), None)
+
+
+def choose_django_settings(draft: Draft, project: Project) -> None:
+    """Name the settings for production, because manage.py usually takes those for development."""
+    for path in project.named(r"settings/prod(uction)?\.py|prod(uction)?_settings\.py|settings_prod(uction)?\.py")[:1]:
+        module = module_name(path, django_root(project))
+        keys = {found[1] for each, found in project.search(r"\b(SECRET_KEY|ALLOWED_HOSTS) *=") if not FOR_DEVELOPERS.search(each)}
+        if len(keys) == 2:
+            draft.add_variable("DJANGO_SETTINGS_MODULE", module)
+        else:
+            advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
+            draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
+    defaults = django_settings.default_settings(project)
+    known = [f".{module_name(path)}" for path in project.modules]
+    missing = [module for module, _ in defaults if not any(each.endswith(f".{module}") for each in known)]
+    if (missing or not project.mentions("DJANGO_SETTINGS_MODULE")) and (path := project.mentions(r"^INSTALLED_APPS\b")):
+        draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "the settings that are uploaded")
+        draft.guesses += [
+            f"The settings {module} are missing, ignored or meant for tests, so others are used." for module in missing[:1]
+        ]
+    if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
+        draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
+    _leave_out_unused(draft, project, [module for module, _ in defaults])
+
+
+def _leave_out_unused(draft: Draft, project: Project, defaults: list[str]) -> None:
+    """Forget the settings for production if nothing loads them, so that what they set and require misleads no guess."""
+    chosen = str(draft.get("defaults.env", "DJANGO_SETTINGS_MODULE"))
+    used = [chosen] if chosen else defaults
+    files = {module_name(path, django_root(project)): path for path in project.modules if not path.endswith("__init__.py")}
+    if not used or not files.keys() >= set(used) or "settings" in project.texts("Procfile", ".profile").lower():
+        return
+    for module, path in files.items():
+        name = module.rpartition(".")[2]
+        is_for_production = re.fullmatch(r"(settings_)?prod(uction)?(_settings)?", name) and module not in used
+        if is_for_production and not project.mentions(rf"^.*(import|include).*\b{name}\b|from \S*\b{name} "):
+            del project.modules[path]
+
+
+def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    def settings(pattern: str) -> list[tuple[str, re.Match[str]]]:
+        return [(path, found) for path, found in project.search(pattern) if not FOR_DEVELOPERS.search(path)]
+
+    is_turned_off = draft.has_variable("DJANGO_SETTINGS_MODULE") and settings(r"^DEBUG *= *False")
+    debugging = [] if is_turned_off else settings(_DEBUG_BY_DEFAULT)
+    for path, found in debugging[:1]:
+        draft.warnings.append(f"{path} has `{found[0]}`. Turn debug mode off for a public site: it shows code and settings.")
+    for path, _ in settings(r"^SECURE_SSL_REDIRECT *= *True")[:1]:
+        draft.warnings.append(f"{path} redirects every request to HTTPS, so [proxy] needs a certificate.")
+    lists = settings(r"^ALLOWED_HOSTS\b[^=\n]*= *\[([^\]]*)\]")
+    allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
+    allowed = allowed or ([".localhost"] if debugging else [])  # as Django does
+    is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
+    if not lists or is_allowed or any(name.endswith("ALLOWED_HOSTS") for name in variables):
+        return
+    if django_settings.extend(draft, project, django_settings.HOST, "allows the host in $SITE_HOST"):
+        draft.add_variable("SITE_HOST", draft.host)
+    else:
+        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}, so each request gets 400: add it.")
+
+
+def default_host(project: Project, name: str) -> str:
+    """Return NAME.localhost, or localhost for a project whose settings allow only that."""
+    hosts = " ".join(found[0] for _, found in project.search(r"^.*(ALLOWED_HOSTS|allowed_hosts)\b[^=\n]*= *(\[[^\]]*\]|.*)"))
+    is_plain = re.search(r"""["']localhost["']""", hosts) and not re.search(r"""["'](\*|\.localhost|\w*HOSTS)["']""", hosts)
+    return "localhost" if is_plain else f"{name.replace('_', '-').strip('-')}.localhost"

@@ -1,0 +1,279 @@
+"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and looks after its local files."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from typing import Final
+
+from loggos.deployment.init import data_folders, django_settings, packages
+from loggos.deployment.init.data_folders import VOLUME
+from loggos.deployment.init.draft import WEB, Draft
+from loggos.deployment.init.project import Project
+from loggos.deployment.init.variables import COMPOSE_FILES, FOR_DEVELOPERS, Variable
+from loggos.fleet.specs import lock_timeout
+
+_POSTGRES_DRIVERS: Final = (
+    "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
+    "django-heroku", "django-on-heroku",
+)  # fmt: skip
+_PYTHON_DRIVERS: Final = {"psycopg2": "psycopg2-binary", "psycopg": "psycopg[binary]", "asyncpg": "asyncpg", "pg8000": "pg8000"}
+_SQLALCHEMY: Final = ("sqlalchemy", "sqlmodel", "flask-sqlalchemy")
+_OTHER_DATABASES: Final = {
+    "MySQL": ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "mysql", "mysql2"),
+    "MongoDB": ("pymongo", "motor", "beanie", "mongoengine", "flask-pymongo", "mongoose", "mongodb", "mongo-driver"),
+    "Oracle": ("oracledb",),
+}
+_REDIS_CLIENTS: Final = (
+    "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
+    "ioredis", "bullmq", "go-redis",
+)  # fmt: skip
+_DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
+_URL: Final = re.compile(f"{_DATABASE}(A?SYNC_)?(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+_ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
+_READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
+_PARTS: Final = {
+    "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
+    "NAME": "NAME|DB|DATABASE", "TLS_MODE": "SSL_?MODE",
+}  # fmt: skip
+_SQLITE: Final = r"""backends\.sqlite3|sqlite(\+\w+)?:///|sqlite3?\.(connect|Open|Database)\(|["'](better-)?sqlite3?["']"""
+_SQLITE_FILE: Final = (
+    r"""["']NAME["']: *(?:str\(|os\.path\.join\()?BASE_DIR *[/,] *["']([\w.-]+)["']"""
+    r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
+    r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
+)
+_SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO|\w*TEST)(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+_MANUAL_SCHEMA: Final = (
+    r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
+)
+
+
+def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
+    """Provide the variables of databases. `hints` are the values that the project gives them for development."""
+    compose = root.texts(*COMPOSE_FILES) + project.texts(*COMPOSE_FILES)
+    urls = [name for name in variables if _URL.fullmatch(name) or _leads_to("postgres", variables[name], hints)]
+    is_deployed_with = draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose)
+    is_implied = (is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL)
+    urls += ["DATABASE_URL"] if is_implied and "DATABASE_URL" not in urls else []
+    parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
+    if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
+        parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
+    others = _of_other_databases([*urls, *parts], parts)
+    urls = [name for name in urls if name not in others or _leads_to("postgres", variables[name], hints)]
+    parts = {name: part for name, part in parts.items() if name not in others}
+    has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
+    is_shown_with = any(_leads_to("postgres", each, hints) for each in variables.values())
+    can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
+    other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
+    sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
+    has_tables = draft.get("application", "release") or "python " in str(draft.get(f"service.{WEB}", "command"))
+    folder_variable = data_folders.variable(project, variables)
+    if (urls or "HOST" in parts.values()) and (has_driver or can_add_driver or not (other or sqlite)):
+        name = "postgres" if "service.db" in draft.tables else "db"
+        written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
+        schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
+        if any("ASYNC" in url for url in urls) and project.requires("asyncpg"):
+            plain = "postgresql" if project.requires("psycopg2", "psycopg2-binary") else "postgresql+psycopg"
+            schemes = {url: "postgresql+asyncpg" if "ASYNC" in url else plain for url in urls}
+        if project.language == "python" and not draft.get("defaults", "image"):
+            schemes = _with_driver(draft, project, schemes)
+        _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
+        _choose_engine(draft, project, variables)
+    elif sqlite:
+        if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", each.purpose) for each in variables.values()):
+            urls = [name for name in urls if name not in variables or variables[name].default]  # The others are for servers.
+        names = urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name) and name != folder_variable]
+        _keep_sqlite(draft, project, sqlite, names, folder_variable)
+    elif other:
+        draft.warnings.append(f"The project needs {other}, which Loggos does not run: run it yourself, and set its address.")
+        for name in [*urls, *(each for each in variables if re.fullmatch(r"MONGO\w*_UR[IL]", each))]:
+            draft.add_secret(name)
+    elif project.mentions(r"django\.db\.backends\.postgresql") and _is_redirected(draft, project):
+        _with_driver(draft, project, {})
+        _add_postgres(draft, project, "db", {}, {f"DB_{part}": part for part in _PARTS})
+    elif has_driver:
+        draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
+    _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
+    if not has_tables and (path := project.mentions(_MANUAL_SCHEMA)):
+        draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
+    data_folders.keep(draft, project, folder_variable)
+
+
+def _of_other_databases(names: list[str], parts: dict[str, str]) -> set[str]:
+    """Return the names whose prefix differs from that of the host's variable, as EXTERNAL_DB_URL does beside SHOP_DB_HOST."""
+    prefixes = {name: re.split("DATABASE|DB|POSTGRES|PG|SQL", name)[0] for name in names}
+    of_hosts = {prefixes[name] for name, part in parts.items() if part == "HOST"} - {""}
+    return {name for name in names if of_hosts and prefixes[name] not in ("", *of_hosts)}
+
+
+def limit_lock_waits(draft: Draft) -> None:
+    """Keep the migrations of the file's PostgreSQL from waiting long for a lock, since queries would queue behind them."""
+    if draft.get("application", "release") and any(table.startswith("postgres.") for table in draft.tables):
+        comment = "a migration fails if it waits longer for a lock; the driver must read $PGOPTIONS"
+        draft.put("application", lock_timeout.KEY, lock_timeout.SUGGESTED, comment)
+
+
+def _is_redirected(draft: Draft, project: Project) -> bool:
+    """Replace the database that Django's settings name by the fleet's, and return whether that is possible."""
+    reason = "connects to [postgres.db] in place of the database in DATABASES"
+    return "service.db" not in draft.tables and django_settings.extend(draft, project, django_settings.DATABASE, reason)
+
+
+def _leads_to(scheme: str, variable: Variable, hints: dict[str, str]) -> bool:
+    """Return whether a variable's example or default is a URL of some kind, whatever its name."""
+    is_url = re.match(rf"{scheme}[\w+]*://", hints.get(variable.name) or variable.default or "")
+    return bool(is_url) and not re.search("TEST|REPLICA|TLS", variable.name)
+
+
+def _scheme(project: Project, example: str) -> str:
+    """Return the scheme with which the code accepts a URL."""
+    rewrites = [found[0] for _, found in project.search(r"""replace\(\s*[^\n]*\s*["'](postgres[\w+]*|ql)(://)?["']""")]
+    if any(re.search(r"""\(\s*["'](postgres|://)["']|["']postgres://["'], *["']postgresql\+""", each) for each in rewrites):
+        return "postgres"  # The code repairs Heroku's URLs, in a way that spoils or misses any other.
+    if rewrites:
+        return "postgresql"
+    if project.requires(*_SQLALCHEMY):
+        if named := re.match(r"postgresql\+\w+", example):
+            return named[0]
+        if project.requires("asyncpg") and project.mentions("create_async_engine|AsyncEngine"):
+            return "postgresql+asyncpg"
+        is_third = project.requires("psycopg") and not project.requires("psycopg2", "psycopg2-binary")
+        return "postgresql+psycopg" if is_third else "postgresql"
+    is_short = example.startswith("postgres:") or project.mentions(r"""["']postgres://""") or project.requires("tortoise-orm")
+    return "postgres" if is_short or project.language == "go" else "postgresql"
+
+
+def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dict[str, str]:
+    """Add the drivers that production lacks, and return the schemes with which SQLAlchemy takes them."""
+    named = [scheme.partition("+")[2] for scheme in schemes.values()]
+    if not any(named):
+        if packages.is_installed(project, *_POSTGRES_DRIVERS):
+            return schemes
+        named = [found[1] for _, found in project.search(rf"(?:^import |^from |postgres\w*\+)({'|'.join(_PYTHON_DRIVERS)})\b")]
+    if not any(named) and project.requires(*_SQLALCHEMY, "django", "peewee", "tortoise-orm"):
+        is_async = project.requires("tortoise-orm") or project.mentions("create_async_engine")
+        named = ["asyncpg" if is_async else "psycopg" if project.requires("psycopg") else "psycopg2"]
+        if project.requires(*_SQLALCHEMY):  # Its default driver depends on its version.
+            schemes = {url: f"{scheme}+{named[0]}" if scheme == "postgresql" else scheme for url, scheme in schemes.items()}
+    for driver in sorted(_PYTHON_DRIVERS.keys() & set(named)):
+        packages.require(draft, project, _PYTHON_DRIVERS[driver], driver)
+    return schemes
+
+
+def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, str], parts: dict[str, str]) -> None:
+    prefix = name.upper()
+    draft.use(name, "DATABASE_URL")
+    draft.remark(f"postgres.{name}", "With replicas = 3, the database outlasts the loss of a node.")
+    values = {variable: f"${{{prefix}_{part}}}" for variable, part in parts.items()}
+    if parts and "PORT" not in parts.values():
+        values["PGPORT"] = f"${{{prefix}_PORT}}"  # Drivers read it if they are given no port.
+        if not schemes and (path := project.mentions(r"\b5432\b")):
+            draft.warnings.append(f"{path} names the port 5432, but the database has another: make it read $PGPORT.")
+    # Postgres.js 3 sends `sslrootcert` to the server as a setting, and ignores $PGSSLMODE. So the relay must add its TLS.
+    leaves_tls_to_relay = project.language == "node" and project.requires("postgres")
+    for variable, scheme in schemes.items():
+        login = "${X_USER}:${X_PASSWORD}@${X_ADDRESS}/${X_NAME}".replace("X_", f"{prefix}_")
+        is_plain = scheme == "postgresql" and not project.requires("asyncpg")  # SQLAlchemy's asyncpg rejects sslmode.
+        values[variable] = f"${{{prefix}_URL}}" if is_plain else f"{scheme}://{login}"
+        if leaves_tls_to_relay:
+            values[variable] = f"{scheme}://{login}"
+        elif scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
+            values[variable] = f"${{{prefix}_URL}}"
+    for variable, value in values.items():
+        draft.provide(variable)
+        if value != f"${{{variable}}}" and (variable, value) != ("DATABASE_URL", f"${{{prefix}_URL}}"):
+            draft.add_variable(variable, value)
+    uses_parts = any(value != f"${{{prefix}_URL}}" for value in values.values())
+    if uses_parts and not leaves_tls_to_relay:
+        draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "the driver verifies the server on a secured cluster")
+        if project.language != "node":  # which finds the CA in $NODE_EXTRA_CA_CERTS
+            draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
+    other = f"To keep another database, remove it, also from `uses`, delete the lines with ${{{prefix}_…}}, and set secrets"
+    draft.guesses.append(
+        f"[postgres.{name}] sets {', '.join(values)}, which the code seems to read. It needs PostgreSQL on the nodes. {other}."
+    )
+    migrates = draft.get("application", "release") or project.mentions(r"(?i)migrat|create_all|create table|\.sync\(|synchronize")
+    if not migrates and (any(project.folder.glob("**/*.sql")) or project.language == "python"):
+        draft.warnings.append("Cannot tell what creates the database's tables. If a command does, make it the `release` command.")
+
+
+def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    """Set the variables that choose the kind of database, and that migrate it."""
+    for name, variable in variables.items():
+        if _ENGINE.fullmatch(name):
+            engine = "postgres" if project.mentions(r"""["']postgres["']""") else "postgresql"
+            engine = "pg" if project.requires("knex") and name.endswith("CLIENT") else engine
+            is_module = "backends" in (variable.default or "") or project.mentions(rf"""ENGINE["']: *[\w.]+\(["']{name}""")
+            draft.add_variable(name, "django.db.backends.postgresql" if is_module else engine)
+        elif re.fullmatch(r"(\w+_)?(RUN_MIGRATIONS|AUTO_?MIGRATE)", name):
+            draft.add_variable(name, "true")
+
+
+def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], folder_variable: str) -> None:
+    """Put the file on a volume if its place is certain. Only the service has that file, so it runs the migrations itself."""
+    table = f"service.{WEB}"
+    found = re.search(_SQLITE_FILE, project.modules[path])
+    steps = []
+    for name in names:
+        is_url = not _SQLITE_VARIABLE.fullmatch(name)
+        is_shared = is_url or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
+        file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
+        schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
+        scheme = schemes[project.language] if is_url else ""
+        steps.append(f"export {name}={scheme}{VOLUME}/{file}")
+        draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
+    if not names and found and (file := _sqlite_path(project, path, found)):
+        kept = f"{VOLUME}/{posixpath.basename(file)}"
+        steps = [f"mkdir -p {shlex.quote(folder)}"] if (folder := posixpath.dirname(file)) else []
+        steps += [f"(test -e {kept} || cp {shlex.quote(file)} {kept})"] if file in project.named(".*") else []
+        steps += [f"ln -sf {kept} {shlex.quote(file)}"]
+    if steps and table in draft.tables:
+        data_folders.add_volume(draft, "has the SQLite file")
+        advice = "It has one copy, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
+        draft.warnings.append(f"{path} uses SQLite, whose file is on a volume of {WEB}. {advice}.")
+    elif folder_variable:
+        draft.warnings.append(f"{path} uses SQLite. Check that its file is below ${folder_variable}, or each restart LOSES it.")
+    else:
+        advice = f'Add volumes = ["data"] and keep the file in {VOLUME}, or use [postgres.NAME]'
+        draft.warnings.append(f"{path} uses SQLite, and each restart or release LOSES its data. {advice}.")
+    if table in draft.tables:
+        if release := draft.tables["application"].pop("release", None):
+            steps.append(f"({release[0]})" if "cd " in str(release[0]) else str(release[0]))
+            draft.put(table, "start_timeout", "5m", "the migrations run first")
+        draft.prefix_command(table, *steps)
+
+
+def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
+    if found[2] and re.search(r"(?im)^flask.sqlalchemy *(==2|<3|~=2)", project.texts("requirements.txt")):
+        return posixpath.join(posixpath.dirname(path), found[2])  # Before version 3, a path starts at the application's module.
+    if found[2]:
+        return f"instance/{found[2]}" * project.requires("flask-sqlalchemy") or found[2]  # where it puts a relative path
+    base = re.search(r"(?m)^BASE_DIR *=.*__file__.*", project.modules[path])
+    levels = len(re.findall(r"\.parent\b|dirname", base[0])) if base else 0
+    return "/".join([*path.split("/")[:-levels], found[1]]) if 0 < levels <= path.count("/") + 1 else ""
+
+
+def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], hints: dict[str, str], images: str) -> None:
+    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
+    urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN|CONNECTION_?STRING)", name)]
+    urls += [name for name, each in variables.items() if name not in urls and _leads_to("redis", each, hints)]
+    is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
+    is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
+    queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]
+    if not is_needed or draft.get("defaults.env", "REDIS_URL") or "rabbitmq" in images:
+        for variable in queues:
+            draft.add_secret(variable)
+        queues = []
+    if not is_needed or draft.get("defaults.env", "REDIS_URL"):
+        return
+    name = "redis-server" if "service.redis" in draft.tables else "redis"
+    draft.use(name, "REDIS_URL")
+    draft.remark(f"redis.{name}", "With replicas = 3, Redis outlasts the loss of a node.")
+    draft.provide("REDIS_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD", "REDIS_USER", *urls, *queues)
+    other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
+    draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")
+    for variable in [*urls, *queues]:
+        draft.add_variable(variable, "${REDIS_URL}")
+    if not (is_read or queues or variables.keys() >= {"REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD"}):
+        draft.warnings.append("The project uses Redis, but its code does not seem to read $REDIS_URL: make it connect there.")

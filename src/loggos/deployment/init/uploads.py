@@ -1,0 +1,155 @@
+"""Gives django-storages a bucket, and makes those prefixes public to which the project writes links without a signature."""
+
+from __future__ import annotations
+
+import ast
+import re
+import warnings
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from loggos.deployment.init import django_settings
+from loggos.deployment.init.draft import PROXY_PORT, Draft
+from loggos.deployment.init.project import Project
+
+Expressions = dict[str, ast.expr]
+Storage = dict[str, object]  # its options, where `...` is a value that only running the code would give
+
+_SETTINGS: Final = {  # from which django-storages takes the options that a storage leaves open
+    "querystring_auth": "AWS_QUERYSTRING_AUTH",
+    "custom_domain": "AWS_S3_CUSTOM_DOMAIN",
+    "cloudfront_key": "AWS_CLOUDFRONT_KEY",
+    "default_acl": "AWS_DEFAULT_ACL",
+    "location": "AWS_LOCATION",
+}
+_STOCK: Final = {  # its classes, with the options that they set
+    **{name: Expressions() for name in ("S3Storage", "S3Boto3Storage", "S3BotoStorage")},
+    **{name: Expressions(querystring_auth=ast.Constant(False)) for name in ("S3StaticStorage", "S3ManifestStaticStorage")},
+}
+_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_STORAGE_BUCKET_NAME")
+_WAGTAIL_FOLDERS: Final = ("avatar_images/", "images/", "original_images/")
+_SERVE_DOCUMENTS: Final = '\nWAGTAILDOCS_SERVE_METHOD = "serve_view"\n'
+
+
+def add_bucket(draft: Draft, project: Project) -> None:
+    """Add the bucket's keys, if the project stores files in S3."""
+    if not project.mentions(r"storages\.backends\.s3"):
+        return
+    bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
+    draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
+    draft.provided |= set(_VARIABLES)
+    storages = list(_storages(project))
+    if not any(map(_is_unsigned, storages)):
+        advice = "For links that browsers can open, add bucket_url; unsigned ones also need bucket_public"
+        draft.guesses.append(f"django-storages uses the bucket {bucket}. {advice}.")
+        return
+    url = f"http://localhost:{PROXY_PORT}" if draft.is_local else draft.origin  # Many resolvers do not know *.localhost.
+    draft.put("defaults", "bucket_url", url, "the proxy, as browsers and replicas reach it")
+    draft.guesses.append(f"django-storages uses the bucket {bucket}, which the proxy serves at {url}.")
+    if prefixes := _public_prefixes(draft, project, storages):
+        draft.put("defaults", "bucket_public", "" in prefixes or prefixes, "anyone can read these objects, but not list them")
+        what = "every object" if "" in prefixes else ", ".join(prefixes)
+        draft.warnings.append(f"The project writes unsigned links, so bucket_public lets anyone read {what} in {bucket}.")
+    if any(each.get("custom_domain") for each in storages):
+        draft.warnings.append(f"Links go to the storage's custom domain. Unset it, or make it lead to {url}/{bucket}.")
+
+
+def add_aliases(draft: Draft, project: Project) -> None:
+    """Pass the bucket's variables on under the names of cookiecutter-django. Only a workload with `uses` expands them."""
+    for name in _VARIABLES if draft.get("defaults", "bucket") and draft.get("defaults", "uses") else ():
+        if project.mentions(rf"\bDJANGO_{name}\b"):
+            draft.add_variable(f"DJANGO_{name}", f"${{{name}}}")
+
+
+def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) -> list[str]:
+    private = [_prefix(each) for each in storages if not _is_unsigned(each)]
+    public: set[str] = set()
+    for prefix in dict.fromkeys(_prefix(each) for each in storages if _is_unsigned(each)):
+        if prefix is None or any(each is None or each.startswith(prefix) for each in private):
+            advice = "Its links get 403 until you add its prefixes to bucket_public"
+            draft.warnings.append(f"A storage writes unsigned links, but its location is unknown or has private files. {advice}.")
+        elif project.mentions(r"""["']wagtail\.(images|documents)["']""") and "static" not in prefix:
+            public.update(prefix + folder for folder in _WAGTAIL_FOLDERS)
+            # Otherwise Wagtail checks a visitor's rights, and then redirects to an unsigned link.
+            is_served = project.mentions(r"WAGTAILDOCS_SERVE_METHOD.*serve_view")
+            if not (is_served or django_settings.extend(draft, project, _SERVE_DOCUMENTS, "serves Wagtail's private documents")):
+                draft.warnings.append(f"Wagtail's documents stay private. To serve them, set {_SERVE_DOCUMENTS.strip()}.")
+        else:
+            public.add(prefix)
+    return sorted(public)
+
+
+def _is_unsigned(storage: Storage) -> bool:
+    if storage["is_private"] or "cloudfront_key" in storage:
+        return False
+    is_off = str(storage.get("querystring_auth")).lower() in ("false", "0")
+    return is_off or bool(storage.get("custom_domain")) or storage.get("default_acl") == "public-read"
+
+
+def _prefix(storage: Storage) -> str | None:
+    location = storage.get("location", "")
+    return f"{location.strip('/')}/".lstrip("/") if isinstance(location, str) else None
+
+
+def _storages(project: Project) -> Iterator[Storage]:
+    """Yield the S3 storages that the project's code defines."""
+    nodes: list[ast.AST] = []
+    for text in project.modules.values():
+        with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):
+            nodes += ast.walk(ast.parse(text)) if re.search(r"AWS_|S3|STORAGE|_LOCATION", text) else ()
+    names = _assigned(nodes)
+    defaults = {option: names[setting] for option, setting in _SETTINGS.items() if setting in names}
+    for own in _definitions(nodes):
+        storage = {option: _value(each, names) for option, each in (defaults | own).items()}
+        # Projects whose bucket is public by its policy also have AWS_DEFAULT_ACL = "private".
+        yield storage | {"is_private": "default_acl" in own and storage["default_acl"] == "private"}
+
+
+def _definitions(nodes: list[ast.AST]) -> Iterator[Expressions]:
+    """Yield the options of each entry of STORAGES, call and dotted name of a storage class, and of each unused subclass."""
+    classes = dict(_STOCK)
+    used = set(_STOCK)
+    for node in nodes:
+        if isinstance(node, ast.ClassDef) and (bases := [name for name in map(_last_name, node.bases) if name in classes]):
+            classes[node.name] = classes[bases[0]] | _assigned(list(ast.walk(node)))
+            used.update(bases)
+    options = {entry["BACKEND"]: entry.get("OPTIONS") for entry in map(_items, nodes) if "BACKEND" in entry}
+    for node in nodes:
+        if isinstance(node, ast.Call | ast.Constant) and (name := _last_name(getattr(node, "func", node))) in classes:
+            used.add(name)
+            yield classes[name] | _items(options.get(node) or node, _assigned(nodes))
+    yield from (own for name, own in classes.items() if name not in used)
+
+
+def _last_name(node: ast.AST) -> str:
+    if isinstance(node, ast.Constant):
+        return node.value.rpartition(".")[2] if isinstance(node.value, str) else ""
+    return getattr(node, "id", "") or getattr(node, "attr", "")
+
+
+def _assigned(nodes: list[ast.AST]) -> Expressions:
+    plain = {_last_name(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
+    return plain | {_last_name(node.target): node.value for node in nodes if isinstance(node, ast.AnnAssign) and node.value}
+
+
+def _items(node: ast.AST, names: Expressions | None = None) -> Expressions:
+    """Return the items of a dict, which may be one of `names` or unpack them, or the keyword arguments of a call."""
+    if names and isinstance(node, ast.Name):
+        return _items(names.get(node.id, node))
+    items = {each.arg: each.value for each in node.keywords if each.arg} if isinstance(node, ast.Call) else {}
+    for key, value in zip(node.keys, node.values, strict=True) if isinstance(node, ast.Dict) else ():
+        items |= {_last_name(key): value} if key else _items(value, names)
+    return items
+
+
+def _value(node: ast.expr, names: Expressions) -> object:
+    """Return an expression's value if no environment variable is set, or `...` if that is not evident."""
+    if isinstance(node, ast.Constant):
+        return node.value
+    if (name := _last_name(node)) and name in names:
+        return _value(names[name], {other: each for other, each in names.items() if other != name})
+    if isinstance(node, ast.Call | ast.Subscript) and re.match(r"[\w.]*(env|config)", ast.unparse(node)):
+        default = _items(node).get("default") or next(iter(getattr(node, "args", [])[1:]), None)
+        return _value(default, names) if default else None
+    return ...

@@ -1,0 +1,110 @@
+"""Answers a search from an application's topic, for the entries that their node cannot provide."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from msgspec.structs import replace
+
+from loggos.base.errors import ClientError, LoggosError
+from loggos.base.timeouts import with_timeout
+from loggos.deployment.logs.brokers import broker_addresses, connect
+from loggos.fleet.logs.entries import Page, Query
+from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.topic_config import LOG_SCHEMA
+from loggos.streams.log.batch_header import CorruptRecordsError
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.protocols.kafka.client import Kafka
+
+T = TypeVar("T")
+
+NODES_S: Final = 0.8  # within the second that a search waits for `nodes`
+SEARCHES_MAX: Final = 4  # at a time, each in a thread
+# While a partition changes its leader, or retention deletes what is being read.
+_TRANSIENT: Final = (Code.LEADER_NOT_AVAILABLE, Code.NOT_LEADER_OR_FOLLOWER, Code.OFFSET_NOT_AVAILABLE, Code.OFFSET_OUT_OF_RANGE)
+
+
+class TopicArchive:
+    """The `LogArchive` of a cluster that serves streams. In any other cluster, it has no entries."""
+
+    def __init__(self, agent: Agent) -> None:
+        self._agent = agent
+        self._threads = ThreadPoolExecutor(SEARCHES_MAX, "log-search")
+
+    async def nodes(self, query: Query) -> Collection[int]:
+        """Return the nodes that may have shipped entries of the query's application."""
+        if not query.application or not broker_addresses(self._agent):
+            return ()
+        present = {row.node for row in self._agent.machine.nodes}
+        asking = _in_thread(self._agent, self._threads, lambda kafka: _nodes(kafka, query.application, present))
+        try:
+            return await with_timeout(asking, NODES_S)
+        except (LoggosError, OSError):  # A read, which has more time, then finds the entries or says why it cannot.
+            return present
+
+    async def read(self, query: Query, node: int) -> Page:
+        """Return the next entries that a node has shipped."""
+        if not query.application or not broker_addresses(self._agent):
+            return Page(failure="no topic has a copy")
+        return await _in_thread(
+            self._agent, self._threads, lambda kafka: kafka.retry(partial(_read, kafka, query, node), _TRANSIENT)
+        )
+
+
+async def has_log_topic(agent: Agent, application: str) -> bool:
+    """Return whether an application has a topic of logs. The leader deletes that of a removed one. Raises LoggosError."""
+
+    def check(kafka: Kafka) -> bool:
+        from loggos.client.kafka_admin import topic_schema
+        from loggos.deployment.logs.partition import find_topic
+
+        topic = find_topic(kafka, application)
+        return topic is not None and topic_schema(kafka, topic.name) == LOG_SCHEMA
+
+    return bool(broker_addresses(agent)) and await _in_thread(agent, None, check)
+
+
+def _in_thread(agent: Agent, threads: ThreadPoolExecutor | None, work: Callable[[Kafka], T]) -> asyncio.Future[T]:
+    addresses = broker_addresses(agent)
+
+    def run() -> T:
+        try:
+            with connect(addresses, agent.config.security.secrets) as kafka:
+                return work(kafka)
+        except CorruptRecordsError as error:
+            raise ClientError(f"the topic of the logs cannot be read: {error}") from None
+
+    return agent.env.loop.run_in_executor(threads, run)
+
+
+def _nodes(kafka: Kafka, application: str, present: Collection[int]) -> list[int]:
+    """Return the nodes that have a partition, except those that are not `present` and have left no records."""
+    from loggos.client.kafka_admin import offset_ranges
+    from loggos.deployment.logs.partition import find_topic
+
+    topic = find_topic(kafka, application)
+    partitions = topic.partitions if topic is not None else ()
+    held = offset_ranges(kafka, [each for each in partitions if each.number + 1 not in present])
+    return [each.number + 1 for each in partitions if each.key not in held or held[each.key]]
+
+
+def _read(kafka: Kafka, query: Query, node: int) -> Page:
+    from loggos.deployment.logs.partition import LogPartition, find_topic
+
+    topic = find_topic(kafka, query.application)
+    if topic is None or len(topic.partitions) < node:
+        return Page(failure="it has copied no entries to a topic")
+    page = LogPartition(kafka, topic, node).search(query)
+    if page.trimmed_us <= query.since_us:
+        return page
+    begin = datetime.fromtimestamp(page.trimmed_us / 1e6, UTC)
+    return replace(
+        page, note=f"the topic's retention has deleted the entries of node {node} before {begin:%Y-%m-%d %H:%M:%S} UTC"
+    )

@@ -1,0 +1,223 @@
+"""Copies the entries of a node's applications to their topics, each entry exactly once.
+
+The shipper reads the node's logs from the checkpoint of its partition's last batch, and appends on the condition that this is
+still the last batch (batches.py). After any failure it discards what it has read, and starts from the partition again. So the
+node's files are the only buffer, and at most one page of entries is in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.errors import LoggosError
+from loggos.base.ids import NodeId
+from loggos.base.sizes import format_size
+from loggos.deployment.logs.brokers import broker_addresses, connect
+from loggos.fleet.logs.entries import NOTICES, Page, Position
+from loggos.fleet.logs.policy import retention_of
+from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import LogRetention
+from loggos.fleet.state.commands import FLEET
+from loggos.operations.problems.kinds import problem
+from loggos.operations.problems.messages import AgentReport
+from loggos.operations.problems.model import Problem
+from loggos.operations.problems.wording import named_link
+from loggos.security.log_topics import log_topic
+from loggos.streams.log.batch_header import CorruptRecordsError
+
+if TYPE_CHECKING:
+    from loggos.deployment.logs.partition import LogPartition, Tail
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.logs.node_logs import NodeLogs
+    from loggos.protocols.kafka.client import Kafka
+
+T = TypeVar("T")
+
+ROUND_S: Final = 1.0  # between two batches of an application, each of which costs a process and a disk sync
+TRICKLE_S: Final = 5.0  # the same while it keeps writing very little, as a server does that logs its health checks
+TRICKLE_BYTES: Final = 1 << 10  # of a compressed page
+CATCH_UP_S: Final = 0.1  # the same while it has a backlog, which bounds a flood's load on the agent and the brokers
+RETRY_MAX_S: Final = 5.0
+LASTING_S: Final = 20.0  # after which a failure is a problem; longer than a partition needs for another leader
+REPORT_VALID_S: Final = 120.0  # longer than a round in which several applications time out
+UNAVAILABLE_S: Final = 10.0  # between two checks whether the cluster and the runner have been upgraded
+_FAILURES: Final = (LoggosError, OSError, CorruptRecordsError)
+
+logger = logging.getLogger("loggos.fleet")
+
+
+@dataclass(slots=True)
+class PartitionWriter:
+    """A partition, and what it is known to end with. Until `is_confirmed`, an earlier writer's batch may still arrive."""
+
+    partition: LogPartition
+    tail: Tail
+    is_confirmed: bool = False
+    skipped_bytes: int = 0  # that the next batch must report
+    trimmed_us: int = 0  # the node's last deletion for lack of space that has been considered
+
+    def append(self, page: Page, expired_us: int) -> None:
+        """Append a page that was read from the tail's position, without the entries that retention would delete."""
+        assert page.position is not None
+        _, end, checkpoint = self.tail
+        if checkpoint.begun_us:  # What was deleted before a partition's first entry is no gap in it.
+            self.skipped_bytes += page.skipped_bytes
+        entries = sorted((entry for entry in page.entries() if entry.time_us >= expired_us), key=lambda entry: entry.key)
+        checkpoint = replace(checkpoint, position=page.position, begun_us=page.begun_us)
+        # An ended task may have been deleted whole, and then its size is unknown.
+        lacks_tasks = page.trimmed_us > self.trimmed_us and page.trimmed_us // 1000 > checkpoint.newest_ms > 0
+        if entries and (self.skipped_bytes or lacks_tasks):
+            first = entries[0]
+            amount = f"at least {format_size(self.skipped_bytes)} of output" if self.skipped_bytes else "some output"
+            text = f"node {first.node} deleted {amount} for lack of space before it was copied to the topic"
+            self.trimmed_us = page.trimmed_us
+            entries.insert(0, replace(first, time_us=first.time_us - 1, stream=NOTICES, offset=-1, raw=text))
+            self.skipped_bytes = 0
+        if entries:
+            checkpoint = checkpoint.with_batch(entries, end)
+            self.partition.append(entries, checkpoint, end)
+        self.tail = self.tail._replace(end=end + len(entries), checkpoint=checkpoint)
+        if entries and not self.is_confirmed:  # The broker may have taken the batch for a repetition of that earlier one.
+            self.tail = self.partition.tail()
+            self.is_confirmed = self.tail.checkpoint.position == page.position
+
+
+class LogShipper:
+    """The agent's component that ships logs. It has no timer, thread or connection until an application writes."""
+
+    def __init__(self, agent: Agent, logs: NodeLogs) -> None:
+        self._agent = agent
+        self._logs = logs
+        self._thread = ThreadPoolExecutor(1, "log-shipper")
+        self._kafka: Kafka | None = None
+        self._writers: dict[str, PartitionWriter] = {}
+        self._due_s: dict[str, float] = {}  # the applications that may have entries to ship, and when to look
+        self._rests_until_s: dict[str, float] = {}  # when each application's next batch is due at the earliest
+        self._failures: dict[str, tuple[float, str]] = {}  # since when, and the last reason
+        self._reported: set[str] = set()
+        self._wake = asyncio.Event()
+        agent.env.spawner.spawn(self._watch_logs(), "log watcher")
+        agent.env.spawner.spawn(self._keep_shipping(), "log shipper")
+
+    async def _watch_logs(self) -> None:
+        agent = self._agent
+        version = 0
+        while True:
+            if not len(agent.machine.applications) or not broker_addresses(agent):
+                await agent.changed(3_600)
+                continue
+            if agent.log.level < RELEASES_LEVEL:  # an older broker would not protect the topic
+                await asyncio.sleep(UNAVAILABLE_S)
+                continue
+            try:
+                version, applications = await self._logs.written(version)
+            except RunnerUnavailableError:
+                await asyncio.sleep(UNAVAILABLE_S)
+                continue
+            for application in applications:
+                self._due_s.setdefault(application, self._rests_until_s.get(application, 0.0))
+            self._wake.set()
+
+    async def _keep_shipping(self) -> None:
+        loop = self._agent.env.loop
+        while True:
+            self._wake.clear()
+            application = min(self._due_s, key=self._due_s.__getitem__, default=None)
+            if application is None or self._due_s[application] > loop.time():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(None if application is None else self._due_s[application]):
+                        await self._wake.wait()
+                continue
+            del self._due_s[application]
+            was_writing = loop.time() < self._rests_until_s.get(application, -inf) + TRICKLE_S
+            self._rests_until_s[application] = loop.time() + ROUND_S
+            try:
+                pause_s = await self._ship(application, was_writing)
+                self._failures.pop(application, None)
+            except _FAILURES as error:
+                pause_s = self._on_failure(application, error)
+            if pause_s is not None:
+                self._due_s[application] = loop.time() + pause_s
+            self._report()
+
+    async def _ship(self, application: str, was_writing: bool) -> float | None:
+        """Ship one page, and return after how long to look for the next even if nothing more is written."""
+        agent = self._agent
+        if application not in agent.machine.applications:
+            self._writers.pop(application, None)
+            del self._rests_until_s[application]
+            return None
+        retention = retention_of(agent.machine, application)
+        if application not in self._writers:
+            addresses = broker_addresses(agent)
+            self._writers[application] = await self._in_thread(lambda: self._open(addresses, application, retention))
+        writer = self._writers[application]
+        checkpoint = writer.tail.checkpoint
+        page = await self._logs.read(application, checkpoint.position)
+        if checkpoint.begun_us not in (0, page.begun_us):  # The position is that of a machine which this one has replaced.
+            page = await self._logs.read(application, Position())
+        expired_us = (agent.env.clock.wall_ms() - retention.keep_ms) * 1000
+        await self._in_thread(lambda: writer.append(page, expired_us))
+        if page.has_more or writer.tail.checkpoint.position != page.position:
+            return CATCH_UP_S
+        if not was_writing or len(page.data) >= TRICKLE_BYTES:
+            return ROUND_S if page.is_settling else None
+        self._rests_until_s[application] = agent.env.loop.time() + TRICKLE_S
+        if application in self._due_s:
+            self._due_s[application] = self._rests_until_s[application]
+        return TRICKLE_S if page.is_settling else None
+
+    def _in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        return self._agent.env.loop.run_in_executor(self._thread, work)
+
+    def _open(self, addresses: list[str], application: str, retention: LogRetention) -> PartitionWriter:
+        from loggos.deployment.logs.partition import provide_partition
+        from loggos.deployment.logs.retention import topic_settings
+
+        if not addresses:
+            raise LoggosError("no broker is running")
+        if self._kafka is None:
+            self._kafka = connect(addresses, self._agent.config.security.secrets)
+        partition = provide_partition(self._kafka, application, self._agent.config.id, topic_settings(retention))
+        return PartitionWriter(partition, partition.tail())
+
+    def _on_failure(self, application: str, error: Exception) -> float:
+        """Forget all that the failure may have outdated, and return when to try again."""
+        if self._kafka is not None:
+            self._kafka.close()
+        self._kafka = None
+        self._writers.clear()
+        now_s = self._agent.env.loop.time()
+        since_s = self._failures.get(application, (now_s, ""))[0]
+        self._failures[application] = since_s, str(error)
+        return min(max(now_s - since_s, CATCH_UP_S), RETRY_MAX_S)
+
+    def _report(self) -> None:
+        """Send the lasting failures to the node's list of problems. That list explains a lost quorum by itself."""
+        agent = self._agent
+        now_s = agent.env.loop.time()
+        lasting = {name: why for name, (since_s, why) in self._failures.items() if now_s - since_s >= LASTING_S}
+        for name in lasting.keys() - self._reported:
+            logger.warning("logs are not copied to their topic", {"application": name, "why": lasting[name]})
+        if lasting or self._reported:
+            problems = [_problem(agent.config.id, name, why) for name, why in lasting.items() if agent.is_in_touch]
+            report = AgentReport(tuple(problems), REPORT_VALID_S)
+            agent.log.send_to_peer(NodeId(agent.config.id), FLEET, msgspec.msgpack.encode(report))
+        self._reported = set(lasting)
+
+
+def _problem(node: int, application: str, why: str) -> Problem:
+    what = f"Node {node} cannot copy the logs of {application} to their topic, so they would be lost with the machine"
+    remedy = f"See `loggos topic show {log_topic(application)}`. The node keeps the lines, and copies them when it can"
+    return problem("logs_not_shipped", application, what, why, remedy, named_link("applications", application))

@@ -1,0 +1,223 @@
+"""An agent's part in destroying an application. fleet/state/removal_commands.py describes the steps.
+
+Each step can be repeated, and is reported only after a second look has found nothing. So any agent can take over at any moment.
+Things are deleted by name, so an agent confirms with the leader before each deletion that no other has finished its step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from operator import methodcaller
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from loggos.base.errors import LoggosError, NotReadyError
+from loggos.base.state_machine import CommandRejectedError
+from loggos.databases.api.znodes import with_znodes
+from loggos.deployment.logs.archive import has_log_topic
+from loggos.deployment.workloads.stored_data import delete_znodes, size_of, stored_items
+from loggos.fleet.agent.account_sweeper import kept_accounts
+from loggos.fleet.agent.calls import commit
+from loggos.fleet.code.request import CACHES
+from loggos.fleet.managed.postgres.names import authority_file
+from loggos.fleet.removal.views import Item
+from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.protocol import UNKNOWN_CALL
+from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, clipped
+from loggos.fleet.state.applications import prefix_of, scope_of
+from loggos.fleet.state.commands import DeleteVolumes
+from loggos.fleet.state.removal_commands import SHARED, Destruction, ReportDestruction, hosts_of, seeded_databases
+from loggos.node.api import ApiError
+from loggos.operations.certificates.state import CERTIFICATE
+from loggos.operations.settings import RemoveSetting
+
+if TYPE_CHECKING:
+    from loggos.client.files.webhdfs import WebHdfs
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.logs.node_logs import NodeLogs
+    from loggos.fleet.runner.client import RunnerClient
+    from loggos.operations.certificates.delivery import CertificateDelivery
+    from loggos.operations.code_store import CodeStore
+
+T = TypeVar("T")
+
+RETRY_S: Final = 3.0
+LOOKS_MAX: Final = 40  # for what another component deletes by itself, before its delay is reported
+LOOK_PAUSE_S: Final = 0.25
+
+logger = logging.getLogger("loggos.fleet")
+
+
+class _NotDueError(Exception):
+    """A step may not be this agent's any more, so the name may be that of a later application."""
+
+
+class Destroyer:
+    """The agent's component that carries out destructions. It is idle while there is none. `directory` is the agent's own."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        runner: RunnerClient,
+        store: CodeStore,
+        certificates: CertificateDelivery,
+        logs: NodeLogs,
+        directory: Path,
+    ) -> None:
+        self._agent = agent
+        self._store = store
+        self._certificates = certificates
+        self._runner = runner
+        self._logs = logs
+        self._directory = directory
+        self._has_work = asyncio.Event()
+        agent.on_change.append(lambda: self._has_work.set() if self._due() else None)
+        agent.env.spawner.spawn(self._run(), "destructions")
+
+    # --- looking -------------------------------------------------------------------------------------------------------------
+
+    def live_nodes(self, row: Destruction) -> list[int]:
+        """Return the nodes that are up, and have not done their part."""
+        return [each.node for each in self._agent.machine.nodes if each.is_live and each.node in row.pending]
+
+    async def stored(self, name: str) -> list[Item]:
+        """Return what would be deleted from Loggos files with an application. Raises ApiError."""
+        machine = self._agent.machine
+        databases = seeded_databases(machine, name)
+        items = await self._with_files(lambda files: list(stored_items(files, name, databases))) or []
+        shared = {f"/{each.spec.bucket}" for each in machine.revisions if each.spec.application != name}
+        return [each for each in items if each.name not in shared]
+
+    async def size(self, bucket: str) -> int | None:
+        """Return the bytes in a bucket, or None if it does not exist. Raises ApiError."""
+        return await self._with_files(lambda files: size_of(files, f"/{bucket}"))
+
+    async def has_topic(self, name: str) -> bool:
+        """Return whether an application has a topic with its logs. Raises ApiError."""
+        try:
+            return await has_log_topic(self._agent, name)
+        except LoggosError as error:
+            raise ApiError(f"the topic with its logs cannot be looked up: {error}", 502) from None
+
+    async def certified(self, name: str, hosts: Iterable[str]) -> list[str]:
+        """Return those of an application's hosts that have an ordered certificate, and that no other workload names."""
+        machine = self._agent.machine
+        own = set(hosts) - hosts_of(each.spec for each in machine.revisions if each.spec.application != name)
+        if own:
+            await self._certificates.follow()
+        return sorted(host for host in own if (CERTIFICATE, host) in self._certificates.settings.rows)
+
+    async def _with_files(self, work: Callable[[WebHdfs], T]) -> T | None:
+        if not self._store.has_files():
+            return None
+        try:
+            return await self._store.in_thread(lambda store: work(store.files), is_transfer=False)
+        except (LoggosError, OSError) as error:
+            raise ApiError(f"its data in Loggos files cannot be read or deleted: {error}", 502) from None
+
+    # --- deleting ------------------------------------------------------------------------------------------------------------
+
+    def _due(self) -> list[tuple[Destruction, int]]:
+        """Return this agent's next steps, each as a row and the node whose part it is."""
+        agent, machine = self._agent, self._agent.machine
+        steps = []
+        for row in () if machine.is_rehearsal else machine.destructions:
+            if SHARED in row.pending and (row.name in machine.applications or machine.workloads_by_scope.count(row.name)):
+                continue
+            if agent.config.id in row.pending:
+                steps.append((row, agent.config.id))
+            elif agent.is_scheduler and not self.live_nodes(row):
+                steps += [(row, node) for node in row.pending if node not in machine.nodes]  # SHARED, and nodes that have left
+        return steps
+
+    async def _run(self) -> None:
+        while True:
+            self._has_work.clear()
+            are_done = [await self._take_step(row, node) for row, node in self._due()]
+            if not all(are_done):
+                await asyncio.sleep(RETRY_S)
+            elif not self._due():
+                await self._has_work.wait()
+
+    async def _take_step(self, row: Destruction, node: int) -> bool:
+        """Do one part and report it. Return whether that has succeeded."""
+        agent = self._agent
+        failure = ""
+        try:
+            await self._confirm(row, node)
+            if node == SHARED:
+                await self._delete_shared(row)
+            elif node == agent.config.id and row.name not in agent.machine.applications:
+                await _await_absence(partial(self._is_on_node, row), "its logs or caches are")
+        except _NotDueError:
+            return False
+        except Exception as error:  # the row stays, so a task that raises would stop the agent after every start
+            is_known = isinstance(error, LoggosError | CommandRejectedError | OSError)
+            failure = clipped(f"node {agent.config.id}: {error if is_known else f'its agent raised {type(error).__name__}'}")
+            if failure == row.failure:
+                return False
+            logger.warning("the removal of %s will be tried again: %s", row.name, error, exc_info=not is_known)
+        outcome = await agent.propose(ReportDestruction(row.name, row.term, node, failure))
+        is_reported = outcome is not None and outcome.is_done
+        if is_reported and node == SHARED and not failure:
+            logger.info("destroyed the application %s", row.name)
+        return is_reported and not failure
+
+    async def _confirm(self, row: Destruction, node: int) -> None:
+        """Raise _NotDueError unless the step is still due. This agent may lag behind, or have been frozen."""
+        if not await self._agent.catch_up() or (row.term, node) not in ((each.term, part) for each, part in self._due()):
+            raise _NotDueError
+
+    async def _delete_shared(self, row: Destruction) -> None:
+        agent, name = self._agent, row.name
+        volumes = [each.id for each in agent.machine.volumes if scope_of(each.workload) == name]
+        for start in range(0, len(volumes), COMMAND_ROWS_MAX):
+            await commit(agent, DeleteVolumes(tuple(volumes[start : start + COMMAND_ROWS_MAX]), user=row.user))
+        if seeded_databases(agent.machine, name):
+            await self._confirm(row, SHARED)
+            await with_znodes(agent, lambda znodes: delete_znodes(znodes, name))
+        for item in await self.stored(name):
+            await self._confirm(row, SHARED)
+            await self._with_files(methodcaller("delete", item.name, recursive=True))
+        for host in await self.certified(name, row.hosts):
+            await self._confirm(row, SHARED)
+            await self._certificates.propose(RemoveSetting(CERTIFICATE, host))
+        await _await_absence(partial(self.has_topic, name), "the topic with its logs is")
+        if left := [each.name for each in await self.stored(name)] + await self.certified(name, row.hosts):
+            raise NotReadyError(f"{left[0]} is still there")
+
+    async def _confirm_own(self, row: Destruction) -> None:
+        """Raise _NotDueError also if the name is in use again, which a node that has not reported does not prevent."""
+        await self._confirm(row, self._agent.config.id)
+        if row.name in self._agent.machine.applications:
+            raise _NotDueError
+
+    async def _is_on_node(self, row: Destruction) -> bool:
+        """Delete an application's logs, accounts and databases' CAs on this node, and return whether those or caches remain."""
+        name = row.name
+        await self._confirm_own(row)
+        for path in self._directory.glob(authority_file(f"{prefix_of(name)}*")):
+            path.unlink(missing_ok=True)
+        try:
+            has_logs = not await self._logs.erase_own(name)
+        except RunnerUnavailableError as error:
+            if UNKNOWN_CALL not in str(error):
+                raise
+            has_logs = False  # An older runner has deleted the output with the tasks.
+        await self._confirm_own(row)
+        has_accounts = not await self._runner.keep_accounts(kept_accounts(self._agent.machine))
+        cache = Layout(Path(self._agent.section.directory)).cache / CACHES / name
+        return has_logs or has_accounts or await asyncio.to_thread(os.path.exists, cache)
+
+
+async def _await_absence(exists: Callable[[], Awaitable[bool]], what: str) -> None:
+    for _ in range(LOOKS_MAX):
+        if not await exists():
+            return
+        await asyncio.sleep(LOOK_PAUSE_S)
+    raise NotReadyError(f"{what} still there")

@@ -1,0 +1,24 @@
+"""Which roles a fleet file may declare."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from loggos.fleet.managed.postgres.names import API_USER, KEEPER, OWNER, REPLICATOR, SUPERUSER
+
+READS: Final = "pg_read_all_data"
+WRITES: Final = "pg_write_all_data"
+GROUPS: Final = {"read": (READS,), "write": (READS, WRITES), "replication": (READS,)}  # by access
+_TAKEN: Final = (OWNER, SUPERUSER, REPLICATOR, API_USER, KEEPER, "public", "none")
+
+
+def role_problem(name: str, access: object) -> str:
+    """Return why a database cannot have this role, or ""."""
+    if not re.fullmatch(r"[a-z][a-z0-9_]{0,39}", name):
+        return "this is not a name for a role: use up to 40 of a-z, 0-9 and _, starting with a letter"
+    if name in _TAKEN or name.startswith("pg_") or name.endswith(("_a", "_b")):
+        return "Loggos or PostgreSQL reserves this name, like all that start with pg_ or end in _a or _b: choose another"
+    if not isinstance(access, str) or access not in GROUPS:
+        return 'must be "read", "write" or "replication"'
+    return ""

@@ -1,0 +1,86 @@
+"""PostgreSQL as a managed service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.managed.interface import Managed
+from loggos.fleet.managed.postgres.names import archive_bucket, login_variables, namespace_of
+from loggos.fleet.managed.postgres.role_rules import role_problem
+from loggos.fleet.managed.postgres.rules import RETENTION_DAYS, client_connections, version_change_problem
+from loggos.fleet.managed.postgres.setting_losses import settings_loss
+
+if TYPE_CHECKING:
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+
+class _Postgres(Managed):
+    table = "postgres"
+    package = "loggos.databases.postgres"
+    noun = "database"
+    is_database = True
+    account_suffix = ".pg"
+    is_synchronous = True
+    uses_many_cores = True
+    cache_share = 0.25  # shared_buffers
+    memory_caveat = "A database uses the rest of its memory for its buffers and the page cache."
+    slow_starts = "a restore, a clone or a replay of WAL"
+    flush_route = "db.flush"
+    is_drilled = True
+    has_environment = True
+    steady_pattern = '^(?!.*"(?:scheduled_restart|pending_restart|pause)":).*"state": "running"'  # see leases.py
+    checks_own_address = True
+    has_superuser = True
+    rotates = True
+
+    def describes(self, spec: WorkloadSpec) -> bool:
+        return spec.postgres is not None
+
+    def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
+        if present.postgres is None or wanted.postgres is None or wanted.postgres.is_upgraded:
+            return None
+        problem = version_change_problem(wanted.name, present.postgres.version, wanted.postgres.version)
+        return ("version", problem) if problem else None
+
+    def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        before, after = ((spec.postgres and spec.postgres.retention_days) or RETENTION_DAYS for spec in (present, wanted))
+        if after < before:
+            return f"lower the retention of {present.name}, and so delete part of its archive"
+        if present.postgres is None or wanted.postgres is None:
+            return ""
+        return settings_loss(present.name, dict(present.postgres.settings), dict(wanted.postgres.settings))
+
+    def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
+        if spec.count == 2:
+            yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
+
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        return login_variables(prefix, "", "", "", is_only=is_only)
+
+    def role_problem(self, name: str, access: str) -> str:
+        return role_problem(name, access)
+
+    def exposes_superuser(self, spec: WorkloadSpec) -> bool:
+        settings = spec.postgres.settings if spec.postgres else ()
+        has_hook = any(name.lower().endswith("_command") for name, _ in settings)
+        is_furnished = spec.code or spec.image or spec.build or spec.environment or spec.secrets or spec.inherits_secrets
+        return bool(has_hook or is_furnished) or spec.command != ("python", "-m", "loggos.fleet.postgres.launcher")
+
+    def archive(self, name: str) -> str:
+        return archive_bucket(name)
+
+    def source(self, spec: WorkloadSpec) -> str:
+        return spec.postgres.restore_from if spec.postgres else ""
+
+    def znodes(self, name: str) -> str:
+        return namespace_of(name)
+
+    def growing_share(self, spec: WorkloadSpec) -> float:
+        return 0.0 if spec.postgres and "shared_buffers" in dict(spec.postgres.settings) else self.cache_share
+
+    def connections_max(self, spec: WorkloadSpec) -> int:
+        return client_connections(dict(spec.postgres.settings) if spec.postgres else {})
+
+
+POSTGRES: Final = _Postgres()

@@ -1,0 +1,208 @@
+"""`Gate` decides for one service whether a request is sent, waits or is refused.
+
+A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
+segment of its path. The limits leave out *quick* pages. Those evidently pass no bottleneck and would hide one, and counting
+them would cost the most CPU.
+
+The caller's duties:
+
+1. It sends a request at once if `is_open` and its replica is not full, and otherwise calls `hold`.
+2. It calls `sent`, and later `answered_quickly` or `dropped`, for each request. `leave` removes one that is waiting.
+3. Whenever a place may have become free, it sends what `take` returns, until that is None. So no waiting request could be sent,
+   and one that finds a place on arrival passes nobody who could have had it.
+4. It calls `tick` many times a second while `needs_ticks`, and refuses the requests that this returns.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable
+from math import inf
+from typing import Final, Generic, NamedTuple
+
+from loggos.proxy.admission.fair_queue import Entry, FairQueue, Request
+from loggos.proxy.admission.latency_limit import LatencyLimit
+from loggos.proxy.admission.overload import Overload
+
+QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
+QUICK_AFTER_S: Final = 1.0
+QUICK_AFTER_RESPONSES: Final = 250  # quick ones in a row also suffice, so that a busy proxy's own short pauses cost little
+PAGES_MAX: Final = 64  # further ones count as one page
+PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
+YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.
+_PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
+
+
+class Page(LatencyLimit):
+    """The requests whose paths begin alike."""
+
+    def __init__(self, now_s: float) -> None:
+        super().__init__(now_s)
+        self.is_quick = False
+        self._slow_s = -inf  # when a response last was not
+        self._quick_responses = 0  # since then
+        self.downloaded_s = -inf  # when a replica last ended a response that was far ahead of its client. The caller sets this.
+
+    def note_latency(self, latency_s: float, now_s: float) -> None:
+        """Update `is_quick`."""
+        self._quick_responses += 1
+        if latency_s >= QUICK_S:
+            self._slow_s = now_s
+            self._quick_responses = 0
+        has_been_quick = now_s - self._slow_s > QUICK_AFTER_S or self._quick_responses >= QUICK_AFTER_RESPONSES
+        self.is_quick = has_been_quick and not self.is_limited
+
+
+class Lane(NamedTuple):
+    """What a waiting request needs: a place in `page`, and one at any of `replicas`, or at any replica if that is empty."""
+
+    page: Page
+    replicas: tuple[str, ...]
+
+
+class Gate(Generic[Request]):
+    """The queue of one service, which holds at most `length_max` requests, and its latency limits."""
+
+    def __init__(self, length_max: int, now_s: float) -> None:
+        self.queue: FairQueue[Request, Lane] = FairQueue()
+        self.overload = Overload()
+        self.finds_limits = True
+        self._length_max = length_max
+        self._whole = LatencyLimit(now_s)
+        self._arrivals = self._whole.detector.arrivals
+        self._responses = self._whole.detector.responses
+        self._pages: dict[bytes, Page] = {}
+        self._other_pages = Page(now_s)
+        self._swept_s = now_s
+        self._latest_passed_s = -inf  # the latest arrival among the requests that have been sent
+
+    def page(self, target: bytes, now_s: float) -> Page:
+        """Count a request's arrival, and return its page. "/api" and a version do not count as its first segment."""
+        found = _PAGE.match(target)
+        assert found is not None
+        page = self._pages.get(found[0]) or self._add_page(found[0], now_s)
+        arrivals = page.detector.arrivals
+        if now_s >= arrivals.read_s + 1:
+            page.detector.read_rates(now_s)
+            self._whole.detector.read_rates(now_s)
+        arrivals.count += 1
+        self._arrivals.count += 1
+        return page
+
+    def _add_page(self, name: bytes, now_s: float) -> Page:
+        if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > PAGE_MEMORY_S / 4:
+            self._swept_s = now_s
+            recent_s = now_s - PAGE_MEMORY_S
+            pages = self._pages.items()
+            self._pages = {key: page for key, page in pages if page.detector.arrivals.read_s > recent_s or page.is_limited}
+        return self._pages.setdefault(name, Page(now_s)) if len(self._pages) < PAGES_MAX else self._other_pages
+
+    def _limits(self) -> list[LatencyLimit]:
+        return [each for each in (self._whole, self._other_pages, *self._pages.values()) if each.is_limited]
+
+    def scale(self, factor: float) -> None:
+        """Multiply the latency limits, because replicas were added."""
+        for limit in self._limits():
+            limit.scale(factor)
+
+    # --- requests at replicas ---------------------------------------------------------------------------------------------------
+
+    def is_limited(self, page: Page) -> bool:
+        """Return whether a latency limit applies to a page."""
+        return page.is_limited or self._whole.is_limited
+
+    def is_open(self, page: Page) -> bool:
+        """Return whether the latency limits have a place for a request."""
+        return page.is_quick or not self.finds_limits or not (page.is_full or self._whole.is_full)
+
+    def sent(self, request: Request, page: Page, now_s: float) -> None:
+        """Count a request to a page that is not quick, whose response depends only on the service."""
+        page.sent(request, now_s)
+        self._whole.sent(request, now_s)
+
+    def answered(self, request: Request, page: Page, latency_s: float, now_s: float, is_explained: bool) -> None:
+        """Note that a request's response has begun. Its latency `is_explained` if it has waited for a worker."""
+        if is_explained:
+            page.detector.excuse()
+            self._whole.detector.excuse()
+        self.overload.answered(0.0 if self.is_limited(page) else latency_s, now_s)
+        page.note_latency(latency_s, now_s)
+        was_proven = page.is_proven
+        page.answered(request, now_s)
+        self._whole.answered(request, now_s)
+        if page.is_proven and not was_proven:
+            self._whole.join(page, now_s)
+
+    def answered_quickly(self, request: Request, page: Page, latency_s: float, now_s: float) -> bool:
+        """Count any response. Return True if it is that of a quick page, and otherwise the caller must pass it to `answered`."""
+        page.detector.responses.count += 1
+        self._responses.count += 1
+        if page.is_quick and latency_s < QUICK_S and request not in page.requests:
+            self.overload.answered(latency_s, now_s)
+            return True
+        return False
+
+    def dropped(self, request: Request, page: Page, waited_s: float, now_s: float) -> None:
+        """Note that a request has ended without a response."""
+        if waited_s >= QUICK_S:
+            page.note_latency(waited_s, now_s)
+        page.dropped(request, now_s)
+        self._whole.dropped(request, now_s)
+
+    # --- the queue --------------------------------------------------------------------------------------------------------------
+
+    def hold(self, request: Request, client: Hashable, lane: Lane, now_s: float) -> Request | None:
+        """Add a request to the queue. If that is full, return the request that must be refused for it."""
+        displaced = None
+        if len(self.queue.entries) >= self._length_max:
+            displaced = self.queue.oldest_of(client)
+            self.queue.remove(displaced)
+        self.queue.add(Entry(request, client, lane, now_s), newest_first=self.overload.serves_newest)
+        self.overload.arrived += 1
+        return None if displaced is None else displaced.request
+
+    def leave(self, request: Request, waited_s: float, now_s: float) -> None:
+        """Note that a request which has been held has ended without a response, and remove it if it is still waiting."""
+        if request in self.queue.entries:
+            self.queue.remove(self.queue.entries[request])
+        self.overload.left(waited_s, now_s)
+
+    def take(self, has_place: Callable[[tuple[str, ...]], bool], now_s: float) -> Entry[Request, Lane] | None:
+        """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.
+
+        A page of slow downloads goes last, since its clients wait for their own networks anyway.
+        In an overload, the slowest page goes last while it has most of the requests at the replicas, so that others get places.
+        """
+        lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
+        if not lanes:
+            return None
+        lanes = {lane: None for lane in lanes if now_s > lane.page.downloaded_s + YIELD_S} or lanes
+        slowest = max((lane.page for lane in lanes), key=lambda page: page.detector.latency_s)
+        has_most = not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests)
+        if has_most and self.overload.serves_newest:
+            lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes
+        entry = self.queue.take(lanes, newest_first=self.overload.serves_newest)
+        self.overload.passed += 1
+        self._latest_passed_s = max(self._latest_passed_s, entry.since_s)
+        return entry
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether a request waits, or a state must end."""
+        return bool(self.queue.entries) or self.overload.serves_newest or bool(self._limits())
+
+    def tick(self, now_s: float, wall_s: float) -> list[Request]:
+        """Let time pass, and remove and return the requests to refuse. A request that is still next in line is not refused."""
+        for limit in self._limits():
+            limit.tick(now_s, wall_s)
+        oldest = next(iter(self.queue.entries.values()), None)
+        has_bottleneck = any(limit.is_proven for limit in self._limits())
+        oldest_wait_s = now_s - oldest.since_s if oldest else 0.0
+        self.overload.tick(now_s, len(self.queue.entries), len(self._whole.requests), oldest_wait_s, has_bottleneck)
+        if not self.overload.refuses:
+            return []
+        refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))
+        for entry in refused:
+            self.queue.remove(entry)
+            self.overload.refused(now_s)
+        return [entry.request for entry in refused]

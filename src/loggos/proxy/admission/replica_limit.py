@@ -1,0 +1,187 @@
+"""Finds how many requests one replica can work on, by measuring how long a connection waits for a worker.
+
+A *ping* is a connection on which the proxy sends nothing but its FIN. It passes through the server's own queues as a request
+does, and the worker that gets it closes it without running the application. So its delay is the wait for a worker, whatever the
+requests cost and whichever proxy sent them, and all requests that were sent before it have begun once it returns.
+
+The limit is the requests that have begun, plus as many as the replica begins within TARGET_S. It falls only after a late ping. A
+request that the proxy holds then would have waited in the replica anyway, so the limit costs a healthy service next to nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from loggos.proxy.admission.in_flight import count_sent_after
+
+TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy while the next request is on its way
+LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
+INITIAL: Final = 8
+GROWTH_MAX: Final = 4.0  # with each ping
+SLOW_S: Final = 3 * TARGET_S  # a delay which shows that slow requests have all the workers
+CAUTIOUS_SPARE: Final = 2.0
+SPARE_MIN: Final = 2  # without an overload, so that the proxies which share a replica get about equal parts of it
+CAUTIOUS_S: Final = 2.0
+PAUSE_S: Final = 0.2  # between pings while the limit is not reached
+EXPLAINED_SHARE: Final = 1 / 4
+CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
+PINGS_MAX: Final = 16  # at a time. A further ping may find a free process of the server, or a network that works again.
+FURTHER_PING_S: Final = 0.5  # times the open pings. They must not fill the listen queue of a server that accepts slowly.
+IGNORED_PINGS: Final = 4
+TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
+IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
+
+
+@dataclass(eq=False, slots=True)
+class Ping:
+    """One ping, whose delay shows how long the replica takes to begin `ahead` of this proxy's requests."""
+
+    sent_s: float
+    ahead: int
+    is_late: bool = False
+
+
+class ReplicaLimit:
+    """The requests of one proxy at one replica. With `fixed`, that is the limit, and there are no pings.
+
+    Some servers, such as Hypercorn, keep an empty connection until a timeout. So the limit applies only if the server is known
+    to be one that `closes_pings`. Otherwise the first ping goes before the first request, and the limit ends if that is late.
+    """
+
+    __slots__ = (
+        "_answered_s", "_begun_s", "_cautious_until_s", "_check_s", "_delay_s", "_fixed", "_found", "_lost_s", "_ping_due_s",
+        "_pings", "_spare", "closes_pings", "limit", "requests",
+    )  # fmt: skip
+
+    def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
+        self.closes_pings = closes_pings
+        self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
+        self._found = INITIAL
+        self._spare = float(INITIAL)  # the places that the last ping has added to the requests that had begun
+        self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
+        self._pings: list[Ping] = []
+        self._ping_due_s = -inf
+        self._check_s = -inf
+        self._delay_s = 0.0  # of the last ping
+        self._cautious_until_s = -inf
+        # A request on an open connection can overtake one that must be accepted, so only a ping proves that requests have begun.
+        self._begun_s = -inf  # when the last ping that has returned was sent
+        self._answered_s = -inf  # the same for a ping or a request
+        self.configure(fixed)
+
+    def configure(self, fixed: float) -> None:
+        """Set the limit by hand, which may be infinite, or have it found with 0."""
+        self._fixed = fixed
+        self._set(self._found)
+
+    def begin_like(self, other: ReplicaLimit) -> None:
+        """Take over what is known of another replica, since in an overload all proxies fill this one in its first moment."""
+        self.closes_pings = other.closes_pings
+        self._spare = min(self._spare, other._spare)
+        self._cautious_until_s = other._cautious_until_s
+        self._set(min(self._found, other._found))
+
+    def expect_slow_requests(self, now_s: float) -> None:
+        """Keep a few quick requests from raising the limit for a while, since slow ones would take the places."""
+        self._cautious_until_s = now_s + CAUTIOUS_S
+
+    def _set(self, found: int) -> None:
+        self._found = found
+        self._lost_s = [sent_s for sent_s in self._lost_s if sent_s > self._begun_s]
+        self.limit = self._fixed or (inf if self.closes_pings is False else found - len(self._lost_s))
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a further request must wait."""
+        return len(self.requests) >= self.limit
+
+    # --- requests ---------------------------------------------------------------------------------------------------------------
+
+    def sent(self, request: Hashable, now_s: float) -> bool:
+        """Count a request, and return whether the caller must call `next_ping` before it sends the request."""
+        self.requests[request] = now_s
+        return now_s >= self._check_s or len(self.requests) >= self.limit
+
+    def ended(self, request: Hashable, *, is_answered: bool) -> None:
+        """Stop counting a request, if it is counted. If it may still wait in the replica, its place stays taken."""
+        sent_s = self.requests.pop(request, None)
+        if sent_s is None:
+            return
+        if is_answered:
+            if sent_s > self._answered_s:
+                self._answered_s = sent_s
+            if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) >= IGNORED_PINGS:
+                self.closes_pings = False
+                self._set(self._found)
+        elif not self._fixed and self.limit < inf:
+            self._lost_s.append(sent_s)
+            self._set(self._found)
+
+    def _sent_after(self, time_s: float) -> int:
+        return count_sent_after(self.requests, time_s)
+
+    # --- pings ------------------------------------------------------------------------------------------------------------------
+
+    def explains(self, latency_s: float, now_s: float) -> bool:
+        """Return whether the wait for a worker is a good part of a request's latency."""
+        wait_s = max(self._delay_s, now_s - self._pings[0].sent_s) if self._pings else self._delay_s
+        return wait_s > TARGET_S and wait_s > EXPLAINED_SHARE * latency_s and bool(self.closes_pings)
+
+    def next_ping(self, now_s: float) -> Ping | None:
+        """Return a ping that the caller must send, if one is due. Also call it regularly while requests wait."""
+        self._check_s = now_s + CHECK_S
+        if self._fixed:
+            return None
+        if self._pings:
+            if not self._check_late(now_s):
+                return None
+        elif not (self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s))):
+            return None
+        ping = Ping(now_s, 0 if self._pings else self._sent_after(self._answered_s))  # a further one may just meet a pause's end
+        self._pings.append(ping)
+        return ping
+
+    def _is_in_doubt(self, now_s: float) -> bool:
+        if not self.closes_pings:
+            return True
+        return len(self.requests) > 1 and now_s - self._answered_s > TARGET_S and self._sent_after(self._answered_s) > 1
+
+    def _check_late(self, now_s: float) -> bool:
+        """Stop the growth if the first ping is late, and return whether a further ping is due."""
+        first = self._pings[0]
+        if not first.is_late and now_s - first.sent_s > LATE_S:
+            first.is_late = True
+            self.closes_pings = bool(self.closes_pings)
+            self._set(max(min(self._found, len(self.requests) + len(self._lost_s)), 1))
+        has_space = bool(self.closes_pings) and len(self._pings) < PINGS_MAX
+        return has_space and now_s - self._pings[-1].sent_s > FURTHER_PING_S * len(self._pings)
+
+    def ping_returned(self, ping: Ping, now_s: float, delay_s: float, *, is_overloaded: bool = False) -> None:
+        """Adapt the limit to a ping that waited for `delay_s`, without the network's round trips."""
+        if ping not in self._pings:  # a later one has returned
+            return
+        del self._pings[: self._pings.index(ping) + 1]
+        self.closes_pings = self.closes_pings or delay_s < TIMEOUT_S_MIN
+        self._ping_due_s = now_s + PAUSE_S
+        self._begun_s = max(self._begun_s, ping.sent_s)
+        self._answered_s = max(self._answered_s, ping.sent_s)
+        working = len(self.requests) - self._sent_after(ping.sent_s)
+        growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
+        self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
+        self._delay_s = delay_s
+        if is_overloaded and delay_s > SLOW_S:
+            self.expect_slow_requests(now_s)
+        if now_s < self._cautious_until_s:
+            self._spare = min(self._spare, CAUTIOUS_SPARE)
+        found = working + int(self._spare if is_overloaded else max(self._spare, SPARE_MIN))
+        self._set(found if delay_s > TARGET_S else max(found, self._found))
+
+    def forget(self, ping: Ping) -> None:
+        """Give a ping up, unless it has returned."""
+        if ping in self._pings:
+            self._pings.remove(ping)
+            self._lost_s.clear()
+            self._set(self._found)

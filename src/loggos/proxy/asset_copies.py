@@ -1,0 +1,300 @@
+"""Keeps copies of the hashed assets of an application's revisions, for pages that outlast their replicas.
+
+The reasons are in docs/decisions/releases.md.
+
+- No response to a visitor is kept. The proxy requests each file itself, without cookies or credentials, so all copies are public.
+- It copies what the front page leads to, and what visitors have requested, and only once a service has had two recent revisions.
+- A copy is served only in place of a response that shows the file to be missing, and only for the host that it was made for.
+- The listing says which revisions to keep. So the agent decides when copies expire or are withdrawn, and no timer is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from loggos.base.addresses import split_address
+from loggos.protocols.assets import is_asset, is_hashed, may_be_hashed
+from loggos.protocols.routes import split_route
+from loggos.proxy.bodies import BadMessageError, Body
+from loggos.proxy.heads import Request, Response
+from loggos.proxy.references import WINDOW_CHARS, is_code, referenced_paths
+from loggos.proxy.rollout import PATH_BYTES_MAX, shows_absence
+from loggos.proxy.spool import BLOCK_BYTES, Spool
+
+if TYPE_CHECKING:
+    from loggos.protocols.service_watch import ServiceListing
+    from loggos.proxy.settings import Settings
+    from loggos.proxy.upstream import Spawn
+
+log = logging.getLogger("loggos.proxy")
+
+NAMES_MAX: Final = 4_000  # of one revision, like the next three
+REQUESTED_MAX: Final = 1_000  # of those names, that come from visitors
+REVISION_BYTES_MAX: Final = 128 << 20
+FAILURES_MAX: Final = 3  # after which the rest waits for the next occasion
+FILE_BYTES_MAX: Final = 16 << 20
+FETCHES_MAX: Final = 4  # at a time, since each holds its file in memory
+FETCH_S: Final = 10.0
+REDIRECTS_MAX: Final = 3
+HOSTS_MAX: Final = 4  # of a wildcard, whose front pages are requested
+_OUTSIDER: Final = b"192.0.2.1"  # for X-Forwarded-For: a list of allowed clients has no address of RFC 5737
+_REQUEST: Final = "GET {1} HTTP/1.1\r\nHost: {0}\r\nAccept: */*\r\nAccept-Encoding: identity\r\nUser-Agent: loggos-assets\r\n\r\n"
+_LOCATION: Final = re.compile(rb"^location: (?:https?://[^/\r]*)?(/[\w./~%-]*)", re.IGNORECASE | re.MULTILINE)
+_NOT_SHARED: Final = re.compile(
+    rb"^(?:cache-control:.*(?:private|no-store)|content-encoding:|vary:(?!(?:[ \t,]|accept-encoding|origin)*\r))",
+    re.IGNORECASE | re.MULTILINE,
+)
+_DROPPED: Final = (b"set-cookie:", b"content-length:", b"accept-ranges:", b"date:", b"age:")
+
+Name = tuple[str, str]  # a host and a path
+
+
+class Copy(NamedTuple):
+    """A whole response of `size_bytes`, of which `head_bytes` are its head without the empty line."""
+
+    blocks: list[int]  # of the spool; empty once it has been dropped
+    head_bytes: int
+    size_bytes: int
+
+
+class AssetCopies:
+    """The copies of all services, in one spool."""
+
+    def __init__(self, settings: Settings, spawn: Spawn) -> None:
+        self.by_service: dict[str, dict[str, RevisionCopies]] = {}
+        self.settings = settings
+        self.spawn = spawn
+        self.spool = Spool(settings.asset_bytes_max, settings.spool_directory, "assets")
+        self.fetches = asyncio.Semaphore(FETCHES_MAX)
+
+    def update(self, listings: Sequence[ServiceListing]) -> None:
+        """Drop the revisions that are not listed, and begin to copy the others where that is due."""
+        dropped, self.by_service = self.by_service, {}
+        for listing in listings:
+            for key in listing.asset_keys:
+                revision = dropped.get(listing.name, {}).pop(key, None) or RevisionCopies(self, listing.name)
+                self.by_service.setdefault(listing.name, {})[key] = revision
+                revision.update(listing, key)
+        for revisions in dropped.values():
+            for revision in revisions.values():
+                revision.drop()
+
+    def busy(self) -> set[str]:
+        """Return the replicas that must not be stopped yet, because their assets are being copied."""
+        return {address for each in self._revisions() if monotonic() < each.held_until_s for address in each.addresses}
+
+    def _revisions(self) -> Iterator[RevisionCopies]:
+        return (each for revisions in self.by_service.values() for each in revisions.values())
+
+    def take_response(self, service: str, request: Request, response: Response, address: str) -> Copy | None:
+        """Note an asset that the replica at `address` has. If it lacks one, return the copy to send instead, if any."""
+        path = _hashed_path(request.target[:PATH_BYTES_MAX])
+        if not path or request.method not in (b"GET", b"HEAD") or request.body is not None:
+            return None
+        name = (request.host.rstrip(b".").decode(), path)
+        copy = None
+        for revision in self.by_service.get(service, {}).values():
+            if address not in revision.addresses:
+                copy = copy or revision.copies.get(name)
+            elif name in revision.copies:  # if the replica lacks it, it has been deleted on purpose
+                return None
+            elif response.status in (200, 206, 304):
+                revision.note(name, response)
+        is_missing = copy is not None and response.status not in (401, 403) and shows_absence(response, path)
+        return copy if is_missing else None
+
+    def pieces(self, copy: Copy, more_lines: bytes, *, has_body: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Yield a response with further fields, for `Client.write`. Raises OSError, also if the copy is dropped meanwhile."""
+        size_bytes = copy.size_bytes if has_body else copy.head_bytes
+        for start in range(0, size_bytes, BLOCK_BYTES):
+            if not copy.blocks:
+                raise OSError("it has been dropped")
+            block = self.spool.read(copy.blocks[start // BLOCK_BYTES])[: size_bytes - start]
+            yield (b"", block) if start else (block[: copy.head_bytes] + more_lines + b"\r\n", block[copy.head_bytes :])
+
+    def store(self, head: bytes, body: bytes) -> Copy:
+        """Write a response. To make space, drop the revisions that have been without replicas for longest. Raises OSError."""
+        data = head + body
+        for revision in sorted((each for each in self._revisions() if not each.addresses), key=lambda each: each.served_s):
+            if self.spool.used_bytes + len(data) + BLOCK_BYTES > self.settings.asset_bytes_max and revision.copies:
+                log.warning("dropped the assets of an earlier release of %r, to make space for others", revision.service)
+                revision.drop()
+        copy = Copy([], len(head), len(data))
+        try:
+            for start in range(0, len(data), BLOCK_BYTES):
+                copy.blocks.append(self.spool.put(data[start : start + BLOCK_BYTES].ljust(BLOCK_BYTES)))
+        except OSError:
+            self.free(copy)
+            raise
+        return copy
+
+    def free(self, copy: Copy) -> None:
+        """Give up a copy's blocks."""
+        while copy.blocks:
+            self.spool.free(copy.blocks.pop())
+
+
+class RevisionCopies:
+    """One revision's copies, and the task that makes them.
+
+    Only the top folders with hashed scripts or style sheets, or with files that those name, count. Others may hold uploads,
+    which must not return after a user has deleted them.
+    """
+
+    def __init__(self, owner: AssetCopies, service: str) -> None:
+        self.service = service
+        self.copies: dict[Name, Copy] = {}
+        self.addresses: list[str] = []
+        self.served_s = 0.0
+        self.held_until_s = 0.0
+        self._owner = owner
+        self._keys: tuple[str, ...] = ()  # of the listing for which the front pages were last requested
+        self._folders: set[Name] = set()
+        self._known: set[Name] = set()
+        self._waiting: tuple[list[Name], list[Name]] = ([], [])  # pages and code, and then the rest
+        self._requested = 0
+        self._fetched_bytes = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def update(self, listing: ServiceListing, key: str) -> None:
+        """Take up the replicas, and request the front pages once for each change of the service's revisions."""
+        own = [each for each in listing.replicas if each.asset_key == key and not each.is_silent]
+        self.addresses = [one.address for one in own if one.is_published or (one.is_draining and one.address in self.addresses)]
+        if not self.addresses:
+            self._keys = ()
+            return
+        self.served_s = monotonic()
+        if self._keys != listing.asset_keys:
+            self._keys = listing.asset_keys
+            routes = [route for route in map(split_route, listing.routes) if not route.port and len(self._keys) > 1]
+            visited = sorted({host for host, _ in self._known})[:HOSTS_MAX]
+            pages = ((host, f"{route.path}/") for route in routes for host in (visited if route.is_wildcard else [route.host]))
+            self._waiting[0].extend(page for page in pages if page not in self._waiting[0])
+            self._start()
+
+    def note(self, name: Name, response: Response) -> None:
+        """Copy a file that a visitor has received. Before a release, only remember its name."""
+        is_new = name not in self._known and self._requested < REQUESTED_MAX and self._is_wanted(name)
+        if is_new and not shows_absence(response, name[1]):
+            self._requested += 1
+            self._add(name, is_from_code=is_code(name[1]))
+            self._start()
+
+    def _is_wanted(self, name: Name) -> bool:
+        return is_code(name[1]) or _top_folder(name) in self._folders
+
+    def _add(self, name: Name, *, is_from_code: bool) -> None:
+        if len(self._known) >= NAMES_MAX:
+            return
+        if is_from_code and is_hashed(name[1]):
+            self._folders.add(_top_folder(name))
+        if name not in self._known:
+            self._known.add(name)
+            self._waiting[not is_code(name[1])].append(name)
+            if len(self._known) == NAMES_MAX:
+                log.warning("a release of %r names %d assets or more: keeping no further ones", self.service, NAMES_MAX)
+
+    def _start(self) -> None:
+        if self._task is None and len(self._keys) > 1 and any(self._waiting):
+            self.held_until_s = monotonic() + self._owner.settings.asset_hold_s
+            self._task = self._owner.spawn(self._copy_waiting())
+
+    def drop(self) -> None:
+        """Stop copying, and forget everything."""
+        if self._task is not None:
+            self._task.cancel()
+        for copy in self.copies.values():
+            self._owner.free(copy)
+        self.copies = {}
+        self._known = set()
+        self._task = None
+        self._requested = self._fetched_bytes = 0
+
+    async def _copy_waiting(self) -> None:
+        failures = 0
+        while any(self._waiting) and failures < FAILURES_MAX:
+            name = (self._waiting[0] or self._waiting[1]).pop(0)
+            try:
+                async with self._owner.fetches:
+                    if self._is_wanted(name) or not is_asset(name[1]):
+                        await self._copy(*name)
+            except _TooLargeError as error:
+                log.warning("keeping no copy of %r of %r: %s", name[1], self.service, error)
+                if self._fetched_bytes >= REVISION_BYTES_MAX:
+                    self._waiting = ([], [])
+            except (OSError, EOFError, BadMessageError, asyncio.LimitOverrunError) as error:
+                self._waiting[1].append(name)
+                failures += 1
+                if failures == FAILURES_MAX:
+                    log.warning("cannot copy %r of %r, so open pages may lose assets: %r", name[1], self.service, error)
+        self._task = None
+        self.held_until_s = 0.0
+
+    async def _copy(self, host: str, path: str) -> None:
+        response, body = await self._fetch(host, path)
+        for _ in range(REDIRECTS_MAX):  # a front page may lead to a sign-in, or to a language
+            if 300 <= response.status < 400 and not is_asset(path) and (found := _LOCATION.search(response.rebuilt())):
+                path = found[1].decode()
+                response, body = await self._fetch(host, path)
+        if is_asset(path) and (response.status >= 500 or response.status == 429):
+            raise OSError(f"the replica returned {response.status}")
+        if response.status != 200 or (is_asset(path) and shows_absence(response, path)):
+            return
+        lines = b"".join(line for line in response.fields.lines if not line.lower().startswith(_DROPPED))
+        head = b"HTTP/1.1 200 OK\r\n%bContent-Length: %d\r\n" % (lines, len(body))
+        is_public = not _NOT_SHARED.search(head) and len(head) <= BLOCK_BYTES
+        text = body.decode("latin-1") if is_code(path) or not is_asset(path) else ""
+        for start in range(0, len(text), WINDOW_CHARS):
+            for other in referenced_paths(path, text, start):
+                self._add((host, other), is_from_code=is_code(path) or is_code(other))
+            await asyncio.sleep(0)
+        if is_public and may_be_hashed(path) and _top_folder((host, path)) in self._folders and (host, path) not in self.copies:
+            self.copies[host, path] = self._owner.store(head, body)
+
+    async def _fetch(self, host: str, path: str) -> tuple[Response, bytes]:
+        """Return a replica's whole response. The balancer and the counters never learn of it."""
+        if not self.addresses:
+            raise OSError("the release has no replica left")
+        self.addresses.append(address := self.addresses.pop(0))
+        request = Request(_REQUEST.format(host, path).encode("latin-1", "replace"))
+        async with asyncio.timeout(FETCH_S):
+            reader, writer = await asyncio.open_connection(*split_address(address))
+            try:
+                writer.write(request.rebuilt(_OUTSIDER, b"https"))
+                while (response := Response(await reader.readuntil(b"\r\n\r\n"), request)).status < 200:
+                    pass
+                return response, await self._read_body(response, reader) if response.status == 200 else b""
+            finally:
+                writer.close()
+
+    async def _read_body(self, response: Response, reader: asyncio.StreamReader) -> bytes:
+        body = response.body
+        content = bytearray()
+        while not body.is_done and (data := await reader.read(WINDOW_CHARS)):
+            content += body.take(data)[0]
+            self._fetched_bytes += len(data)
+            if (response.fields.size_bytes or len(content)) > FILE_BYTES_MAX or self._fetched_bytes >= REVISION_BYTES_MAX:
+                raise _TooLargeError(f"a file may have {FILE_BYTES_MAX >> 20} MiB, and a release {REVISION_BYTES_MAX >> 20} MiB")
+        if not body.is_done and type(body) is not Body:
+            raise EOFError("the response was broken off")
+        return bytes(content)
+
+
+class _TooLargeError(Exception):
+    """A file or a revision has reached its limit."""
+
+
+@lru_cache(256)
+def _hashed_path(target: bytes) -> str:
+    path = target.partition(b"?")[0].decode("latin-1")
+    return path if len(path) < PATH_BYTES_MAX and may_be_hashed(path) else ""
+
+
+def _top_folder(name: Name) -> Name:
+    return name[0], name[1][: name[1].find("/", 1) + 1]

@@ -1,0 +1,129 @@
+"""Decides which responses are compressed, adapts their heads, and has the thread for large pieces.
+
+Compression is optional, so it yields when it would cost too much: zstd gives way to gzip when its states take too much memory,
+and a response stays plain while the thread is behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+from loggos.proxy.encoders import Encoder, GzipEncoder, ZstdEncoder
+from loggos.proxy.entity_tags import mark_tag, strong_tag
+
+if TYPE_CHECKING:
+    from loggos.proxy.heads import Request, Response
+
+BODY_BYTES_MIN: Final = 1 << 10  # a smaller body fits into one packet anyway
+INLINE_BYTES_MAX: Final = 16 << 10  # of a piece that is compressed in the event loop, in less than a millisecond
+BACKLOG_BYTES_MAX: Final = 8 << 20  # that wait for the thread
+ZSTD_SHARE: Final = 1 / 16  # of the clients' memory
+
+# These match a head in lower case, in which each field follows a line break.
+_TEXT: Final = re.compile(
+    rb"\ncontent-type: (?:text/(?!event-stream)[\w.+-]+|[\w./-]+\+(?:json|xml)|font/[ot]tf"
+    rb"|application/(?:x-)?(?:javascript|json|jsonl|ndjson|xml|yaml|toml|wasm))[\s;]"
+)
+_FINAL: Final = re.compile(  # the bytes must stay as they are
+    rb"\n(?:content-encoding:|cache-control:.*no-transform|(?:content-|repr-)?digest:|content-md5:|signature:)"
+)
+_VARIES: Final = re.compile(rb"\nvary:.*[ ,](?:accept-encoding|\*)[\s,]")
+_WANTS_PLAIN: Final = re.compile(rb"\n(?:range:|cache-control:.*no-transform)")
+_CREDENTIALS: Final = re.compile(rb"\n(?:cookie|authorization):")
+_ACCEPTED: Final = re.compile(rb"\naccept-encoding:(.*)")
+_CODING: Final = re.compile(rb"\s*(zstd|gzip|identity|\*)\s*(?:;\s*q=([01](?:\.[0-9]{0,3})?)\s*)?")
+_CODINGS_MAX: Final = 16  # of Accept-Encoding, that are examined
+
+
+class Compression:
+    """What all compressed responses of a proxy share. Its clients may hold `memory_bytes_max`."""
+
+    def __init__(self, memory_bytes_max: int) -> None:
+        self._thread = ThreadPoolExecutor(1, "loggos compression")
+        self._backlog_bytes = 0
+        self._zstd: WeakSet[ZstdEncoder] = WeakSet()
+        self._zstd_max = memory_bytes_max * ZSTD_SHARE // ZstdEncoder().held_bytes()
+
+    def begin(self, request: Request, response: Response, is_early: bool = False) -> Encoder | None:
+        """Adapt the head of a final response, and return the encoder if its body is to be compressed.
+
+        One that `is_early` precedes the end of its request. A reset may follow, so it cannot wait for the thread.
+        """
+        size_bytes, lines = response.fields.size_bytes, response.fields.lines
+        if size_bytes is not None and size_bytes < BODY_BYTES_MIN and response.status not in (206, 304):
+            return None
+        head = _lowered(lines)
+        if response.status == 304:  # its fields replace those that a cache has stored (RFC 9111, section 3.2)
+            if coding := (request.tag_codings or {}).get(strong_tag(lines)):
+                _describe_coded(lines, coding)
+            if coding or b"\nvary:" in head or b"\netag: w/" in head:
+                _add_vary(lines, head)
+            return None
+        if not _TEXT.search(head) or _FINAL.search(head):
+            return None
+        _add_vary(lines, head)
+        if is_early or response.body.is_done or response.status in (205, 206) or self._backlog_bytes > BACKLOG_BYTES_MAX:
+            return None
+        encoder = self._choose(_accepted_codings(request))
+        if encoder is not None:
+            lines.append(b"Content-Encoding: %b\r\n" % encoder.NAME)
+            _describe_coded(lines, encoder.NAME)
+            response.is_sized = False
+        return encoder
+
+    def _choose(self, codings: list[bytes]) -> Encoder | None:
+        if codings[:1] == [ZstdEncoder.NAME] and len(self._zstd) < self._zstd_max:
+            self._zstd.add(encoder := ZstdEncoder())
+            return encoder
+        return GzipEncoder() if GzipEncoder.NAME in codings else None
+
+    async def encode(self, encoder: Encoder, piece: bytes, is_last: bool) -> bytes:
+        """Compress a piece in the thread."""
+        self._backlog_bytes += len(piece)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, encoder.encode, piece, is_last)
+        finally:
+            self._backlog_bytes -= len(piece)
+
+    def close(self) -> None:
+        """End the thread."""
+        self._thread.shutdown(cancel_futures=True)
+
+
+def _lowered(lines: list[bytes]) -> bytes:
+    return b"\n" + b"".join(lines).lower()
+
+
+def _describe_coded(lines: list[bytes], coding: bytes) -> None:
+    """Replace or drop the fields that are true only of the plain body."""
+    lines[:] = [line for line in lines if not line.lower().startswith((b"content-length:", b"accept-ranges:"))]
+    mark_tag(lines, coding)
+
+
+def _add_vary(lines: list[bytes], head: bytes) -> None:
+    """Extend an existing Vary field, since some caches read only one."""
+    if _VARIES.search(head):
+        return
+    for number, line in enumerate(lines):
+        if line[:5].lower() == b"vary:" and line[5:].strip():
+            lines[number] = line.rstrip() + b", Accept-Encoding\r\n"
+            return
+    lines.append(b"Vary: Accept-Encoding\r\n")
+
+
+def _accepted_codings(request: Request) -> list[bytes]:
+    """Return the codings that a response may have, beginning with the preferred one (RFC 9110, section 12.5.3)."""
+    head = _lowered(request.fields.lines)
+    accepted = b",".join(_ACCEPTED.findall(head))
+    may_be_breach = b"\nsec-fetch-site: cross-site" in head and _CREDENTIALS.search(head)
+    if not accepted or not request.is_http11 or may_be_breach or _WANTS_PLAIN.search(head):
+        return []
+    matches = map(_CODING.fullmatch, accepted.split(b",", _CODINGS_MAX))
+    weights = {found[1]: float(found[2] or 1) for found in matches if found}
+    weights.setdefault(b"gzip", weights.get(b"*", 0))
+    wanted = [name for name in (b"zstd", b"gzip") if 0 < weights.get(name, 0) >= weights.get(b"identity", 0)]
+    return sorted(wanted, key=lambda name: -weights[name])

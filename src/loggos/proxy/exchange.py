@@ -1,0 +1,261 @@
+"""One request from its route to the last byte of its response. It passes four stages:
+
+1. route: reception.py finds its service and creates the exchange;
+2. admit: `begin` counts it for that service, and admit.py holds it until a replica can work on it;
+3. send: a `Sender` chooses a replica, and makes attempts until one gets a response;
+4. respond: a `Responder` takes that response to the client.
+
+The exchange itself has the request's body and what the stages share, takes the events of both connections, and keeps the
+accounts. After a 101 it is a tunnel: both bodies then last until a connection closes.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from loggos.proxy.access_log import CLIENT_LEFT, RequestLine, request_line
+from loggos.proxy.bodies import Body, as_chunks
+from loggos.proxy.memory import BUFFER_FACTOR, EXCHANGE_BYTES
+from loggos.proxy.responding import Responder
+from loggos.proxy.sending import Sender
+from loggos.proxy.settings import BUFFER_BYTES_MAX, UPLOAD_BYTES_PER_S_MIN, UPLOAD_GRACE_S
+
+if TYPE_CHECKING:
+    from loggos.proxy.client import Client
+    from loggos.proxy.heads import Request, Response
+    from loggos.proxy.routing import Service
+    from loggos.proxy.upstream import UpstreamConnection
+
+
+class Exchange:
+    """A request in flight. It ends exactly once, by `finish`, `fail` or `abandon`, and then has no `sender` and no `responder`.
+
+    `body` is the part of the request that the client has yet to send, or None. `response` is set once its head was forwarded.
+    """
+
+    __slots__ = (
+        "_began_s", "_uploaded_bytes", "asked_s", "body", "client", "kept", "request", "responder", "response", "sender",
+        "service", "silence_s", "started_s", "tunnel_s", "upstream",
+    )  # fmt: skip
+    REUSES_CONNECTIONS = True
+    IS_LIMITED = True  # it waits for a place at a replica
+
+    def __init__(self, client: Client, request: Request, head: bytes, service: Service, now_s: float) -> None:
+        self.client = client
+        self.request = request
+        self.service = service
+        self.body = request.body
+        self.response: Response | None = None
+        self.upstream: UpstreamConnection | None = None
+        self.kept: bytes | None = head  # all of the request so far, or None once it has been too large to keep
+        self.silence_s = service.silence_s
+        self.started_s = 0.0  # when it began to count for its service
+        self.asked_s = now_s - request.waited_s  # when the request was complete
+        self.tunnel_s = 0.0  # when it became a tunnel
+        self._began_s = self.asked_s
+        self._uploaded_bytes = 0
+        self.sender = Sender(self, now_s)
+        self.responder = Responder(self)
+
+    def held_bytes(self) -> int:
+        """Return about how much memory the exchange takes."""
+        held = EXCHANGE_BYTES + self.request.fields.held_bytes() + self.responder.held_bytes()
+        if self.response is not None:
+            held += self.response.fields.held_bytes()
+        unsent_bytes = self.upstream.transport.get_write_buffer_size() if self.upstream is not None else 0
+        return held + BUFFER_FACTOR * (len(self.kept or b"") + unsent_bytes)
+
+    # --- admit ------------------------------------------------------------------------------------------------------------------
+
+    def begin(self, now_s: float) -> None:
+        """Count the request for its service, and pass it to the next stage."""
+        self.started_s = now_s
+        self.service.meter.began(now_s)
+        self.sender.send(now_s)
+
+    # --- the request's bytes ----------------------------------------------------------------------------------------------------
+
+    @property
+    def takes_body(self) -> bool:
+        """Whether more of the request is expected, and there is space for it."""
+        if self.body is None:
+            return False
+        if self.upstream is not None:
+            return not self.upstream.is_blocked
+        return self.kept is not None and len(self.kept) < BUFFER_BYTES_MAX
+
+    def is_trickling(self, now_s: float) -> bool:
+        """Return whether the exchange waits for a request's body that arrives too slowly to be worth a scarce connection."""
+        expected_bytes = (now_s - self._began_s - UPLOAD_GRACE_S) * UPLOAD_BYTES_PER_S_MIN
+        return self.takes_body and not self.is_tunnel and self._uploaded_bytes < expected_bytes
+
+    def body_received(self, data: bytes) -> bytes:
+        """Forward the part of `data` that belongs to the request's body, and return the rest. Raises BadMessageError."""
+        content, rest = self._take_body(data)
+        if self.request.fields.is_chunked:
+            content = as_chunks(content, self.body is None)
+        if self.kept is not None:
+            fits = self.upstream is None or len(self.kept) + len(content) <= BUFFER_BYTES_MAX
+            self.kept = self.kept + content if fits else None
+        if self.upstream is not None:
+            self.upstream.transport.write(content)
+        return rest
+
+    def _take_body(self, data: bytes) -> tuple[bytes, bytes]:
+        assert self.body is not None
+        content, rest = self.body.take(data)
+        self._uploaded_bytes += len(content)
+        if not self.tunnel_s:
+            self.service.check_size(self._uploaded_bytes)
+        if self.body.is_done:
+            self.body = None
+            self.asked_s = monotonic() - self.request.waited_s
+        return content, rest
+
+    @property
+    def awaits_client(self) -> bool:
+        """Whether a silence is the fault of the client."""
+        return self.takes_body and not self.sender.is_waiting
+
+    def send_on(self, connection: UpstreamConnection) -> None:
+        """Write what has arrived of the request to the connection of an attempt."""
+        assert self.kept is not None
+        self.upstream = connection
+        connection.exchange = self
+        connection.transport.write(self.kept)
+
+    def is_sending(self) -> bool:
+        """Return whether a part of the request has yet to be written to the replica."""
+        return self.body is not None or (self.upstream is not None and self.upstream.transport.get_write_buffer_size() > 0)
+
+    def input_ended(self) -> None:
+        """Handle the end of the client's input while a body is expected."""
+        if self.is_tunnel and self.upstream is not None:
+            self.upstream.transport.write_eof()
+        else:
+            self.fail(400, "the request ended before its body did")
+
+    def begin_tunnel(self) -> None:
+        """Forward the client's bytes until a connection closes."""
+        self.tunnel_s = monotonic()
+        self.sender.count_tunnel(self.tunnel_s)
+        self.body = Body()
+        self.silence_s = max(self.silence_s, self.client.settings.tunnel_silence_s)
+        self.request.keeps_alive = False
+
+    @property
+    def is_tunnel(self) -> bool:
+        """Whether the replica has accepted a WebSocket."""
+        return self.tunnel_s != 0
+
+    # --- what a replica asks and reports: `Carried` in upstream.py --------------------------------------------------------------
+
+    def waited_s(self, now_s: float) -> float:
+        """Return the age of an attempt whose request is complete and whose response has not begun, or 0."""
+        return now_s - self.sender.attempt_s if self.response is None and self.body is None else 0.0
+
+    def client_waited_s(self, now_s: float) -> float:
+        """Return for how long a visitor has been waiting for a response to begin, over all attempts, or 0."""
+        return now_s - self.asked_s if self.waited_s(now_s) and not self.tunnel_s else 0.0
+
+    def response_received(self, data: bytes) -> None:
+        """Forward bytes from the replica to the client."""
+        self.responder.received(data)
+        self.client.proxy.budget.spend(len(data))
+
+    def upstream_drained(self) -> None:
+        """Continue, since the replica takes data again."""
+        self.client.advance()
+
+    def upstream_closed(self, unacknowledged_bytes: int) -> None:
+        """Handle the replica's orderly close, which either ends the response or is a failure."""
+        if self.response is not None and type(self.response.body) is Body:
+            self.responder.end_body()
+        elif self.kept is not None and unacknowledged_bytes >= len(self.kept):
+            self.sender.retry_undelivered()  # the replica closed an idle connection while the request was on its way
+        else:
+            self.upstream_failed("the replica closed the connection before the end of its response")
+
+    def upstream_failed(self, reason: str) -> None:
+        """Retry after the loss of the connection or the replica if that is safe, and otherwise fail."""
+        has_drained = self.upstream is not None and self.upstream.replica.has_drained
+        if has_drained and self.responder.is_endless and self.request.is_event_source:
+            self.responder.end_body()  # a release must end it at some point
+        else:
+            self.sender.retry_lost(reason)
+
+    def replica_silent(self) -> None:
+        """Move the request if that is safe. Otherwise it waits, because the replica may still respond."""
+        self.sender.leave_silent()
+
+    def replica_ended(self, *, was_silent: bool) -> None:
+        """Stop waiting for a replica. One whose node is alive has closed its socket, and the rest of its response will come."""
+        if was_silent or self.response is None:
+            self.upstream_failed("the replica has ended")
+
+    # --- the end ----------------------------------------------------------------------------------------------------------------
+
+    def response_read(self, now_s: float, status: int, is_reusable: bool) -> None:
+        """Free the replica, whose response has been read to its end. The time that the client still takes is no load."""
+        self.sender.response_ended(now_s, is_reusable=is_reusable)
+        self._count(now_s, status, self.sender.is_server_error)
+
+    def finish(self, now_s: float, status: int) -> None:
+        """End after the client has been given the whole response."""
+        self._end(now_s, status)
+        self.client.exchange_finished(self, now_s)
+
+    def fail(self, status: int, reason: str, more_lines: bytes = b"") -> None:
+        """End with an error of the proxy's own, with the fields `more_lines`.
+
+        If the response has begun, reset the client's connection or stream, so that it cannot be taken for a complete one.
+        """
+        if status >= 500:
+            self.service.log_failure(self.sender.replica, reason)
+        self._end(monotonic(), status, has_failed=status >= 500 and not self.tunnel_s)
+        if self.response is None:
+            self.client.reject(status, reason, self.request, more_lines)
+        else:
+            self.client.reset()
+
+    def abandon(self) -> None:
+        """End because the client has gone."""
+        self._end(monotonic(), CLIENT_LEFT if self.response is None else self.response.status)
+
+    def _end(self, now_s: float, status: int, *, has_failed: bool = False) -> None:
+        client, service, sender, responder = self.client, self.service, self.sender, self.responder
+        responder.close()
+        if (access_log := client.proxy.access_log) is not None:
+            replica = sender.replica or sender.answered_by
+            address = "-" if replica is None else replica.address
+            line, took_s, request = self._logged_line(), now_s - self._began_s, self.request
+            sent_bytes = responder.sent_bytes
+            access_log.add(client.origin, line, request.host, status, sent_bytes, service.label, address, took_s, request.id)
+        if sender.answered_by is None:
+            if sender.queued_s and self.response is None:
+                service.admission.gave_up(self, now_s)
+            sender.end_attempt(now_s, ok=False if has_failed else None)
+            self._count(now_s, status, has_failed)
+        client.exchange = None
+        del self.sender, self.responder  # they refer to the exchange, and the collector of cycles is slow
+
+    def _count(self, now_s: float, status: int, has_failed: bool) -> None:
+        """Count the request as finished for its service."""
+        if self.started_s:
+            meter, latency_s = self.service.meter, (self.tunnel_s or now_s) - self.started_s + self.request.waited_s
+            meter.ended(now_s, latency_s)
+            if has_failed:
+                meter.failed(status)
+            elif latency_s > meter.good_s:
+                self._count_wait(now_s)
+
+    def _count_wait(self, now_s: float) -> None:
+        """Count the time from the request's last byte to the response's first. The rest depends on the client and on sizes."""
+        if self.tunnel_s:
+            self.service.meter.waited(self.tunnel_s - self.asked_s, is_answered=True)
+        elif self.body is None:
+            self.service.meter.waited((self.responder.answered_s or now_s) - self.asked_s, is_answered=self.response is not None)
+
+    def _logged_line(self) -> RequestLine:
+        return request_line(self.request)

@@ -1,0 +1,207 @@
+"""One request of an HTTP/2 connection. Its two windows do what TCP's do for a connection of HTTP/1.1.
+
+Output is only queued here. The connection takes it in a later callback, so a stream never closes under its exchange.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from hyperframe.frame import RstStreamFrame, WindowUpdateFrame
+
+from loggos.proxy.access_log import CLIENT_LEFT
+from loggos.proxy.bodies import BadMessageError, as_chunks
+from loggos.proxy.client import Client
+from loggos.proxy.heads import Request, find_head_end
+from loggos.proxy.http2.fields import response_block
+from loggos.proxy.http2.frames import FIRST_WINDOW_BYTES, NUMBER_MAX, ErrorCode, StreamError
+from loggos.proxy.memory import BUFFER_FACTOR, STREAM_BYTES
+from loggos.proxy.reception import serve
+from loggos.proxy.settings import BUFFER_BYTES_MAX
+
+if TYPE_CHECKING:
+    from loggos.proxy.exchange import Exchange
+    from loggos.proxy.http2.connection import Http2Connection
+
+UPLOAD_WINDOW_BYTES: Final = 1 << 20  # once a body is being taken. It allows 20 MB/s at a round trip of 50 ms.
+
+
+class Stream(Client):
+    """A stream from its HEADERS frame until its response has been sent, or either side has reset it."""
+
+    __slots__ = (
+        "_arrived_s", "_connection", "_has_input_ended", "_head", "_heads", "_is_complete", "_left_bytes", "_output",
+        "_receive_window", "_send_window", "id",
+    )  # fmt: skip
+    USES_CHUNKS = False
+
+    def __init__(self, connection: Http2Connection, stream_id: int, head: bytes, size_bytes: int | None) -> None:
+        self._arrived_s = monotonic()
+        super().__init__(connection.proxy, b"https", self._arrived_s + connection.settings.silence_s)
+        self.id = stream_id
+        self.transport = connection.transport
+        self.peer = self.origin = connection.peer
+        self.is_trusted = connection.is_trusted
+        self._connection = connection
+        self._head = head  # of the request, until it begins
+        self._left_bytes = size_bytes  # of the request's body, or None if that has no length
+        self._has_input_ended = False
+        self._receive_window = FIRST_WINDOW_BYTES
+        self._send_window = connection.stream_window
+        self._heads = b""
+        self._output = bytearray()
+        self._is_complete = False  # all of the response is queued
+
+    def held_bytes(self) -> int:
+        buffered = len(self._head) + len(self.input) + len(self._heads) + len(self._output)
+        return STREAM_BYTES + BUFFER_FACTOR * buffered + (self.exchange.held_bytes() if self.exchange is not None else 0)
+
+    # --- the request ------------------------------------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """Route the request."""
+        now_s = monotonic()
+        try:
+            serve(self, self._take_request(now_s), now_s)
+        except BadMessageError as error:
+            self._reject_input(error)
+        if not self._has_input_ended:
+            self.advance()
+
+    def _take_request(self, now_s: float) -> Request:
+        """Parse the head. Raises BadMessageError."""
+        head, self._head = self._head, b""
+        request = Request(head[: find_head_end(head)])
+        request.version = b"2.0"
+        request.waited_s = now_s - self._arrived_s
+        return request
+
+    def content_received(self, content: bytes, window_bytes: int, *, is_last: bool) -> None:
+        """Take a part of the body, which has used `window_bytes` with its padding. Raises StreamError."""
+        if self._has_input_ended:
+            raise StreamError("the request has already ended", ErrorCode.STREAM_CLOSED)
+        self._has_input_ended = is_last
+        self._receive_window -= window_bytes
+        if self._receive_window < 0:
+            raise StreamError("the body exceeds its window", ErrorCode.FLOW_CONTROL_ERROR)
+        if self._left_bytes is None:
+            content = as_chunks(content, is_last)
+        else:
+            self._left_bytes -= len(content)
+            if self._left_bytes < 0 or (is_last and self._left_bytes):
+                raise StreamError("the body's size is not its Content-Length")
+        if content and not self._is_complete:
+            self.input += content
+            self.advance()
+
+    def trailers_received(self, *, are_valid: bool) -> None:
+        """End the body at a second field block, which is dropped. Raises StreamError."""
+        if not (are_valid or self._has_input_ended):
+            raise StreamError("the request has a second head")
+        self.content_received(b"", 0, is_last=True)
+
+    def advance(self) -> None:
+        if self.exchange is None:
+            return
+        try:
+            if self.input and self.exchange.takes_body:
+                self.input = self.exchange.body_received(self.input)
+        except BadMessageError as error:
+            self._reject_input(error)
+        self.extend_deadline()
+        wants_more = not (self.input or self._has_input_ended) and self.exchange is not None
+        if wants_more and self._receive_window < UPLOAD_WINDOW_BYTES // 2:
+            self._connection.send(WindowUpdateFrame(self.id, UPLOAD_WINDOW_BYTES - self._receive_window))
+            self._receive_window = UPLOAD_WINDOW_BYTES
+
+    # --- the response -----------------------------------------------------------------------------------------------------------
+
+    def write(self, heads: bytes, content: bytes) -> None:
+        self._heads += heads
+        self._output += content
+        self._connection.enqueue(self)
+        if len(self._output) > BUFFER_BYTES_MAX:
+            self.pause_writing()
+
+    def respond(self, response: bytes) -> None:
+        end = find_head_end(response)
+        self.write(response[:end], response[end:])
+        self._complete()
+
+    def exchange_finished(self, exchange: Exchange, now_s: float) -> None:
+        self._complete()
+
+    def _complete(self) -> None:
+        self._is_complete = True
+        self.extend_deadline()
+        self._connection.enqueue(self)
+
+    def check_busy(self) -> None:
+        """Let a further request begin, unless this one's response waits for the connection or for its compression."""
+        if not (self._awaits_connection or (self.exchange is not None and self.exchange.responder.is_encoding)):
+            self._connection.end_busy(self)
+
+    @property
+    def _awaits_connection(self) -> bool:
+        return bool(self._output) and self._send_window > 0
+
+    def change_window(self, by_bytes: int) -> bool:
+        """Change how much the client accepts, and return whether the protocol allows the result."""
+        self._send_window += by_bytes
+        if self._output:
+            self._connection.enqueue(self)
+        return self._send_window <= NUMBER_MAX
+
+    def take_turn(self, allowed_bytes: int) -> bool:
+        """Send the heads and up to `allowed_bytes` of the body. Return whether the stream needs another turn."""
+        connection, output = self._connection, self._output
+        is_empty = self._is_complete and not output
+        heads = self._heads.split(b"\r\n\r\n")[:-1]
+        self._heads = b""
+        for number, head in enumerate(heads, 1):
+            connection.send_block(self.id, response_block(head), is_last=is_empty and number == len(heads))
+        size_bytes = max(min(len(output), allowed_bytes, self._send_window, BUFFER_BYTES_MAX), 0)
+        is_last = self._is_complete and size_bytes == len(output)
+        if size_bytes or (is_empty and not heads):
+            self._send_window -= size_bytes
+            connection.send_data(self.id, memoryview(output)[:size_bytes], is_last=is_last)
+            del output[:size_bytes]
+            self.extend_deadline()
+        if is_last:  # a client that is still sending is asked to stop (RFC 9113, section 8.1)
+            self.close(None if self._has_input_ended else ErrorCode.NO_ERROR)
+        elif self.is_blocked and not output:
+            self.resume_writing()
+        return bool(self._send_window > 0 if output else self._is_complete) and not self.is_aborted
+
+    # --- the end ----------------------------------------------------------------------------------------------------------------
+
+    def extend_deadline(self) -> None:
+        self.deadline_s = monotonic() + (self.exchange or self.settings).silence_s
+
+    def expire(self) -> None:
+        is_queued = self._head or self._awaits_connection
+        if is_queued and monotonic() < self._connection.sent_s + self.settings.silence_s:
+            self.extend_deadline()  # the client is reading other streams
+        elif self.exchange is None or self._output:
+            self.reset()
+        else:
+            self._time_out(self.exchange)
+
+    def reset(self) -> None:
+        self.close(ErrorCode.REFUSED_STREAM if self._head else ErrorCode.INTERNAL_ERROR)
+
+    def close(self, code: ErrorCode | None = None) -> None:
+        """End the stream and its exchange. With a `code`, also send RST_STREAM."""
+        if self.is_aborted:
+            return
+        self.is_aborted = True
+        if code is not None:
+            self._connection.send(RstStreamFrame(self.id, code))
+        if self.exchange is not None:
+            self.exchange.abandon()
+        elif self._head:  # it has waited for its turn in vain
+            with suppress(BadMessageError):
+                self.log(CLIENT_LEFT, self._take_request(monotonic()))
+        self._connection.remove(self)

@@ -1,0 +1,236 @@
+"""Steers an application's requests while several of its revisions serve (docs/decisions/releases.md).
+
+- A visitor moves only forwards. A response of a later revision sets a cookie, which keeps its visitor off the earlier ones.
+- That alone would soon bring all visitors to the first replica of the latest revision. So while the visitors that it has make
+  more than its share of the requests, it gets no others.
+- Neither rule holds requests on replicas that fail clearly more than the rest. This also gives a trial its baseline.
+- A request for an asset that one revision lacks goes to the next, whether or not it has a cookie.
+- The last replica of a revision whose assets the others may lack is held for a moment of its drain, for those requests only.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from loggos.protocols.assets import is_asset, may_be_hashed
+from loggos.protocols.routes import STICKY_POLICIES
+
+if TYPE_CHECKING:
+    from loggos.protocols.service_watch import Replica
+    from loggos.proxy.heads import Request, Response
+    from loggos.proxy.routing import Service
+    from loggos.proxy.upstream import Upstream
+
+COOKIE_S: Final = 1_800  # longer than nearly any rollout
+EXCESS_MIN: Final = 5  # requests beyond its share, from which the latest revision gets no further visitors
+EXCESS_MAX: Final = 50  # so that it gets some again soon after its own have left
+BAD_MIN: Final = 3  # requests; with MARGIN, the least that can fail a trial (fleet/rules/trials.py)
+MARGIN: Final = 0.05
+PATH_BYTES_MAX: Final = 512  # of the end of a path, which is all that is examined
+
+_ABSENT: Final = (404, 410)
+_DIVERTED: Final = (301, 302, 303, 307, 308, 401, 403)  # by a catch-all route, or by a sign-in that only existing files pass
+_FOR_SHARED_CACHES: Final = re.compile(rb"^(?:surrogate-control|[\w-]+-cache-control|x-accel-expires):", re.MULTILINE)
+_LIFETIME: Final = re.compile(rb'(?:max-age|s-maxage|stale-[a-z-]+)="?0*[1-9]')
+
+
+class AssetMissingError(Exception):
+    """A replica lacks the requested asset, and another revision may have it."""
+
+
+class Rollout:
+    """The revisions of one service. `revisions` begins with the earliest, and is empty unless there are several."""
+
+    def __init__(self, service: Service, hold_s: float) -> None:
+        self.revisions: tuple[int, ...] = ()
+        self.cookie = b"loggos-release-%08x" % crc32(service.label)  # several services may share a host
+        self.suppliers: set[int] = set()  # the revisions that had an asset which another lacked
+        self.starting: set[int] = set()  # those with a replica that is not ready
+        self._service = service
+        self._hold_s = hold_s
+        self._held_until_s: dict[Upstream, float] = {}
+        self._counts: dict[Upstream, tuple[int, int]] = {}  # of the usable replicas, when these last changed
+        self._excess = 0.0
+
+    def update(self, replicas: Sequence[Replica], now_s: float) -> None:
+        """Take up a listing. The service's `usable` is up to date, but it has yet to unpublish the other replicas."""
+        upstreams = self._service.replicas
+        if not self.revisions:
+            self.suppliers = set()
+            self._excess = 0.0
+            replicas = ()
+        usable = self.usable() if replicas else []
+        if self._counts.keys() != set(usable):
+            self._counts = {each: _counts_of(each) for each in usable}
+        self.starting = {each.revision for each in replicas if each.revision and not (each.is_published or each.is_draining)}
+        staying = [each for each in replicas if each.is_published]
+        held_until_s = {}
+        for replica in replicas:
+            upstream = upstreams.get(replica.address)
+            if upstream is None or not replica.is_draining or replica.is_silent:
+                continue
+            if upstream in self._held_until_s:
+                held_until_s[upstream] = self._held_until_s[upstream]
+            elif upstream.is_published and self._is_needed(replica, staying):
+                held_until_s[upstream] = now_s + self._hold_s
+        self._held_until_s = held_until_s
+
+    def _is_needed(self, leaving: Replica, staying: Sequence[Replica]) -> bool:
+        """Return whether only this replica may have its revision's assets. One that started earlier cannot have got them."""
+        is_last = all(each.revision != leaving.revision for each in staying)
+        return is_last and (leaving.revision in self.suppliers or any(each.task < leaving.task for each in staying))
+
+    def held(self, now_s: float) -> list[Upstream]:
+        """Return the draining replicas that may still get a request. The proxy reports them as busy (safety rule F8)."""
+        return [each for each, until_s in self._held_until_s.items() if now_s < until_s]
+
+    def usable(self, excluded: Sequence[str] = ()) -> list[Upstream]:
+        """Return the replicas that the balancer chooses from."""
+        return [self._service.replicas[address] for address in self._service.usable if address not in excluded]
+
+    def rank(self, revision: int) -> int:
+        """Return a revision's position, or 0 for one that does not serve."""
+        return self.revisions.index(revision) if revision in self.revisions else 0
+
+    def allowed(self, seen: int, candidates: list[Upstream]) -> list[Upstream]:
+        """Count the request of a visitor whose cookie names the revision `seen`, and return its candidates."""
+        rank = self.rank(seen)
+        top = max((self.rank(each.revision) for each in candidates), default=0)
+        latest = [each for each in candidates if self.rank(each.revision) == top]
+        earlier = [each for each in candidates if self.rank(each.revision) < top]
+        if not earlier:
+            return candidates
+        self._excess = min(max(self._excess + (rank >= top) - len(latest) / len(candidates), 0), EXCESS_MAX)
+        is_sticky = self._service.sticky is not None or self._service.policy in STICKY_POLICIES
+        is_full = self._excess >= EXCESS_MIN and not is_sticky
+        if rank < top and is_full and not self._fails_more(earlier, latest):
+            candidates = earlier
+        if rank and not self._fails_more(latest, earlier):
+            return [each for each in candidates if self.rank(each.revision) >= rank] or latest
+        return candidates
+
+    def _fails_more(self, replicas: list[Upstream], others: list[Upstream]) -> bool:
+        bad, share = self._failures(replicas)
+        return bad >= BAD_MIN and share >= 2 * self._failures(others)[1] + MARGIN
+
+    def _failures(self, replicas: list[Upstream]) -> tuple[int, float]:
+        """Return the number and the share of their requests that have been bad since the replicas last changed."""
+        good = bad = 0
+        for replica in replicas:
+            now, before = _counts_of(replica), self._counts.get(replica, (0, 0))
+            good += now[0] - before[0]
+            bad += now[1] - before[1]
+        return bad, bad / max(good + bad, 1)
+
+
+class Visit:
+    """One request during a rollout. `is_miss` says that the last response showed its replica to lack the asset."""
+
+    __slots__ = ("_is_asset", "_is_secure", "_lacking", "_path", "_rollout", "_seen", "has_waited", "is_miss")
+
+    def __init__(self, rollout: Rollout, request: Request, head: bytes) -> None:
+        self._rollout = rollout
+        self._path = _path_of(request)
+        self._is_asset = asks_for_asset(request)
+        self._is_secure = b"\r\nX-Forwarded-Proto: https\r\n" in head
+        found = re.search(rb"[ ;]%b=([0-9]{1,9})\b" % rollout.cookie, cookies_of(request))
+        self._seen = int(found[1]) if found else 0
+        self._lacking: set[int] = set()  # the revisions without the asset
+        self.has_waited = False
+        self.is_miss = False
+
+    def held_replica(self, now_s: float, excluded: Sequence[str]) -> Upstream | None:
+        """Return a draining replica that is the only one left to ask for the asset."""
+        if not self._lacking or self._unasked(self._rollout.usable(excluded)):
+            return None
+        return next((each for each in self._unasked(self._rollout.held(now_s)) if each.address not in excluded), None)
+
+    def avoided(self, excluded: Sequence[str]) -> tuple[str, ...]:
+        """Return the addresses that the request should not go to, unless that leaves no replica besides the `excluded`."""
+        candidates = [each for each in self._rollout.usable(excluded) if not each.is_ejected]
+        wanted = set(self._unasked(candidates) if self._lacking else self._rollout.allowed(self._seen, candidates))
+        return tuple(each.address for each in candidates if each not in wanted) if wanted else ()
+
+    def _unasked(self, replicas: list[Upstream]) -> list[Upstream]:
+        return [each for each in replicas if each.revision not in self._lacking and not each.is_ejected]
+
+    def should_wait(self, now_s: float, excluded: Sequence[str]) -> bool:
+        """Return whether the request needs a replica that is starting. Another node's proxy may already know that it is ready."""
+        rollout = self._rollout
+        if self.has_waited or not rollout.starting:
+            return False
+        if self._lacking:
+            may_arrive = bool(rollout.starting - self._lacking) and may_be_hashed(self._path)
+            return may_arrive and not self._can_continue(now_s, excluded)
+        rank = rollout.rank(self._seen)
+        return self._seen in rollout.starting and all(rollout.rank(each.revision) < rank for each in rollout.usable())
+
+    def _can_continue(self, now_s: float, excluded: Sequence[str]) -> bool:
+        """Return whether a revision can be asked for the asset that has not been."""
+        return bool(self._unasked(self._rollout.usable(excluded)) or self.held_replica(now_s, excluded))
+
+    def take_response(self, response: Response, revision: int, now_s: float, tried: Sequence[str]) -> None:
+        """Add the cookie to the head of a revision's response, if it is due. Raises AssetMissingError."""
+        rollout = self._rollout
+        if not self._is_asset:
+            if rollout.rank(revision) > rollout.rank(self._seen) and make_private(response):
+                attributes = b"Max-Age=%d; Path=/; HttpOnly; SameSite=Lax%b" % (COOKIE_S, b"; Secure" * self._is_secure)
+                response.fields.lines.append(b"Set-Cookie: %b=%d; %b\r\n" % (rollout.cookie, revision, attributes))
+            return
+        self.is_miss = shows_absence(response, self._path)
+        if self.is_miss:
+            self._lacking.add(revision)
+            if self._can_continue(now_s, tried) or self.should_wait(now_s, tried):
+                raise AssetMissingError
+        elif self._lacking and response.status < 400:
+            rollout.suppliers.add(revision)
+
+
+def cookies_of(request: Request) -> bytes:
+    """Return the lines of a request's Cookie fields."""
+    return b"".join(line for line in request.fields.lines if line[:7].lower() == b"cookie:")
+
+
+def asks_for_asset(request: Request) -> bool:
+    """Return whether a request is for a static file, which any revision that has it may serve."""
+    return request.method in (b"GET", b"HEAD") and request.body is None and is_asset(_path_of(request))
+
+
+def _path_of(request: Request) -> str:
+    return request.target.partition(b"?")[0][-PATH_BYTES_MAX:].decode("latin-1")
+
+
+def shows_absence(response: Response, path: str) -> bool:
+    """Return whether the response to a request for an asset shows that its replica lacks the file."""
+    if response.status in (200, 206):  # a single-page application answers any path with its index.html
+        is_page = any(line.lower().startswith(b"content-type: text/html") for line in response.fields.lines)
+        return is_page and not path.endswith(".html")
+    return response.status in _ABSENT or (response.status in _DIVERTED and may_be_hashed(path))
+
+
+def _counts_of(replica: Upstream) -> tuple[int, int]:
+    return replica.succeeded, replica.failed + replica.unanswered
+
+
+def make_private(response: Response) -> bool:
+    """Keep a response out of shared caches and return True, unless it failed or the application wants it there.
+
+    A cache may also store a response that names no lifetime (RFC 9111, section 4.2.2), and a 304 changes a stored one.
+    """
+    lines = response.fields.lines
+    text = b"".join(lines).lower()
+    if not 200 <= response.status < 400 or response.status == 304 or _FOR_SHARED_CACHES.search(text):
+        return False
+    controls = [line for line in lines if line[:14].lower() == b"cache-control:"]
+    directives = [each.strip() for line in controls for each in line[14:].lower().split(b",")]
+    if b"private" in directives or b"no-store" in directives:
+        return True
+    expires = b"\nexpires:" in b"\n" + text and not {b"no-cache", b"max-age=0"} & set(directives)
+    if expires or any(map(_LIFETIME.match, directives)):
+        return False
+    kept = [each for each in directives if each and each != b"public"]
+    lines[:] = [*(line for line in lines if line not in controls), b"Cache-Control: %b\r\n" % b", ".join([*kept, b"private"])]
+    return True

@@ -1,0 +1,332 @@
+"""The stage *send*: the choice of a replica, the attempts, and what they count for their replicas.
+
+A request is tried on another replica as long as the client has seen nothing of a final response, and:
+
+- no replica has received any of it, whatever its method; or
+- it is idempotent (RFC 9110, section 9.2.2), small enough to have been kept, and only one replica has received it.
+  repeats.py decides which replica may get it then.
+
+During a rollout, rollout.py narrows the choice, and a request for an asset that one revision lacks is sent to another.
+
+Every attempt passes `_begin_attempt` and `end_attempt`. One that gets the head of a final response passes `head_received`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from loggos.balance.middleware.header import parse_report
+from loggos.protocols.routes import STICKY_POLICIES
+from loggos.protocols.service_watch import ABANDONED_S, UNANSWERED_S
+from loggos.proxy.heads import LOAD_FIELD, Response
+from loggos.proxy.repeats import LastReplicaError, Suspect
+from loggos.proxy.rollout import Visit
+from loggos.proxy.settings import ATTEMPTS_MAX, DELIVERIES_MAX
+
+if TYPE_CHECKING:
+    from loggos.proxy.admission.gate import Page
+    from loggos.proxy.exchange import Exchange
+    from loggos.proxy.upstream import Upstream, UpstreamConnection
+
+_NO_REPLICA: Final = "the service has no ready replica"
+
+
+class Sender:
+    """The attempts of one exchange. `replica` is that of the present attempt, which began at `attempt_s`.
+
+    `answered_by` is set once a replica's response has been read to its end. No attempt follows then. admit.py sets `page` for a
+    request that it counts, and `queued_s` for one that it holds.
+    """
+
+    __slots__ = (
+        "_avoided", "_deliveries", "_exchange", "_hurried", "_suspect", "_task", "_tried", "_visit", "answered_by", "attempt_s",
+        "is_queued", "is_server_error", "page", "queued_s", "replica",
+    )  # fmt: skip
+
+    def __init__(self, exchange: Exchange, now_s: float) -> None:
+        self.replica: Upstream | None = None
+        self.attempt_s = now_s
+        self.answered_by: Upstream | None = None
+        self.is_server_error = False  # that response counts as a failure
+        self.page: Page | None = None
+        self.is_queued = False
+        self.queued_s = 0.0
+        self._exchange = exchange
+        self._avoided: tuple[str, ...] = ()  # the addresses that a rollout has excluded
+        self._task: asyncio.Task[None] | None = None  # connects, or waits until the request may be sent
+        self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
+        self._hurried = ""  # the address of a replica that did not accept within the short timeout
+        self._deliveries = 0
+        self._suspect: Suspect | None = None
+        self._visit: Visit | None = None  # during a rollout
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the request waits for a connection, or for the moment at which it may be sent."""
+        return self._task is not None or self.is_queued
+
+    # --- the choice of a replica ------------------------------------------------------------------------------------------------
+
+    def send(self, now_s: float, spared: tuple[str, ...] = ()) -> None:
+        """Choose a replica other than the `spared` ones, and send it the request."""
+        exchange = self._exchange
+        service = exchange.service
+        if service.rollout.revisions:
+            self._visit = self._visit or Visit(service.rollout, exchange.request, exchange.kept or b"")
+            if not spared and self._visit.should_wait(now_s, self._tried):
+                self._visit.has_waited = True
+                self._task = service.spawn(self._send_after_listing())
+                return
+        replica = self.choose(now_s, self._tried + spared)
+        if replica is None:
+            exchange.fail(503, _NO_REPLICA)
+        elif self.page is None and exchange.IS_LIMITED and service.admission.is_on:
+            service.admission.admit(exchange, replica, now_s)
+        else:
+            self.send_to(replica, now_s)
+
+    def continue_after_queue(self, now_s: float, avoided: tuple[str, ...]) -> None:
+        """Send a request that has waited to a replica other than the `avoided` ones."""
+        self.is_queued = False
+        exchange = self._exchange
+        replica = self.choose(now_s, avoided)
+        if replica is None:
+            exchange.fail(503, _NO_REPLICA)
+            return
+        self.send_to(replica, now_s)
+        exchange.client.advance()  # with the rest of the body, and with a deadline for the replica
+
+    def candidates(self, chosen: Upstream) -> tuple[str, ...]:
+        """Return the addresses at which the request may wait, given its first choice, or () if any will do."""
+        service = self._exchange.service
+        has_cookie = service.sticky is not None and service.sticky.replica_for(self._exchange.request, ()) is not None
+        if has_cookie or service.policy in STICKY_POLICIES:
+            return (chosen.address,)
+        return tuple(address for address in service.usable if address not in self._avoided) if self._avoided else ()
+
+    def choose(self, now_s: float, avoided: tuple[str, ...]) -> Upstream | None:
+        """Return the replica that the rollout, the visitor's cookie or else the balancer asks for, or None if there is none."""
+        exchange = self._exchange
+        service = exchange.service
+        replica = None
+        if self._visit is not None and service.rollout.revisions:
+            replica = self._visit.held_replica(now_s, avoided)
+            self._avoided = self._visit.avoided(avoided)
+            avoided += self._avoided
+        if replica is None and service.sticky is not None:
+            replica = service.sticky.replica_for(exchange.request, avoided)
+        if replica is not None:
+            return replica
+        endpoint = service.balancer.choose(now_s, exchange.client.origin, avoided)
+        return None if endpoint is None else service.replicas[endpoint.name]
+
+    async def _send_after_listing(self) -> None:
+        await asyncio.sleep(self._exchange.client.settings.listing_lag_s)
+        self._task = None
+        now_s = self._exchange.asked_s = monotonic()
+        self.send(now_s)
+
+    # --- one attempt ------------------------------------------------------------------------------------------------------------
+
+    def send_to(self, replica: Upstream, now_s: float) -> None:
+        """Begin an attempt. A retry opens a connection, since idle ones may have failed as well."""
+        self._begin_attempt(replica, now_s)
+        connection = None if self._tried or not self._exchange.REUSES_CONNECTIONS else replica.take_idle(now_s)
+        if connection is None:
+            self._task = replica.spawn(self._connect(replica))
+        else:
+            self._deliveries += 1
+            self._exchange.send_on(connection)
+
+    def _begin_attempt(self, replica: Upstream, now_s: float) -> None:
+        exchange = self._exchange
+        exchange.service.balancer.started(replica.address, now_s)
+        self.attempt_s = now_s
+        self.replica = replica
+        replica.exchanges[exchange] = None
+        if self.page is not None:
+            exchange.service.admission.attempt_began(exchange, replica, self.page, now_s)
+
+    async def _connect(self, replica: Upstream) -> None:
+        exchange = self._exchange
+        if not exchange.client.proxy.find_descriptor():
+            self._task = None
+            self.end_attempt(monotonic(), ok=None)
+            exchange.fail(503, "the proxy has too many open files: try again later, or raise its limit")
+            return
+        settings = exchange.client.settings
+        is_last = all(address in self._tried or address == replica.address for address in exchange.service.usable)
+        try:
+            connection = await replica.connect(settings.last_connect_s if is_last else settings.connect_s)
+        except OSError as error:
+            self._task = None
+            self._connect_failed(replica, is_last=is_last, has_timed_out=isinstance(error, TimeoutError))
+            return
+        self._task = None
+        self._connected(connection)
+
+    def _connected(self, connection: UpstreamConnection) -> None:
+        if connection.transport.is_closing():
+            self._retry(502, "the replica closed the connection", may_retry=True)
+            return
+        exchange = self._exchange
+        self._deliveries += 1
+        exchange.send_on(connection)
+        connection.deliver_greeting()
+        if exchange.client.is_blocked and exchange.upstream is connection:
+            exchange.responder.client_blocked()
+        exchange.client.advance()
+
+    def head_received(self, response: Response, now_s: float) -> None:
+        """Take the head of the attempt's final response, before the client gets it. Raises AssetMissingError."""
+        exchange, replica, page = self._exchange, self.replica, self.page
+        assert replica is not None
+        if page is not None:
+            admission = exchange.service.admission
+            if not admission.gate.answered_quickly(exchange, page, now_s - self.attempt_s, now_s):
+                admission.answered_slowly(exchange, replica, page, now_s)
+            if response.status == 101 or (not response.is_sized and response.is_live):
+                admission.stream_began(exchange, replica)
+        if self._visit is not None:
+            self._visit.take_response(response, replica.revision, now_s, self._tried)
+
+    def count_tunnel(self, now_s: float) -> None:
+        """Count the handshake as the attempt's latency, and the tunnel as load on its replica for as long as it is open."""
+        assert self.replica is not None
+        balancer = self._exchange.service.balancer
+        balancer.finished(self.replica.address, now_s, now_s - self.attempt_s, True)
+        balancer.started(self.replica.address, now_s, is_repeat=True)
+
+    def response_ended(self, now_s: float, *, is_reusable: bool) -> None:
+        """End the attempt whose response has been read to its end, and keep its connection if that can carry another."""
+        exchange = self._exchange
+        response, connection = exchange.response, exchange.upstream
+        assert response is not None and connection is not None
+        is_sent = exchange.body is None and not connection.transport.get_write_buffer_size()
+        if is_reusable and is_sent and response.fields.keeps_alive and connection.replica.is_published:
+            exchange.upstream = None
+            connection.replica.keep_idle(connection, now_s)
+            if exchange.client.is_blocked:
+                connection.transport.resume_reading()
+        is_unsupported = response.status == 501 and exchange.service.bucket  # S3's answer to a client's mistake, even unsigned
+        is_miss = self._visit is not None and self._visit.is_miss
+        ok = None if exchange.tunnel_s or is_unsupported or is_miss else response.status < 500
+        self.answered_by = self.replica
+        self.is_server_error = ok is False
+        self.end_attempt(now_s, ok)
+
+    def end_attempt(self, now_s: float, ok: bool | None) -> None:
+        """End the present attempt or wait, if there is one. If `ok` is None, it is neither a success nor a failure."""
+        exchange = self._exchange
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        if exchange.upstream is not None:
+            exchange.upstream.abort()
+            exchange.upstream = None
+        replica, self.replica = self.replica, None
+        if replica is None:
+            return
+        del replica.exchanges[exchange]
+        if self.page is not None:
+            exchange.service.admission.attempt_ended(exchange, replica, self.page, now_s)
+        if self._suspect is not None:
+            replica.repeats.discard(exchange)
+        if not exchange.started_s:
+            pass  # a probe
+        elif ok:
+            replica.succeeded += 1
+        elif ok is False:
+            replica.failed += 1
+        elif ABANDONED_S <= exchange.waited_s(now_s) < UNANSWERED_S:
+            replica.unanswered += 1
+        load = exchange.response.fields.held.get(LOAD_FIELD) if exchange.response is not None else None
+        report = parse_report(load.decode("latin-1")) if load else None
+        latency_s = (exchange.tunnel_s or now_s) - self.attempt_s
+        exchange.service.balancer.finished(replica.address, now_s, latency_s, ok, report)
+
+    # --- further attempts -------------------------------------------------------------------------------------------------------
+
+    def ask_another_revision(self) -> None:
+        """Discard a response that lacks an asset. The attempt counts neither for its replica nor for the objective."""
+        exchange = self._exchange
+        now_s = monotonic()
+        self.end_attempt(now_s, ok=None)
+        exchange.response = None
+        self._deliveries -= 1
+        exchange.asked_s = now_s
+        exchange.client.extend_deadline()
+        self.send(now_s)
+
+    def _connect_failed(self, replica: Upstream, *, is_last: bool, has_timed_out: bool) -> None:
+        """Try another replica. One that only missed the short timeout may be merely busy, and is tried again at the end."""
+        is_hopeless = is_last and replica.is_published  # an unpublished one may have a successor that has not been tried
+        if has_timed_out and not is_last:
+            self._hurried = replica.address
+        elif is_hopeless and self._hurried:
+            self._tried = tuple(address for address in self._tried if address != self._hurried)
+            self._hurried = ""
+            is_hopeless = False
+        self._retry(503, "no replica of the service accepts connections", may_retry=not is_hopeless)
+
+    def retry_undelivered(self) -> None:
+        """Retry a request of which the replica has received nothing before it closed the connection."""
+        self._deliveries -= 1
+        self._retry(502, "the replica closed the connection", may_retry=True)
+
+    def retry_lost(self, reason: str) -> None:
+        """Retry after the loss of the connection or the replica if that is safe, and otherwise fail."""
+        exchange = self._exchange
+        if exchange.upstream is not None:
+            self._suspect = Suspect(exchange.upstream.replica, exchange.service, exchange.client.settings, monotonic())
+        self._retry(502, reason, may_retry=self._is_repeatable())
+
+    def leave_silent(self) -> None:
+        """Retry a request whose replica's node is silent, if that is safe."""
+        if self._is_repeatable():
+            self._retry(502, "the replica's node is silent", may_retry=True)
+
+    def _is_repeatable(self) -> bool:
+        exchange, request = self._exchange, self._exchange.request
+        # A conditional write to a bucket that took effect would get 412 the second time.
+        is_idempotent = request.method in (b"GET", b"HEAD") if exchange.service.bucket else request.is_idempotent
+        is_harmless = self._deliveries == 0 or (is_idempotent and self._deliveries < DELIVERIES_MAX)
+        return is_harmless and exchange.kept is not None
+
+    def _retry(self, status: int, reason: str, *, may_retry: bool) -> None:
+        assert self.replica is not None
+        exchange = self._exchange
+        self._tried += (self.replica.address,)
+        if not may_retry or len(self._tried) >= ATTEMPTS_MAX:
+            exchange.fail(status, reason)
+            return
+        now_s = monotonic()
+        self.end_attempt(now_s, ok=False)
+        exchange.responder.restart()
+        if self._suspect is None:
+            self.send(now_s)
+            return
+        exchange.silence_s = exchange.service.silence_s + exchange.client.settings.crash_report_s  # no replica's fault
+        exchange.client.extend_deadline()
+        self._task = self._suspect.replica.spawn(self._repeat(self._suspect))
+
+    async def _repeat(self, suspect: Suspect) -> None:
+        exchange = self._exchange
+        try:
+            cleared = await suspect.clearance(exchange.request, self._tried)
+        except LastReplicaError:
+            self._task = None
+            exchange.fail(502, "the request may have crashed its replica, so it is not repeated on the last one")
+            return
+        self._task = None
+        exchange.silence_s = exchange.service.silence_s
+        exchange.client.extend_deadline()
+        if isinstance(cleared, tuple):
+            self.send(monotonic(), cleared)
+        else:
+            self._begin_attempt(suspect.replica, monotonic())
+            self._connected(cleared)
+        if self.replica is not None:
+            self.replica.repeats.add(exchange)

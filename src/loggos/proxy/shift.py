@@ -1,0 +1,83 @@
+"""Shifts a service's requests to one replica while `loggos plan measure` asks for it. Each request is still sent only once.
+
+The proxy protects its visitors by itself, because the measuring agent is a second away, or gone:
+
+- While the replica has `in_flight_max` of this proxy's requests, further ones go to the others.
+- While more than `misses_share` of the measurement's requests have been bad at the replica, the service's policy decides.
+- It also decides from when the lease expires, for retries, and while the replica is ejected or unpublished.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from loggos.balance.types import Endpoint
+from loggos.protocols.service_watch import SHIFTED_MAX, Replica, Shift
+
+if TYPE_CHECKING:
+    from random import Random
+
+    from loggos.balance.balancer import Balancer
+    from loggos.balance.types import Report
+    from loggos.proxy.upstream import Upstream
+
+
+class Shifter:
+    """Stands in for a service's balancer during one measurement, so that other requests pay nothing for it."""
+
+    def __init__(self, balancer: Balancer, upstreams: Mapping[str, Upstream], dice: Random, measurement: str) -> None:
+        self.shift = Shift(measurement, serial=-1, task=0, lease_ms=0)
+        self.started = balancer.started
+        self._balancer = balancer
+        self._upstreams = upstreams
+        self._dice = dice
+        self._address = ""
+        self._until_s = 0.0
+        self._tunnels = 0  # at the replica, which are no queue
+        self._requests = 0
+        self._misses = 0
+        self._ended: deque[tuple[float, float, bool]] = deque(maxlen=SHIFTED_MAX)
+
+    def renew(self, shift: Shift, replicas: Sequence[Replica], now_s: float) -> None:
+        """Take up a listing's shift. Only a later serial extends the lease."""
+        if shift.serial > self.shift.serial:
+            self.shift = shift
+            self._until_s = now_s + shift.lease_ms / 1000
+        self._address = next((each.address for each in replicas if each.task == self.shift.task), "")
+        upstream = self._upstreams.get(self._address)
+        self._tunnels = sum(exchange.is_tunnel for exchange in upstream.exchanges) if upstream else 0
+
+    def steers(self, now_s: float) -> bool:
+        """Return whether the lease and the visitors' fate let it take requests from the policy."""
+        return self.shift.share > 0 and now_s < self._until_s and self._misses <= self.shift.misses_share * self._requests
+
+    def steers_to(self, address: str, now_s: float) -> bool:
+        """Return whether it is loading the replica at `address`."""
+        return address == self._address and self.steers(now_s)
+
+    def choose(self, now_s: float, key: bytes | None = None, avoid: Collection[str] = ()) -> Endpoint | None:
+        """Return the endpoint for a request, like `Balancer.choose`."""
+        shift = self.shift
+        upstream = self._upstreams.get(self._address)
+        self._requests += 1
+        if avoid or not self.steers(now_s) or upstream is None or not upstream.is_published or upstream.is_ejected:
+            return self._balancer.choose(now_s, key, avoid)
+        if len(upstream.exchanges) - self._tunnels < shift.in_flight_max and self._dice.random() < shift.share:
+            return Endpoint(self._address)
+        return self._balancer.choose(now_s, key, (self._address,))
+
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
+        """Record the end of an attempt, like `Balancer.finished`. One whose client has left counts only if it was late."""
+        self._balancer.finished(name, now_s, latency_s, ok, report)
+        is_late = latency_s > self.shift.latency_s
+        if name == self._address and (ok is not None or is_late):
+            self._misses += is_late or not ok
+            self._ended.append((now_s, latency_s, ok is not False))
+
+    def take_ended(self, now_s: float) -> list[tuple[int, int, bool]]:
+        """Return the replica's requests that have ended since the last call, as in `Traffic.shifted`."""
+        ended = [(round(1e6 * (now_s - at_s)), round(1e6 * latency_s), is_ok) for at_s, latency_s, is_ok in self._ended]
+        self._ended.clear()
+        return ended

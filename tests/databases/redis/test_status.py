@@ -1,0 +1,83 @@
+"""A Redis's members and its status, on the fleet's state machine. No Redis runs here."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from loggos.databases.redis import status
+from loggos.databases.redis.election import Report
+from loggos.databases.redis.launch import dormant_of, members_of
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.commands import ConfirmVolumes
+from loggos.operations.problems.kinds import KINDS
+from tests.databases.redis.test_rules import spec_of
+from tests.fleet.machine.test_releases import Shop, shop
+
+NAME = "shop.jobs"
+
+
+@pytest.fixture
+def fleet():
+    world = Shop()
+    spec = replace(spec_of("replicas = 3"), name=NAME, application="shop", command=("serve",), primary="")
+    world.settle(Deploy((*shop(), spec)))
+    for task in world.serving(NAME):
+        world.do(ConfirmVolumes(task.node, task.epoch, task.id))
+        world.machine.tasks.put(replace(world.machine.tasks[task.id], is_primary=task.number == 0))
+    return world.machine
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "age_ms", "state", "kinds"),
+    [
+        ({}, {}, 0, "ready", []),
+        ({"wrote_ms": 0}, {}, 0, "starting", []),
+        ({"used_bytes": 95}, {}, 0, "ready", ["redis_memory"]),
+        ({"used_bytes": 95, "limit_bytes": 0}, {}, 0, "ready", []),
+        ({"write_failure": "OOM command not allowed."}, {}, 0, "failing", ["database_unusable"]),
+        ({}, {"disk_failure": "rewrite its file"}, 0, "ready", ["redis_persistence"]),
+        ({}, {"is_standby": False}, 0, "degraded", ["database_standby_missing"]),
+        ({"leads": False}, {}, 0, "down", ["database_no_primary"]),
+        ({"task": 0}, {}, 0, "unknown", ["database_unchecked"]),
+        ({}, {}, status.STALE_MS, "unknown", ["database_unchecked"]),
+    ],
+)
+def test_the_verdict_needs_a_recent_write(fleet, primary, standby, age_ms, state, kinds):
+    nodes = {}
+    for task in fleet.open_tasks_of(NAME):
+        role = {"is_standby": True} | standby if task.number else {"leads": True, "wrote_ms": 1, "limit_bytes": 100} | primary
+        data = msgspec.json.encode(replace(Report(task.number, task=task.id), **role))
+        nodes[f"/loggos/redis/{NAME}/{task.number}".encode()] = SimpleNamespace(data=data, mtime=0)
+    view = status.view(fleet, SimpleNamespace(nodes=nodes), fleet.workloads[NAME], age_ms)
+    assert (view.state, [each.kind for each in status.troubles(view)]) == (state, kinds)
+    assert KINDS.keys() >= set(kinds)
+
+
+def test_a_surplus_replica_is_a_member_until_its_task_has_ended(fleet):
+    first, second, _ = sorted(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.workloads.put(replace(fleet.workloads[NAME], replicas=1))
+    fleet.tasks.drop(second.id)
+    members = members_of(fleet, NAME, first)
+    assert sorted(each.replica for each in members) == [0, 2]
+    assert dormant_of(fleet, first, members) == (1,)
+
+
+@pytest.mark.parametrize(("source", "dormant"), [("copy", ()), ("", (1, 2))])
+def test_a_copy_without_a_node_is_awaited_only_by_a_replica_that_has_none(fleet, source, dormant):
+    first, *others = sorted(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.volumes.put(replace(fleet.volumes[first.volumes[0]], source=source))
+    for task in others:
+        fleet.tasks.drop(task.id)
+        fleet.refill_volume(fleet.volumes[task.volumes[0]], f"copy-{task.number}")
+    assert dormant_of(fleet, first, members_of(fleet, NAME, first)) == dormant
+
+
+@pytest.mark.parametrize(("is_ready", "state"), [(True, "starting"), (False, "down")])
+def test_the_only_instance_is_starting_between_its_readiness_and_its_check_as_the_primary(fleet, is_ready, state):
+    first = min(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.tasks.put(replace(first, is_primary=False, is_ready=is_ready))
+    znode = SimpleNamespace(data=msgspec.json.encode(Report(0, task=first.id, leads=True)), mtime=0)
+    tree = SimpleNamespace(nodes={f"/loggos/redis/{NAME}/0".encode(): znode})
+    assert status.view(fleet, tree, replace(fleet.workloads[NAME], replicas=1)).state == state

@@ -1,0 +1,124 @@
+"""Single rules of the limits and the queue."""
+
+from math import inf
+
+import pytest
+
+from loggos.proxy.admission.fair_queue import Entry, FairQueue
+from loggos.proxy.admission.gate import PAGES_MAX, QUICK_AFTER_RESPONSES, YIELD_S, Gate, Lane, Page
+from loggos.proxy.admission.replica_limit import INITIAL, SPARE_MIN, ReplicaLimit
+
+
+def order(requests, newest_first):
+    queue = FairQueue()
+    for number, request in enumerate(requests.split()):
+        queue.add(Entry(request, request[0], "lane", number), newest_first=newest_first)
+    return " ".join(queue.take({"lane"}, newest_first=newest_first).request for _ in requests.split())
+
+
+def test_clients_take_turns():
+    requests = "a1 a2 a3 a4 a5 a6 a7 a8 b1 b2 b3 b4 b5 b6 b7 c1 c2"
+    assert order(requests, newest_first=False) == "a1 a2 a3 a4 a5 a6 b1 b2 b3 b4 b5 b6 c1 c2 a7 b7 a8"
+    assert order(requests, newest_first=True) == "c2 c1 b7 b6 b5 b4 b3 b2 a8 a7 a6 a5 a4 a3 b1 a2 a1"
+
+
+def test_a_full_queue_takes_its_place_from_the_client_that_adds_to_it():
+    gate = Gate(3, 0)
+    lane = Lane(gate.page(b"/", 0), ())
+    displaced = [gate.hold(request, request[0], lane, now_s) for now_s, request in enumerate(["a1", "b1", "b2", "b3", "c1"])]
+    assert displaced == [None, None, None, "b1", "a1"]
+
+
+def test_a_page_of_slow_downloads_goes_last_for_a_while_and_takes_the_places_that_no_other_needs():
+    gate = Gate(9, 0)
+    for since_s, target in enumerate([b"/files/1", b"/files/2", b"/shop/1", b"/shop/2"]):
+        gate.hold(target, target, Lane(gate.page(target, 0), ()), since_s)
+    files = gate.page(b"/files", 0)
+    taken = []
+    for age_s in (0, YIELD_S + 0.1, 0, 0):
+        files.downloaded_s = 10 - age_s
+        taken.append(gate.take(lambda _: True, 10).request)
+    assert taken == [b"/shop/1", b"/files/1", b"/shop/2", b"/files/2"]
+
+
+@pytest.mark.parametrize(
+    ("target", "alike", "other"),
+    [(b"/a/1", b"/a?b", b"/b/1"), (b"/api/v2/a/1", b"/api/v2/a", b"/api/v2/b"), (b"/?a", b"/", b"/api"), (b"*", b"*", b"/")],
+)
+def test_a_page_is_the_first_segment_of_a_path(target, alike, other):
+    gate = Gate(1, 0)
+    assert gate.page(alike, 0) is gate.page(target, 0) is not gate.page(other, 0)
+
+
+def test_a_page_is_quick_again_after_a_second_or_after_many_quick_responses():
+    for count, now_s, is_quick in (1, 0.5, False), (1, 1.5, True), (QUICK_AFTER_RESPONSES, 0.5, True):
+        page = Page(0)
+        page.note_latency(0.1, 0)
+        for _ in range(count):
+            page.note_latency(0.001, now_s)
+        assert page.is_quick == is_quick
+
+
+def test_pages_are_bounded_and_unused_ones_make_space():
+    gate = Gate(1, 0)
+    assert len({gate.page(b"/%d" % number, 0) for number in range(3 * PAGES_MAX)}) == PAGES_MAX + 1
+    assert gate.page(b"/a", 100) is not gate.page(b"/b", 100)
+
+
+def filled(**options):
+    limit = ReplicaLimit(**options)
+    for request in range(INITIAL):
+        limit.sent(request, 0)
+    return limit, limit.next_ping(0)
+
+
+def test_a_prompt_ping_raises_the_limit_and_a_late_one_lowers_it():
+    limit, ping = filled(closes_pings=True)
+    limit.ping_returned(ping, 0.001, 0.001)
+    assert limit.limit > 4 * INITIAL
+    limit, ping = filled(closes_pings=True)
+    for request in range(INITIAL - 1):
+        limit.ended(request, is_answered=True)
+    limit.ping_returned(ping, 2, 2)
+    assert limit.limit == 1 + SPARE_MIN
+
+
+def test_a_prompt_ping_adds_few_places_while_slow_requests_are_expected():
+    limit, ping = filled(closes_pings=True)
+    limit.expect_slow_requests(0)
+    limit.ping_returned(ping, 0.001, 0.001)
+    assert limit.limit == INITIAL + SPARE_MIN
+
+
+def test_a_request_whose_visitor_has_left_keeps_its_place_until_a_worker_has_taken_it():
+    limit, ping = filled(closes_pings=True)
+    for request in range(INITIAL):
+        limit.ended(request, is_answered=False)
+    assert limit.is_full
+    limit.ping_returned(ping, 9, 9)
+    assert not limit.is_full
+
+
+def test_a_server_that_has_never_closed_a_ping_gets_no_limit_until_it_does():
+    limit, ping = filled()
+    limit.next_ping(1)
+    assert limit.limit == inf
+    limit.ping_returned(ping, 5, 5)  # by a timeout
+    assert limit.limit == inf
+    limit.ping_returned(limit.next_ping(6), 6.5, 0.5)
+    assert limit.limit < 2 * INITIAL
+
+
+def test_an_added_replica_gets_no_more_at_first_than_a_full_one():
+    full, ping = filled(closes_pings=True)
+    for request in range(INITIAL):
+        full.ended(request, is_answered=True)
+    full.ping_returned(ping, 2, 2, is_overloaded=True)
+    added = ReplicaLimit()
+    added.begin_like(full)
+    assert added.closes_pings and added.limit == full.limit == 1
+
+
+def test_a_limit_by_hand_needs_no_pings():
+    limit, ping = filled(fixed=3)
+    assert (limit.limit, ping) == (3, None)
