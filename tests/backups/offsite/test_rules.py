@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.offsite.duty import StoreChecks, last_valid_ms, merged
-from loggos.backups.offsite.job import Report
+from loggos.backups.offsite.job import TaskReport
 from loggos.backups.offsite.status import (
     STALL_MS,
     Progress,
@@ -153,7 +153,7 @@ def test_a_long_wait_for_the_lock_of_a_prune_is_a_problem():
 
 def test_a_task_that_ends_late_undoes_nothing():
     progress = state()[1]
-    late = lambda **fields: Report(Progress(databases={"db": replace(SHIPPED, **fields)}))
+    late = lambda **fields: TaskReport(Progress(databases={"db": replace(SHIPPED, **fields)}))
     after = merged(progress, Task.INTERIM, late(segment=segment(3), safe_ms=1, revision=2))
     assert after.databases == {"db": replace(SHIPPED, revision=2)}
     assert merged(after, Task.SHIP, late(segment=segment(6))).databases["db"].revision == 2
@@ -162,7 +162,7 @@ def test_a_task_that_ends_late_undoes_nothing():
 
 def test_the_store_is_checked_at_first_after_trouble_and_once_in_a_while():
     checks = StoreChecks(300)
-    shipped = Report(key_id=b"key")
+    shipped = TaskReport(key_id=b"key")
     checked = []
     for now_s in range(0, 700, 45):
         checked += [now_s] * checks.begin(now_s)
@@ -170,7 +170,7 @@ def test_the_store_is_checked_at_first_after_trouble_and_once_in_a_while():
     assert (checked, checks.key_id) == ([0, 315, 630], b"key")
     assert not checks.is_due(929) and checks.is_due(930), "the last file has followed the last check"
     assert checks.begin(930) and not checks.is_due(9_999), "an idle cluster makes no requests"
-    for trouble in Report(error="refused"), Report(Progress(rival="b2"), key_id=b"key"):
+    for trouble in TaskReport(error="refused"), TaskReport(Progress(rival="b2"), key_id=b"key"):
         checks.end(trouble)
         assert checks.key_id is None and checks.begin(931)
 

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.backups.offsite.job import Job, JobProcess, Report
+from loggos.backups.offsite.job import Job, JobProcess, TaskReport
 from loggos.backups.offsite.status import OFFSITE, Progress, Source, Survey, Task, due_tasks, safe_ms
 from loggos.backups.records.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
 from loggos.client.admin_api import AdminError
@@ -88,7 +88,7 @@ def _add_samples(samples: dict[int, dict[int, int]], survey: Survey, now_ms: int
             del seen[next(iter(seen))]
 
 
-def merged(progress: Progress, task: Task, report: Report) -> Progress:
+def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
     """Return the progress with what a task has achieved, while the other task may have achieved more."""
     databases = dict(progress.databases)
     for name, done in report.progress.databases.items():
@@ -131,7 +131,7 @@ class StoreChecks:
         self._has_unchecked_files = not is_checking
         return is_checking
 
-    def end(self, report: Report) -> None:
+    def end(self, report: TaskReport) -> None:
         """Record how shipping has ended. A failure has no key, and another cluster may have changed it."""
         self.key_id = None if report.progress.rival else report.key_id
 
@@ -232,7 +232,7 @@ class _Worker:
         checks = (msgspec.convert(value, Status, str_keys=True).checks.get(self._context.node) for value in rows)
         return any(check is not None and not check.error for check in checks)
 
-    def _recorded(self, progress: Progress, task: Task, report: Report, now_ms: int) -> Progress:
+    def _recorded(self, progress: Progress, task: Task, report: TaskReport, now_ms: int) -> Progress:
         context = self._context
         if report.is_postponed:
             self._postponed_s[task] = time.monotonic() + context.scaled(_RETRY_S)

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import math
 import os
-import signal
 import sys
-import threading
 import time
-import traceback
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,16 +15,16 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
+from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import STAMP
-from loggos.backups.offsite.job import Job, Report
+from loggos.backups.offsite.job import Job, TaskReport
 from loggos.backups.offsite.status import Progress, Shipped, Source, Survey, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.backups.records.schedule import REASON_CHARS_MAX
 from loggos.backups.records.schedule_folder import require_folder
 from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.repository_lock import LockedError
 from loggos.backups.repository.tail import TailFile, is_interim
-from loggos.backups.scheduled.schedule_process import STOP_S
 from loggos.backups.stores.transfers import in_order
 from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient
@@ -97,7 +94,7 @@ class _Steps:
         sizes = {f"{source.generation}/{key}": size for key, size in keys.items()}
         return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
 
-    def ship(self) -> Report:
+    def ship(self) -> TaskReport:
         """Continue the tail of each database. Without a check of the store, each file takes one request."""
         repository = self._repository
         if self._job.key_id is None:
@@ -119,7 +116,7 @@ class _Steps:
         if errors:
             raise BackupError(errors[0])
         rival = newest if newest and not self._is_own(newest) else ""
-        return Report(Progress(rival=rival), key_id=repository.key_id)
+        return TaskReport(Progress(rival=rival), key_id=repository.key_id)
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
         """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
@@ -187,30 +184,20 @@ class _Steps:
         return Shipped(source.folder, source.revision, source.chance, segment, until_ms)
 
 
-def _end_without_monitor() -> None:
-    while os.read(0, 4096):
-        pass
-    os.kill(os.getpid(), signal.SIGTERM)
-    time.sleep(STOP_S)
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
 def main() -> None:
     """Read a job from standard input, and write its report to standard output."""
     job = msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)
     if job.task is Task.INTERIM:  # shipping keeps its priority, since it bounds what a disaster loses
         yield_to_parent(BATCH_NICENESS)
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # unwinding releases the repository's lock
-    threading.Thread(target=_end_without_monitor, daemon=True).start()
+    end_with_monitor()
     done: dict[str, Shipped] = {}
     try:
         steps = _Steps(job, done)
-        report = steps.ship() if job.task is Task.SHIP else Report(steps.take_interim())
+        report = steps.ship() if job.task is Task.SHIP else TaskReport(steps.take_interim())
     except (LoggosError, OSError) as error:
-        report = Report(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
-    except Exception as error:  # its text may quote credentials, so only its place is reported
-        frame = traceback.extract_tb(error.__traceback__)[-1]
-        report = Report(error=f"{type(error).__name__} in {frame.filename}, line {frame.lineno}")
+        report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
+    except Exception as error:
+        report = TaskReport(error=describe_crash(error))
     report = replace(report, progress=replace(report.progress, databases=done))
     sys.stdout.buffer.write(b"\n" + msgspec.json.encode(report) + b"\n")
 

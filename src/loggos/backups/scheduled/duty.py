@@ -192,7 +192,7 @@ class _Worker:
         now_s = time.monotonic()
         if now_s - self._renewed_s < self._context.scaled(_RENEW_S):
             return
-        latest = process.latest
+        latest = process.progress
         renewed = replace(lease, renewed_ms=_wall_ms(), done_bytes=latest.done_bytes, total_bytes=latest.total_bytes)
         renewed = replace(renewed, phase=latest.phase if lease.drill or latest.phase.startswith(LOCK_WAIT) else "")
         if self._store(replace(self._status, lease=renewed)):

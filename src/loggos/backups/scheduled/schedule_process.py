@@ -1,25 +1,12 @@
-"""Runs one step of a schedule in a child process, whose memory and whose hung calls to a store end with it.
-
-The child reads its `Job` from standard input, so no secret is in its arguments or its environment. It ends itself if that pipe
-closes, or stays silent for `Job.lease_s`. It writes one `Message` per line.
-"""
+"""The job and the messages of the child process that runs one step of a schedule. The monitor must renew its lease."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
-import threading
-import time
-from contextlib import suppress
-from typing import IO, Final, cast
-
 import msgspec
 
+from loggos.backups.child import BackupChild
 from loggos.backups.records.schedule import Access, Result, Schedule, Status, Step
-from loggos.host.processes import child_environment
 from loggos.security.profile import Profile
-
-STOP_S: Final = 2.0  # for a child to release its lock in the repository, before it is killed
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -46,47 +33,21 @@ class Message(msgspec.Struct, frozen=True):
     phase: str = ""
 
 
-class StepProcess:
-    """A running child. `latest` is its last message, which arrived at the monotonic time `progressed_s`."""
+class StepProcess(BackupChild[Message]):
+    """A running step."""
 
     def __init__(self, job: Job) -> None:
-        self.latest = Message()
-        self.progressed_s = time.monotonic()
-        command = [sys.executable, "-P", "-m", "loggos.backups.scheduled.schedule_steps", job.step]
-        self._process = subprocess.Popen(  # libraries print URLs with credentials to standard error
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=child_environment()
-        )
-        self._input = cast(IO[bytes], self._process.stdin)
-        self._reader = threading.Thread(target=self._read, name="backup step", daemon=True)
-        self._reader.start()
-        self._send(msgspec.json.encode(job))
+        super().__init__("loggos.backups.scheduled.schedule_steps", job.step, job, Message)
 
-    def _send(self, line: bytes) -> None:
-        with suppress(OSError, ValueError):  # `result` reports a child that has exited
-            self._input.write(line + b"\n")
-            self._input.flush()
-
-    def _read(self) -> None:
-        with suppress(OSError), self._process:
-            for line in cast(IO[bytes], self._process.stdout):
-                with suppress(msgspec.DecodeError):
-                    self.latest = msgspec.json.decode(line, type=Message)
-                    self.progressed_s = time.monotonic()
-
-    def renew(self) -> None:
-        """Let the child run for another `Job.lease_s`."""
-        self._send(b"")
+    @property
+    def progress(self) -> Message:
+        """The child's last message, or an empty one before the first."""
+        return self.latest or Message()
 
     def result(self) -> Result | None:
         """Return how the step has ended, or None while it runs."""
-        if self._reader.is_alive():
+        code = self.exit_code()
+        if code is None:
             return None
-        code = self._process.wait()
         how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
-        return self.latest.result or Result(f"its process {how}")
-
-    def stop(self) -> None:
-        """End the child. This does not wait for one that hangs in the kernel, as on a dead NFS mount."""
-        self._process.terminate()
-        self._reader.join(STOP_S)
-        self._process.kill()
+        return self.progress.result or Result(f"its process {how}")

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import os
 import secrets
-import select
-import signal
 import sys
-import threading
 import time
-import traceback
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -20,6 +16,7 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
+from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import tail_problems
 from loggos.backups.records.drills import Drill, needs_drill
@@ -29,7 +26,7 @@ from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.verify_and_prune import Verifier, prune
 from loggos.backups.scheduled.client import ScheduleClient
 from loggos.backups.scheduled.drill import BackupDrills, drilled_backups
-from loggos.backups.scheduled.schedule_process import STOP_S, Job, Message
+from loggos.backups.scheduled.schedule_process import Job, Message
 from loggos.backups.stores.store import DeleteDeniedError, StoreError, StoreUnavailableError
 from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient
@@ -193,26 +190,16 @@ def _send(message: Message) -> None:
     os.write(sys.stdout.fileno(), b"\n" + msgspec.json.encode(message) + b"\n")
 
 
-def _end_without_monitor(lease_s: float) -> None:
-    while select.select([0], [], [], lease_s)[0] and os.read(0, 4096):
-        pass
-    os.kill(os.getpid(), signal.SIGTERM)
-    time.sleep(STOP_S)
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
 def main() -> None:
     """Read a job from standard input, and write its progress and its result to standard output."""
     job = msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)
     if job.step is not Step.CHECK:  # which is light, and has a short timeout
         yield_to_parent(BATCH_NICENESS)
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # unwinding releases the repository's lock
-    threading.Thread(target=_end_without_monitor, args=(job.lease_s,), daemon=True).start()
+    end_with_monitor(job.lease_s)
     try:
         result = _Steps(job).run()
     except LoggosError as error:
         result = Result(str(error)[:REASON_CHARS_MAX])
-    except Exception as error:  # its text may quote credentials, so only its place is reported
-        frame = traceback.extract_tb(error.__traceback__)[-1]
-        result = Result(f"{type(error).__name__} in {frame.filename}, line {frame.lineno}")
+    except Exception as error:
+        result = Result(describe_crash(error))
     _send(Message(result=result))

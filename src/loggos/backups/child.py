@@ -1,0 +1,95 @@
+"""Runs a part of a backup in a child process, whose memory and whose hung calls to a store end with it.
+
+The child reads its job from standard input, so no secret is in its arguments or its environment. It writes one JSON message per
+line, and an empty line as a sign of progress. It ends itself when its standard input closes, and so never outlives its monitor.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from contextlib import suppress
+from typing import IO, Final, Generic, TypeVar, cast
+
+import msgspec
+
+from loggos.host.processes import child_environment
+
+STOP_S: Final = 2.0  # for a child to release its lock in the repository, before it is killed
+Message = TypeVar("Message")
+
+
+class BackupChild(Generic[Message]):
+    """The monitor's side of a running child. `label` is only shown in the list of processes.
+
+    `latest` is the child's last message, and `progressed_s` is the monotonic time of its last line.
+    """
+
+    def __init__(self, module: str, label: str, job: msgspec.Struct, message: type[Message]) -> None:
+        self.latest: Message | None = None
+        self.progressed_s = time.monotonic()
+        command = [sys.executable, "-P", "-m", module, label]
+        self._process = subprocess.Popen(  # libraries print URLs with credentials to standard error
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=child_environment()
+        )
+        self._has_job = threading.Event()
+        self._reader = threading.Thread(target=self._converse, args=(job, message), name="backup child", daemon=True)
+        self._reader.start()
+
+    def _converse(self, job: msgspec.Struct, message: type[Message]) -> None:
+        with suppress(OSError), self._process:
+            self._send(msgspec.json.encode(job))
+            self._has_job.set()
+            for line in cast(IO[bytes], self._process.stdout):
+                self.progressed_s = time.monotonic()
+                with suppress(msgspec.DecodeError):
+                    self.latest = msgspec.json.decode(line, type=message)
+
+    def _send(self, line: bytes) -> None:
+        pipe = cast(IO[bytes], self._process.stdin)
+        with suppress(OSError, ValueError):  # `exit_code` reports a child that has exited
+            pipe.write(line + b"\n")
+            pipe.flush()
+
+    def renew(self) -> None:
+        """Let a child that has a lease run for another one."""
+        if self._has_job.is_set():
+            self._send(b"")
+
+    def exit_code(self) -> int | None:
+        """Return the child's exit code once all of its messages have arrived, or None while it runs."""
+        if self._reader.is_alive():
+            return None
+        return self._process.wait()
+
+    def stop(self) -> None:
+        """End the child. This does not wait for one that hangs in the kernel, as on a dead NFS mount."""
+        self._process.terminate()
+        self._reader.join(STOP_S)
+        self._process.kill()
+
+
+def end_with_monitor(lease_s: float | None = None) -> None:
+    """In the child: arrange to end once standard input closes, or stays silent for `lease_s`."""
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))  # unwinding releases the repository's lock
+    threading.Thread(target=_watch_monitor, args=(lease_s,), daemon=True).start()
+
+
+def _watch_monitor(lease_s: float | None) -> None:
+    while select.select([0], [], [], lease_s)[0] and os.read(0, 4096):
+        pass
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(STOP_S)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def describe_crash(error: Exception) -> str:
+    """Return the type and the place of an unexpected error. Its text is left out, because it may quote credentials."""
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    return f"{type(error).__name__} in {frame.filename}, line {frame.lineno}"
