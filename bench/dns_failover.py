@@ -56,7 +56,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are stopped
-    result = report.Report("DNS fail-over: three secured machines")
+    result = report.BenchReport("DNS fail-over: three secured machines")
     rows = []
     with workspace.directory(given.data, result) as home, redirect_stdout(sys.stderr), ExitStack() as stack:
         entrance = Entrance(stack.enter_context(open_site(home)), stack, TTL_S)

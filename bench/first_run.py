@@ -158,7 +158,7 @@ def measure(figure: Figure, commits: dict[str, str], home: Path, rounds: int) ->
     return samples
 
 
-def add_figure(result: report.Report, figure: Figure, samples: Samples) -> None:
+def add_figure(result: report.BenchReport, figure: Figure, samples: Samples) -> None:
     """Add a figure's phases and its share of the release's time to the report."""
     ours = median(samples[TOTAL, THIS])
     released = median(samples[TOTAL, LAST_RELEASE])
@@ -180,7 +180,7 @@ def main() -> int:
     if given.rounds < 1:
         parser.error("--rounds must be at least 1")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.Report("A newcomer's first run, with empty caches")
+    result = report.BenchReport("A newcomer's first run, with empty caches")
     head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
     with workspace.directory(given.data, result) as home:
         for name in [given.only] if given.only else FIGURES:

@@ -54,7 +54,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.Report("Each further idle application: one secured node")
+    result = report.BenchReport("Each further idle application: one secured node")
     runs: dict[str, list[dict[str, float]]] = {LAST_RELEASE: [], THIS: []}
     with workspace.directory(given.data, result) as home:
         sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}

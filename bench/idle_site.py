@@ -40,7 +40,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.Report("An idle site: three secured nodes with PostgreSQL and Redis")
+    result = report.BenchReport("An idle site: three secured nodes with PostgreSQL and Redis")
     runs: dict[str, list[Use]] = {LAST_RELEASE: [], THIS: []}
     with workspace.directory(given.data, result) as home:
         sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}

@@ -98,7 +98,7 @@ def main() -> int:
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     arguments = parser.parse_args()
-    result = report.Report(f"Searching one hour among {arguments.lines:,} lines of logs on {arguments.nodes} nodes")
+    result = report.BenchReport(f"Searching one hour among {arguments.lines:,} lines of logs on {arguments.nodes} nodes")
     rows: list[tuple[str, ...]] = []
     with workspace.directory(None, result), start_cluster(arguments.nodes, fleet=True) as cluster:
         for name, span_us in (("over 7 days", 7 * 24 * HOUR_US), ("at 2,000 lines/s", arguments.lines * 500)):

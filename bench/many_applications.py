@@ -96,7 +96,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.Report(f"Many applications on {given.nodes} secured nodes")
+    result = report.BenchReport(f"Many applications on {given.nodes} secured nodes")
     samples: Samples = defaultdict(list)
     with workspace.directory(given.data, result) as home:
         for count in given.few, given.many:

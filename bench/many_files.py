@@ -103,7 +103,7 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=1_000_000)
     parser.add_argument("--record", type=Path)
     options = parser.parse_args()
-    result = report.Report(f"files: {options.files:,} of 1 KB on one node")
+    result = report.BenchReport(f"files: {options.files:,} of 1 KB on one node")
     with tempfile.TemporaryDirectory() as directory, Stores.running(Path(directory), nodes=1) as stores:
         result.facts |= host_probe.machine_facts(Path(directory))
         steps = Steps(stores, options.files)

@@ -55,7 +55,7 @@ def _await_archive(url: str) -> None:
         time.sleep(ARCHIVE_QUIET_S)
 
 
-def _measure(api: FleetClient, share: float, repeats: int, result: report.Report) -> None:
+def _measure(api: FleetClient, share: float, repeats: int, result: report.BenchReport) -> None:
     def tasks_of(name: str) -> list[dict[str, str]]:
         return list(api.call("fleet.show", retry_s=30, name=name)["tasks"])
 
@@ -112,7 +112,7 @@ def main() -> int:
         parser.error("--repeats must be at least 1, and --share above 0")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     size = "one instance" if given.instances == 1 else "three instances"
-    result = report.Report(f"PostgreSQL: pgbench through the stable address, {size}")
+    result = report.BenchReport(f"PostgreSQL: pgbench through the stable address, {size}")
     with workspace.directory(None, result) as home, start_cluster(given.instances, secure=True, fleet=True) as cluster:
         hosts = ",".join(node["zookeeper"] for node in cluster.nodes)
         (home / "fleet.toml").write_text(FLEET_FILE.format(instances=given.instances))

@@ -132,7 +132,7 @@ def main() -> int:
         parser.error("an upgrade needs two major versions of PostgreSQL")
     earlier, later = sorted(installed_versions())[-2:]
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
-    result = report.Report(f"PostgreSQL: a database of {given.gigabytes:g} GB")
+    result = report.BenchReport(f"PostgreSQL: a database of {given.gigabytes:g} GB")
     with workspace.directory(None, result) as home, start_cluster(2, secure=True, fleet=True) as cluster:
         site = Site(cluster.hosts, cluster.profile, home, given.gigabytes)
         site.apply(earlier, 1)

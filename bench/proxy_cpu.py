@@ -24,7 +24,7 @@ from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import HOST, ClusterError, free_base_port
 from loggos.bench.proxy import ANSWER_BYTES, CONNECTIONS, REPLICAS, _export, _haproxy_configuration, _Subject, running
-from loggos.bench.report import Report, Table, conclude
+from loggos.bench.report import BenchReport, Table, conclude
 
 PROGRAM: Final = "python -m bench.proxy_cpu"
 PEERS: Final = {"nginx": "-v", "caddy": "version", "haproxy": "-v"}  # with the argument that prints the version
@@ -232,7 +232,7 @@ def _measure(cells: Rounds, subjects: dict[tuple[str, str], _Subject], options: 
                 raise ClusterError(f"{name} failed in the row {row}: {error}") from None
 
 
-def add_results(report: Report, cells: Rounds, commit: str) -> None:
+def add_results(report: BenchReport, cells: Rounds, commit: str) -> None:
     """Add the medians, and their ratios to the floors and goals. A missed floor is a problem."""
     names = [name for name in CONTENDERS if any(name == each for _, each in cells)]
     medians = Table("CPU per request, µs", ("request", *(commit if name == "released" else name for name in names)), [])
@@ -263,7 +263,7 @@ def _version(name: str) -> str:
     return f"{name} {found[0] if found else '(version unknown)'}"
 
 
-def run(options: argparse.Namespace) -> Report:
+def run(options: argparse.Namespace) -> BenchReport:
     """Measure the selected rows and contenders. Raises ConfigError or ClusterError."""
     pairs = ((row, name) for row in options.rows for name in options.contenders)
     cells: Rounds = {(row, name): [] for row, name in pairs if not (name == "released" and ROWS[row].http1_row)}
@@ -272,7 +272,7 @@ def run(options: argparse.Namespace) -> Report:
     peers = [name for name in PEERS if name in options.contenders]
     if missing := sorted(program for program in {"h2load", "nginx", "openssl", *peers} if shutil.which(program) is None):
         raise ConfigError(f"cannot find {', '.join(missing)} on the PATH: install them (Debian has h2load in nghttp2-client)")
-    report = Report("The proxy's CPU", notes=host_probe.warnings())
+    report = BenchReport("The proxy's CPU", notes=host_probe.warnings())
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home, ExitStack() as stack:
         report.facts |= host_probe.machine_facts(Path(home))
         _measure(cells, _start(stack, Path(home), cells, options.against), options)

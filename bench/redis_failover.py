@@ -43,7 +43,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are stopped
-    result = report.Report("Redis fail-over: three secured machines")
+    result = report.BenchReport("Redis fail-over: three secured machines")
     outcomes: dict[str, list[Outcome]] = {kind: [] for kind in given.only}
     with workspace.directory(given.data, result) as home, redirect_stdout(sys.stderr), running_site(home) as site:
         for kind in given.only * given.repeats:

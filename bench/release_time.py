@@ -159,7 +159,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    result = report.Report("From `apply` until a change is live: three secured nodes, two replicas")
+    result = report.BenchReport("From `apply` until a change is live: three secured nodes, two replicas")
     times: Samples = defaultdict(list)
     idle: Samples = defaultdict(list)
     with workspace.directory(given.data, result) as home, ExitStack() as stack:

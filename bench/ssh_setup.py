@@ -39,7 +39,7 @@ def main() -> int:
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are stopped
-    result = report.Report("Setup: three bare Debian machines")
+    result = report.BenchReport("Setup: three bare Debian machines")
     with workspace.directory(given.data, result) as home, redirect_stdout(sys.stderr):
         rows = [measure(home / "site")]
     result.facts["method"] = (

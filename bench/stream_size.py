@@ -100,7 +100,7 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=1_000)
     parser.add_argument("--record", type=Path)
     options = parser.parse_args()
-    result = report.Report(f"streams: {options.gigabytes} GB in {options.partitions:,} partitions on one broker")
+    result = report.BenchReport(f"streams: {options.gigabytes} GB in {options.partitions:,} partitions on one broker")
     with tempfile.TemporaryDirectory() as directory, Brokers.running(Path(directory)) as brokers:
         result.facts |= host_probe.machine_facts(Path(directory))
         steps = Steps(brokers, options.partitions)

@@ -74,7 +74,7 @@ SERVICES: Final = (
 class Experiment:
     """Measures one service, and tries what Loggos then says about it."""
 
-    def __init__(self, service: Service, hosts: str, proxy: str, seconds: float, result: report.Report) -> None:
+    def __init__(self, service: Service, hosts: str, proxy: str, seconds: float, result: report.BenchReport) -> None:
         self._service = service
         self._hosts = hosts
         self._visitors = Visitors(proxy + service.path, f"{service.name}.localhost")
@@ -174,7 +174,7 @@ def main() -> int:
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     chosen = [each for each in SERVICES if each.name in given.only]
-    result = report.Report("capacity: measurements and plans against an independent generator")
+    result = report.BenchReport("capacity: measurements and plans against an independent generator")
     result.facts["systems"] = f"Loggos {__version__} on one node; {DATASETTE}"
     result.facts["objective"] = f"{AVAILABILITY:.0%} of the requests within {1000 * LATENCY_S:.0f} ms"
     rows: list[tuple[str, ...]] = []

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Protocol
 
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 
 
 class Chooser(Protocol):
@@ -24,11 +24,11 @@ class Chooser(Protocol):
 
     def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None: ...
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None: ...
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None: ...
 
     def probes_wanted(self, now_s: float) -> Sequence[str]: ...
 
-    def probed(self, name: str, now_s: float, report: Report) -> None: ...
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None: ...
 
     def may_retry(self, now_s: float) -> bool: ...
 
@@ -66,7 +66,7 @@ class PolicyChooser:
     def started(self, name: str, now_s: float, *, is_repeat: bool = False) -> None:
         self._policy.started(name, now_s)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None:
         self._policy.finished(name, now_s, latency_s, bool(ok), report)
 
     def may_retry(self, now_s: float) -> bool:

@@ -14,7 +14,7 @@ from collections import deque
 from typing import Any, Protocol
 
 from loggos.balance.middleware.meter import METER_LEVELS_MAX, METER_SAMPLES_MAX
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 
 class Meter(Protocol):
@@ -28,7 +28,7 @@ class Meter(Protocol):
         """Record that a request to a simulated server has completed or failed. `ticket` is what `started` returned for it."""
         ...
 
-    def report(self, now_s: float) -> Report:
+    def report(self, now_s: float) -> LoadReport:
         """Return the simulated server's load: its requests in flight, and the expected latency of the next request."""
         ...
 
@@ -77,12 +77,12 @@ class SimulatedMeter:
             level = self._levels[number] = _Level()
         level.add(now_s - started_s)
 
-    def report(self, now_s: float) -> Report:
+    def report(self, now_s: float) -> LoadReport:
         in_flight = self._in_flight
         levels = self._levels
         level = levels.get(in_flight)
         if level is None:
             if not levels:
-                return Report(in_flight, 0.0)
+                return LoadReport(in_flight, 0.0)
             level = levels[min(levels, key=lambda number: (abs(number - in_flight), -number))]
-        return Report(in_flight, level.median_s)
+        return LoadReport(in_flight, level.median_s)

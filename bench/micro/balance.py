@@ -24,7 +24,7 @@ from loggos.balance.guards.concurrency import GradientLimit
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import POLICIES, make
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 
 COUNTS = (10, 100, 1_000)
 BATCH = 200  # decisions between clock readings
@@ -53,7 +53,7 @@ class PolicyDriver:
         self.policy = policy
         self.candidates = candidates
         self.keys = [b"/users/%d" % number for number in range(997)]
-        self.reports = [Report(number % 7, 0.001 * (1 + number % 11)) for number in range(77)]
+        self.reports = [LoadReport(number % 7, 0.001 * (1 + number % 11)) for number in range(77)]
         self.in_flight: deque[tuple[str, float]] = deque()
         self.sent = 0
         policy.update(candidates, 0.0)

@@ -29,7 +29,7 @@ from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.node_loss import fit_without_each_node
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.specs.workloads import Code, Kind, QueueSpec, Resources, Timing, WorkloadSpec
-from loggos.fleet.state.commands import Adopt, Apply, Offer, Report, Scale
+from loggos.fleet.state.commands import Adopt, Apply, Offer, ReportTask, Scale
 from loggos.fleet.state.table_rows import NodeOffer, TaskState
 
 SIZES: Final = ("3:200", "7:2000", "100:2000")
@@ -83,7 +83,7 @@ class InMemoryFleet:
         """Adopt every placed task, and report it as ready."""
         for task in self.machine.tasks_in(TaskState.PLACED):
             self.apply(Adopt(task.node, task.node, task.id))
-            self.apply(Report(task.node, task.node, task.id, pid=100_000 + task.id, port=12_000 + task.id, is_ready=True))
+            self.apply(ReportTask(task.node, task.node, task.id, pid=100_000 + task.id, port=12_000 + task.id, is_ready=True))
 
 
 def service(number: int) -> WorkloadSpec:

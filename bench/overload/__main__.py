@@ -23,7 +23,7 @@ from bench.overload.traffic import OK, PATIENCE_S, Result
 from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import ClusterError
-from loggos.bench.report import Report, conclude
+from loggos.bench.report import BenchReport, conclude
 from loggos.databases.postgres.programs import DatabaseError
 
 PROGRAM: Final = "python -m bench.overload"
@@ -32,7 +32,7 @@ HEALTHY_AT_ONCE: Final = 4  # services, each with and without a limit; together 
 LAG_S_MAX: Final = 0.25  # of the generator; beyond it the machine was too busy
 
 
-def _run(testbed: Testbed, report: Report, title: str, trials: Sequence[Trial]) -> list[Record]:
+def _run(testbed: Testbed, report: BenchReport, title: str, trials: Sequence[Trial]) -> list[Record]:
     print(title, file=sys.stderr)
     records = testbed.run(trials)
     lag_s = max((each.lag_s for record in records for each in record.results), default=0)
@@ -53,7 +53,7 @@ def _capacities(testbed: Testbed, names: Sequence[str]) -> dict[str, float]:
     return capacities
 
 
-def _measure_overloaded(testbed: Testbed, report: Report, options: argparse.Namespace) -> None:
+def _measure_overloaded(testbed: Testbed, report: BenchReport, options: argparse.Namespace) -> None:
     capacities = _capacities(testbed, options.servers)
     report.facts["capacity, requests/s"] = "; ".join(f"{name} {per_s:.1f}" for name, per_s in capacities.items())
     records: dict[Cell, Record] = {}
@@ -72,7 +72,7 @@ def _measure_overloaded(testbed: Testbed, report: Report, options: argparse.Name
     tables.finish()
 
 
-def _measure_healthy(testbed: Testbed, report: Report, options: argparse.Namespace) -> None:
+def _measure_healthy(testbed: Testbed, report: BenchReport, options: argparse.Namespace) -> None:
     results = []
     for start in range(0, len(options.healthy), HEALTHY_AT_ONCE):
         names = options.healthy[start : start + HEALTHY_AT_ONCE]
@@ -86,7 +86,7 @@ def _measure_healthy(testbed: Testbed, report: Report, options: argparse.Namespa
     healthy.add_results(report, dict(zip(options.healthy, pairs, strict=True)))
 
 
-def _measure_readers(testbed: Testbed, report: Report, options: argparse.Namespace) -> None:
+def _measure_readers(testbed: Testbed, report: BenchReport, options: argparse.Namespace) -> None:
     runs: dict[str, Sequence[Result]] = {}
     for arrival in readers.SPREADS:
         (record,) = _run(testbed, report, f"slow readers {arrival}", [readers.trial(arrival, options.seconds, options.seed)])
@@ -94,7 +94,7 @@ def _measure_readers(testbed: Testbed, report: Report, options: argparse.Namespa
     readers.add_results(report, runs)
 
 
-def run(options: argparse.Namespace) -> Report:
+def run(options: argparse.Namespace) -> BenchReport:
     """Measure the selected cells and healthy services. Raises ConfigError, ClusterError or DatabaseError."""
     if options.seconds <= 0:
         raise ConfigError("nothing to measure: --seconds must be positive")
@@ -103,7 +103,7 @@ def run(options: argparse.Namespace) -> Report:
         if shutil.which("haproxy") is None:
             raise ConfigError("cannot find haproxy on the PATH: install it, or pass `--contenders loggos`")
         programs.append(" ".join(host_probe.first_line("haproxy", "-v").split()[:3]))
-    report = Report("Overload: what visitors get", notes=host_probe.warnings())
+    report = BenchReport("Overload: what visitors get", notes=host_probe.warnings())
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home, ExitStack() as stack:
         report.facts |= host_probe.machine_facts(Path(home))
         report.facts["programs"] = "; ".join([*programs, f"the released proxy is {options.against}"])

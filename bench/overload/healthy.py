@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from bench.overload.systems import Server
 from bench.overload.traffic import CROWD, OK, ONE_CLIENT, PATIENCE_S, REFUSED, Result, Visit, around, percentile_s, poisson
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 
 P99_RATIO_MAX: Final = 1.1
 NOISE_S: Final = 0.010  # the scheduler alone moves the p99 of a few hundred requests by this much
@@ -130,7 +130,7 @@ def _fast(results: Sequence[Result]) -> list[Result]:
     return pages if len(pages) < len(results) else []
 
 
-def _row(report: Report, title: str, ours: Sequence[Result], unlimited: Sequence[Result]) -> tuple[str, ...]:
+def _row(report: BenchReport, title: str, ours: Sequence[Result], unlimited: Sequence[Result]) -> tuple[str, ...]:
     refused = sum(each.outcome == REFUSED for each in ours)
     failed = sum(each.outcome != OK for each in ours)
     if failed:
@@ -149,7 +149,7 @@ def _row(report: Report, title: str, ours: Sequence[Result], unlimited: Sequence
     return (title, *counts, f"{ours_s * 1000:,.0f}", f"{unlimited_s * 1000:,.0f}", verdict)
 
 
-def add_results(report: Report, pairs: dict[str, tuple[Sequence[Result], Sequence[Result]]]) -> None:
+def add_results(report: BenchReport, pairs: dict[str, tuple[Sequence[Result], Sequence[Result]]]) -> None:
     """Add a table from each service's results with this checkout and without a limit. A missed floor is a problem."""
     table = Table("Healthy services", COLUMNS, [])
     for name, (ours, unlimited) in pairs.items():

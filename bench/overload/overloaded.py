@@ -21,7 +21,7 @@ from bench.overload.traffic import (
     percentile_s,
     poisson,
 )
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 
 FLOOD: Final = "flood"  # as a load: one client sends FLOOD_LOAD times the capacity, and another one CALM_LOAD
 LOADS: Final = ("1.5", "3", "10", FLOOD)
@@ -140,7 +140,7 @@ def last_failure_s(results: Sequence[Result], end_s: float) -> float:
 class Tables:
     """Adds the cells' figures to a report. A floor that this checkout misses is a problem."""
 
-    def __init__(self, report: Report, seconds: float) -> None:
+    def __init__(self, report: BenchReport, seconds: float) -> None:
         self._report = report
         self._middle_s = WARM_UP_S + seconds / 2
         self._end_s = WARM_UP_S + seconds

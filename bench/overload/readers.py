@@ -9,7 +9,7 @@ from typing import Final
 from bench.overload.apps import DOWNLOAD_BYTES
 from bench.overload.systems import Server, Trial
 from bench.overload.traffic import CROWD, DOWNLOAD, OK, OTHER_CLIENT, Result, Visit, percentile_s, poisson
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 
 READERS: Final = 200
 SERVER: Final = Server("sync", 2)
@@ -33,7 +33,7 @@ def trial(arrival: str, seconds: float, seed: int) -> Trial:
     return Trial(SERVER, "loggos", 1, visits)
 
 
-def add_results(report: Report, runs: dict[str, Sequence[Result]]) -> None:
+def add_results(report: BenchReport, runs: dict[str, Sequence[Result]]) -> None:
     """Add a table with a row for each of SPREADS. A missed floor is a problem."""
     table = Table(f"Visitors beside {READERS} slow readers of {DOWNLOAD_BYTES >> 20} MiB", COLUMNS, [])
     for arrival, results in runs.items():

@@ -67,7 +67,7 @@ def main() -> int:
     options = workspace.SuiteOptions(has_peer, None, given.share, given.repeats, given.data, partial(print, file=sys.stderr))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
     loop.tune_malloc()
-    result = report.Report("S3: three nodes, three replicas")
+    result = report.BenchReport("S3: three nodes, three replicas")
     with workspace.directory(given.data, result) as home:
         result.facts["systems"] = f"Loggos {__version__}: synced before it is acknowledged"
         if has_peer:

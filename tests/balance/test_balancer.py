@@ -21,7 +21,7 @@ from loggos.balance.guards.deadline import Deadline
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import POLICIES, make
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 from loggos.base.errors import ConfigError
 
 
@@ -46,13 +46,13 @@ class Recording(Policy):
     def started(self, name: str, now_s: float) -> None:
         self.reported.append(("started", name))
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         self.reported.append(("finished", name, ok, report))
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         return ["s1"]
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         self.reported.append(("probed", name, report))
 
 
@@ -247,7 +247,7 @@ def test_policy_hears_everything() -> None:
     policy = Recording()
     balancer = Balancer(policy, Random(1))
     balancer.update(servers(2), 0.0)
-    report = Report(3, 0.2)
+    report = LoadReport(3, 0.2)
     assert balancer.choose(0.0) == servers(2)[0]
     balancer.started("s0", 0.0)
     assert balancer.probes_wanted(0.0) == ["s1"]

@@ -7,7 +7,7 @@ import pytest
 from bench.overload import healthy, overloaded, readers, systems
 from bench.overload.traffic import DOWNLOAD, LEFT, OK, ONE_CLIENT, REFUSED, Result, Visit
 
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 
 
 def result(due_s, outcome=OK, latency_s=0.1, number=0):
@@ -16,7 +16,7 @@ def result(due_s, outcome=OK, latency_s=0.1, number=0):
 
 def judged(results, contender="loggos", worked=()):
     """Return the report of an overload from second 2 to second 12, on a server with a capacity of 1 request per second."""
-    report = Report("")
+    report = BenchReport("")
     tables = overloaded.Tables(report, 10)
     tables.add(overloaded.Cell("sync", "3", 1, contender), 1, systems.Record(results, set(worked)))
     tables.finish()
@@ -42,7 +42,7 @@ def test_only_this_checkouts_missed_floors_are_problems(contender, problems):
     [(OK, 1.09, 1, 0), (OK, 1.11, 1, 1), (OK, 0.012, 0.006, 0), (REFUSED, 1, 1, 1)],
 )
 def test_a_healthy_service_may_neither_fail_nor_slow_down(outcome, latency_s, unlimited_s, problems):
-    report = Report("")
+    report = BenchReport("")
     ours = [result(0, latency_s=0), result(0, outcome, latency_s)]
     healthy.add_results(report, {"mix": (ours, [result(0, latency_s=unlimited_s)])})
     assert len(report.problems) == problems
@@ -50,7 +50,7 @@ def test_a_healthy_service_may_neither_fail_nor_slow_down(outcome, latency_s, un
 
 @pytest.mark.parametrize(("outcome", "latency_s", "problems"), [(OK, 0.9, 0), (OK, 1.1, 1), (REFUSED, 0.9, 1)])
 def test_slow_readers_may_wait_but_neither_fail_nor_delay_others(outcome, latency_s, problems):
-    report = Report("")
+    report = BenchReport("")
     reader = Result(0, Visit(0, ONE_CLIENT, 20, DOWNLOAD), outcome, 10, 0)
     readers.add_results(report, {"at once": [reader, result(1), result(2, latency_s=latency_s)]})
     assert len(report.problems) == problems

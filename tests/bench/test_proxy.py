@@ -5,7 +5,7 @@ from bench.proxy_cpu import add_results, check_h2load
 
 from loggos.bench.clusters import ClusterError
 from loggos.bench.proxy import parse_wrk
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 
 
 def test_wrks_errors_are_counted_and_a_run_without_requests_is_refused():
@@ -27,7 +27,7 @@ def test_a_run_of_h2load_counts_only_if_every_response_is_right(fault):
 
 @pytest.mark.parametrize(("http1_us", "http2_us", "missed"), [(109, 320, []), (111, 320, ["HTTPS"]), (100, 301, ["HTTP/2"])])
 def test_a_missed_floor_is_a_problem_and_a_missed_goal_is_not(http1_us, http2_us, missed):
-    report = Report("")
+    report = BenchReport("")
     others = {("https", "released"): [100], ("https", "nginx"): [10]}
     add_results(report, {("https", "loggos"): [http1_us], ("h2", "loggos"): [http2_us], **others}, "release")
     assert [problem.split()[0] for problem in report.problems] == missed

@@ -15,7 +15,7 @@ from loggos.bench.clusters import NODES, free_base_port
 from loggos.bench.peers import LoggosCluster
 from loggos.node.ports import PORTS_PER_NODE
 
-SAMPLE = report.Report(
+SAMPLE = report.BenchReport(
     "sample",
     {"machine": "2 cores"},
     [report.Table("T", ("system", "ops/s"), [("Loggos", "40,000"), ("a|b", "7")])],
@@ -78,8 +78,8 @@ def test_a_place_that_cannot_be_written_to_is_reported_before_measuring(
 
 
 def test_a_problem_makes_the_exit_code_one() -> None:
-    assert report.Report("x").exit_code == 0
-    assert report.Report("x", problems=["broken"]).exit_code == 1
+    assert report.BenchReport("x").exit_code == 0
+    assert report.BenchReport("x", problems=["broken"]).exit_code == 1
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_a_write_lost_in_an_early_round_fails_the_run(tmp_path: Path) -> None:
     item.add_tally({"acknowledged": 5, "acknowledged_writes_lost": 1, "errors": {"-4": 1}})
     item.add_tally({"acknowledged": 7, "acknowledged_writes_lost": 0, "errors": {"-4": 2}})
     assert item.tally == {"acknowledged": 12, "acknowledged_writes_lost": 1, "errors": {"-4": 3}}
-    result = report.Report("x")
+    result = report.BenchReport("x")
     failover.fill_report(result, [item], failover.FailoverOptions())
     assert result.problems == ["Loggos: acknowledged writes lost: 1"]
 
@@ -168,7 +168,7 @@ def test_a_zookeeper_that_was_unpacked_takes_the_place_of_debians(tmp_path: Path
 
 def test_the_report_says_how_the_znodes_were_made(tmp_path: Path) -> None:
     made = {"znodes": 2_000, "znodes_s": 0.5, "leader_changes": 1, "sessions": 20, "sessions_s": 0.1}
-    reported = report.Report("x")
+    reported = report.BenchReport("x")
     for _ in range(2):
         population.fill_report(reported, [(LoggosCluster(tmp_path), made)])
     (table,) = reported.tables

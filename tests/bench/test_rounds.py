@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from loggos.bench import rounds
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 
 
 @dataclass
@@ -23,11 +23,11 @@ class Simulated:
         return self.rate_at(self.now)
 
 
-def warm(system: Simulated, measured_rounds: int = 5) -> Report:
+def warm(system: Simulated, measured_rounds: int = 5) -> BenchReport:
     warmer = rounds.Warmer(rounds.WarmUpLimits(jvm_s=200, settle_s=60), clock=lambda: system.now)
     warmer.after_start(system, [system.run_round])
     warmer.until_steady(system, "writes", system.run_round)
-    report = Report("x")
+    report = BenchReport("x")
     warmer.fill_report(report, measured_rounds)
     return report
 

@@ -13,7 +13,7 @@ from loggos.bench import busy_disk, coordination, failover, failover_writers, po
 from loggos.bench.clusters import Cluster
 from loggos.bench.loadgen import LoadSpec
 from loggos.bench.population import ZNODES_PER_WAITER
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 from loggos.bench.worker import LoadError
 from tests.bench.fake_server import FakeServer
 
@@ -89,7 +89,7 @@ def test_a_load_in_its_own_process_gives_figures(tmp_path: Path) -> None:
 
 
 def test_a_failed_load_is_a_problem_and_no_figure(tmp_path: Path) -> None:
-    report = Report("x")
+    report = BenchReport("x")
     with FailingLater() as server:
         item = coordination.CoordinationResult(ServerAsCluster(server, tmp_path))
         coordination.measure_once(item, coordination.SCENARIOS[0], options(), report)
@@ -108,7 +108,9 @@ def test_both_clusters_are_warmed_before_either_is_measured(tmp_path: Path) -> N
         ours, peer = (coordination.CoordinationResult(ServerAsCluster(server, tmp_path)) for _ in range(2))
         peer.cluster.label = "peer"
         peer.cluster.is_jvm = True
-        coordination.measure_warm([ours, peer], [coordination.Workload("w", "w", "setData", 1)], settings, Report("x"), warmer)
+        coordination.measure_warm(
+            [ours, peer], [coordination.Workload("w", "w", "setData", 1)], settings, BenchReport("x"), warmer
+        )
     assert [line.split(":")[0] for line in lines] == ["peer", "fake, w", "peer, w", "fake, w", "peer, w"]
     assert len(ours.runs["w"]) == len(peer.runs["w"]) == 1
 

@@ -36,7 +36,7 @@ from loggos.balance.guards.deadline import Deadline
 from loggos.balance.guards.hedging import Hedging
 from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies.quantile import WindowQuantile
-from loggos.balance.types import Dice, Endpoint, Policy, Report
+from loggos.balance.types import Dice, Endpoint, LoadReport, Policy
 from loggos.base import limits
 from loggos.base.errors import ConfigError
 
@@ -167,7 +167,7 @@ class Balancer:
         if self._hedging is not None and not is_repeat:
             self._hedging.request(now_s)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None:
         """Record that a request ended `latency_s` after `started`, with the load `report` from its response.
 
         `ok` is None if the request was abandoned, for example because a hedge won. Filters do not count that as a failure.
@@ -190,7 +190,7 @@ class Balancer:
         """Return the names of the endpoints that the policy wants asked for their load. Call it once after each `choose`."""
         return self._policy.probes_wanted(now_s)
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         """Record the load `report` that the endpoint `name` returned when it was asked for its load."""
         self._policy.probed(name, now_s, report)
 

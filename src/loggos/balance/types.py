@@ -41,7 +41,7 @@ class Endpoint:
     zone: str = ""
 
 
-class Report(NamedTuple):
+class LoadReport(NamedTuple):
     """A server's own report of its load, sent with a response or on request. It covers the requests of all clients."""
 
     in_flight: int  # the number of requests that the server is processing
@@ -72,20 +72,23 @@ class Policy(ABC):
         """Record that a request was sent to the endpoint `name`."""
 
     def finished(  # noqa: B027
-        self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None
+        self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None
     ) -> None:
         """Record that a request to the endpoint `name` ended after `latency_s` seconds.
 
         `ok` is whether it succeeded, and `report` is the load that the server reported in its response, if any.
         """
 
-    def finished_without_outcome(self, name: str, now_s: float, latency_s: float, report: Report | None = None) -> None:
+    def finished_without_outcome(self, name: str, now_s: float, latency_s: float, report: LoadReport | None = None) -> None:
         """Record that a request was abandoned. By default, this calls `finished` with `ok` false."""
         self.finished(name, now_s, latency_s, False, report)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
-        """Return the names of the endpoints to ask for a `Report` of their load. It is called once after each `pick`."""
+        """Return the names of the endpoints to ask for a `LoadReport` of their load. It is called once after each `pick`."""
         return ()
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:  # noqa: B027
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:  # noqa: B027
         """Record the load `report` that the endpoint `name` returned when it was asked for its load."""
+
+
+Report = LoadReport  # its released name

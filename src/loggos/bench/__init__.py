@@ -3,7 +3,7 @@
 Both systems are measured in turn in one run, with the same load generator, settings and file system.
 
 - `coordination`, `failover`, `recovery`, `streams`, `files` and `jobs` are the benchmarks. Each has a `run` that returns a
-  `Report`.
+  `BenchReport`.
 - `headline` measures their main workloads against all peers and the released commits in one run.
 - `loadgen`, `etcd_load`, `failover_writers` and `population_worker` generate load, with `worker`, `wire` and `histogram`.
 - `clusters`, `peers`, `node_processes`, `etcd` and `hadoop` start the systems under test. `network_faults` delays or partitions

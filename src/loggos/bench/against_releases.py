@@ -29,7 +29,7 @@ from loggos.bench.clusters import free_base_port
 from loggos.bench.coordination import run_load
 from loggos.bench.loadgen import LoadSpec
 from loggos.bench.peers import LoggosCluster
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 from loggos.bench.streams.load import KafkaLoad
 from loggos.bench.streams.peers import LoggosBrokers
 
@@ -144,7 +144,7 @@ def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
     measured = failover.FailoverResult(nodes)
-    report = Report("failover")
+    report = BenchReport("failover")
     failover.measure([measured], failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     assert not report.problems, report.problems
     with running_brokers(source, directory / "brokers") as brokers:

@@ -18,7 +18,7 @@ import psutil
 from loggos import __version__
 from loggos.bench import workspace
 from loggos.bench.clusters import ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.tls import System, running_system
 from loggos.client import kafka_admin
 from loggos.host.processes import child_environment, peak_bytes, process_tree, reset_peak, rss_bytes
@@ -89,10 +89,10 @@ def _name(process: psutil.Process, root: int) -> str:
     return f"control process {process.pid}" if process.ppid() == root else f"child {process.pid} of {process.ppid()}"
 
 
-def run(options: workspace.SuiteOptions) -> Report:
+def run(options: workspace.SuiteOptions) -> BenchReport:
     """Fill a secured cluster, back it up into a folder, verify the backup, and return the benchmark report."""
     total_bytes = int(TOTAL_BYTES * options.share)
-    report = Report("Backup: the peak rise in the memory of every process")
+    report = BenchReport("Backup: the peak rise in the memory of every process")
     with (
         workspace.directory(options.data, report) as home,
         running_system(home / "cluster", free_base_port(), is_secure=True) as system,
@@ -110,7 +110,7 @@ def run(options: workspace.SuiteOptions) -> Report:
     return report
 
 
-def _measure(system: System, home: Path, total_bytes: int, report: Report) -> None:
+def _measure(system: System, home: Path, total_bytes: int, report: BenchReport) -> None:
     url = str(home / "backups")
     idle = _command(["ls", url], child_environment())
     variables = {"LOGGOS_PROFILE": str(home / "cluster/admin.profile"), "LOGGOS_BACKUP_PASSPHRASE": secrets.token_hex(16)}

@@ -17,7 +17,7 @@ import psutil
 
 from loggos.bench import host_probe
 from loggos.bench.clusters import NODES, ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.client.transport import open_connection
 from loggos.host.processes import cpu_seconds, process_tree
 from loggos.local.launcher_process import LauncherProcess, up_command
@@ -66,9 +66,9 @@ class _Browser:
             time.sleep(max(began_s + number * REFRESH_S / len(pages) - time.monotonic(), 0))
 
 
-def run(seconds: int, repeats: int, progress: Callable[[str], None]) -> Report:
+def run(seconds: int, repeats: int, progress: Callable[[str], None]) -> BenchReport:
     """Start a secured cluster, and alternate `repeats` times between `seconds` without pages and as long with them."""
-    report = Report("console: node CPU for ten open pages", notes=host_probe.warnings())
+    report = BenchReport("console: node CPU for ten open pages", notes=host_probe.warnings())
     rounds = max(seconds // REFRESH_S, 1)
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home:
         report.facts |= host_probe.machine_facts(Path(home))
@@ -109,7 +109,7 @@ def _percent_during(processes: Sequence[psutil.Process], period: Callable[[], No
     return 100 * (sum(map(cpu_seconds, processes)) - before_s) / (time.monotonic() - began_s)
 
 
-def _add_results(report: Report, idle: list[float], busy: list[float]) -> None:
+def _add_results(report: BenchReport, idle: list[float], busy: list[float]) -> None:
     costs = [with_pages - without for with_pages, without in zip(busy, idle, strict=True)]
     series = (("idle", idle, ""), ("with ten open pages", busy, ""), ("difference", costs, f"{PERCENT_MAX:g}"))
     rows: list[tuple[str, ...]] = [

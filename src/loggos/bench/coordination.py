@@ -19,7 +19,7 @@ from loggos.bench import network_faults, rounds, workspace
 from loggos.bench.loadgen import LoadSpec
 from loggos.bench.peers import Cluster, ClusterError
 from loggos.bench.population import all_populated, title_suffix
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.worker import LoadError, Worker
 
 Metrics = dict[str, float]
@@ -89,13 +89,13 @@ class CoordinationResult:
         return statistics.median(values) if values else None
 
 
-def run(options: CoordinationOptions) -> Report:
+def run(options: CoordinationOptions) -> BenchReport:
     """Measure znode throughput and latency on Loggos and on ZooKeeper, and return the benchmark report.
 
     Raises ConfigError if it cannot start. Later failures are listed in the report.
     """
     chosen = select_workloads(options.only)
-    report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
+    report = BenchReport(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
     warmer = rounds.Warmer(options.limits, options.progress)
     with workspace.directory(options.data, report) as home:
         measured = [CoordinationResult(cluster) for cluster in workspace.make_clusters(options, home)]
@@ -125,7 +125,7 @@ def measure_loopback(
     measured: list[CoordinationResult],
     scenarios: list[Workload],
     options: CoordinationOptions,
-    report: Report,
+    report: BenchReport,
     warmer: rounds.Warmer,
 ) -> None:
     """Start a cluster of each compared system (Loggos, ZooKeeper), and measure the workloads without added network delay."""
@@ -142,7 +142,7 @@ def measure_warm(
     measured: list[CoordinationResult],
     scenarios: list[Workload],
     options: CoordinationOptions,
-    report: Report,
+    report: BenchReport,
     warmer: rounds.Warmer,
 ) -> None:
     """Warm up the running Loggos and ZooKeeper clusters, and measure each workload in `scenarios` on them.
@@ -213,7 +213,7 @@ def measure_all(
     measured: list[CoordinationResult],
     scenarios: list[Workload],
     options: CoordinationOptions,
-    report: Report,
+    report: BenchReport,
     warmer: rounds.Warmer,
 ) -> None:
     """For each workload, warm the systems until their rates are steady, and then measure them in turns."""
@@ -225,7 +225,7 @@ def measure_all(
             measure_once(item, scenario, options, report)
 
 
-def measure_once(item: CoordinationResult, scenario: Workload, options: CoordinationOptions, report: Report) -> None:
+def measure_once(item: CoordinationResult, scenario: Workload, options: CoordinationOptions, report: BenchReport) -> None:
     """Run the workload `scenario` once on one system's cluster, and add its throughput and latency to `item`.
 
     If the run fails, the error is added to the benchmark report instead.
@@ -264,7 +264,7 @@ def measure_delayed(
     measured: list[CoordinationResult],
     scenario: Workload,
     options: CoordinationOptions,
-    report: Report,
+    report: BenchReport,
     home: Path,
     warmer: rounds.Warmer,
 ) -> None:
@@ -287,7 +287,7 @@ def measure_delayed(
 
 
 def fill_report(
-    report: Report, measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions
+    report: BenchReport, measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions
 ) -> None:
     """Add the measured results of each system (Loggos, ZooKeeper) to the benchmark report, as tables and as JSON data."""
     report.data["size"] = options.size

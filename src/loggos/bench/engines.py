@@ -16,7 +16,7 @@ from loggos.bench.against_releases import KILLS_PER_ROUND, summary
 from loggos.bench.clusters import ClusterError
 from loggos.bench.coordination import CoordinationOptions, run_round, select_workloads
 from loggos.bench.peers import LoggosCluster
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.worker import LoadError
 
 ENGINES: Final = ("paxos", "raft")
@@ -72,16 +72,16 @@ def measure_writes(cluster: EngineCluster, delay_ms: float, seconds: float, samp
             samples.add(load.title, "p99 ms", cluster.engine, metrics["p99_ms"])
 
 
-def measure_failover(cluster: EngineCluster, samples: Samples, report: Report) -> None:
+def measure_failover(cluster: EngineCluster, samples: Samples, report: BenchReport) -> None:
     """Start the cluster, and kill its leader repeatedly under load."""
     measured = failover.FailoverResult(cluster)
     failover.measure([measured], failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     samples.add("the leader is killed", "ms without writes", cluster.engine, *measured.gaps_ms)
 
 
-def run(rounds: int, seconds: float, data: Path | None, progress: Callable[[str], None]) -> Report:
+def run(rounds: int, seconds: float, data: Path | None, progress: Callable[[str], None]) -> BenchReport:
     """Measure both engines `rounds` times, and return the report."""
-    report = Report("consensus: Raft compared with Multi-Paxos")
+    report = BenchReport("consensus: Raft compared with Multi-Paxos")
     samples = Samples()
     delays_ms = sorted({load.delay_ms for load in WORKLOADS})
     if reason := network_faults.unavailable_reason():

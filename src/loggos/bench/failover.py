@@ -26,7 +26,7 @@ from loggos.bench import network_faults, workspace
 from loggos.bench.clusters import Cluster, ClusterError
 from loggos.bench.coordination import warm_for_writes
 from loggos.bench.population import all_populated, title_suffix
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.rounds import Warmer, in_turns
 from loggos.bench.worker import LoadError, Worker
 from loggos.node.ports import KAFKA
@@ -130,7 +130,7 @@ class WritersProcess:
         return self.last
 
 
-def run(options: FailoverOptions) -> Report:
+def run(options: FailoverOptions) -> BenchReport:
     """Measure how long writes stall when the leader fails, on Loggos and on ZooKeeper, and return the benchmark report.
 
     Raises ConfigError if it cannot start. Later failures are listed in the report.
@@ -138,7 +138,7 @@ def run(options: FailoverOptions) -> Report:
     if options.fault not in FAULTS:
         raise ConfigError(f"unknown fault {options.fault!r}: choose among {', '.join(FAULTS)}")
     conditions = f"{title_suffix(options.size)}{FLOODED * options.is_flooded}"
-    report = Report(f"failover: the leader is {FAULT_PARTICIPLES[options.fault]} under load{conditions}")
+    report = BenchReport(f"failover: the leader is {FAULT_PARTICIPLES[options.fault]} under load{conditions}")
     if options.fault == "cut" and (reason := network_faults.unavailable_reason()):
         report.notes.append(f"not measured: {reason}")
         return report
@@ -157,7 +157,7 @@ def run(options: FailoverOptions) -> Report:
     return report
 
 
-def measure(measured: list[FailoverResult], options: FailoverOptions, report: Report, warmer: Warmer | None = None) -> None:
+def measure(measured: list[FailoverResult], options: FailoverOptions, report: BenchReport, warmer: Warmer | None = None) -> None:
     """Start the clusters, inject `options.rounds` faults into each in turn, and record the write outages in `measured`."""
     clusters = [item.cluster for item in measured]
     with (
@@ -244,7 +244,7 @@ FaultInjector = Callable[[Cluster, int, network_faults.PeerNetwork, float], None
 INJECTORS: Final[dict[str, FaultInjector]] = {"kill": inject_kill, "pause": inject_pause, "cut": inject_partition}
 
 
-def fill_report(report: Report, measured: list[FailoverResult], options: FailoverOptions) -> None:
+def fill_report(report: BenchReport, measured: list[FailoverResult], options: FailoverOptions) -> None:
     """Add each system's write outages to the benchmark report as a table and JSON data, and any lost or duplicated writes."""
     held = "" if options.fault == "kill" else f", for {options.hold_s:g} s each time"
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)

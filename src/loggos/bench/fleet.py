@@ -15,7 +15,7 @@ import psutil
 
 from loggos.bench import host_probe
 from loggos.bench.clusters import NODES, ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.host.processes import child_environment, listens, process_tree, rss_bytes
 from loggos.local.launcher_process import LauncherProcess, up_command
 
@@ -25,9 +25,9 @@ _LOGGOS: Final = (sys.executable, "-m", "loggos")
 _TIMEOUT_S: Final = 60
 
 
-def run(repeats: int, progress: Callable[[str], None]) -> Report:
+def run(repeats: int, progress: Callable[[str], None]) -> BenchReport:
     """Start a cluster, time `repeats` tasks on it, and measure the memory that is in use afterwards."""
-    report = Report("fleet: one task from end to end, and an idle agent", notes=host_probe.warnings())
+    report = BenchReport("fleet: one task from end to end, and an idle agent", notes=host_probe.warnings())
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home:
         report.facts |= host_probe.machine_facts(Path(home))
         with LauncherProcess(up_command(Path(home), free_base_port())) as up:
@@ -69,7 +69,7 @@ def _is_runner(process: psutil.Process, home: str) -> bool:
     return "fleet.runner" in command and home in command
 
 
-def _add_results(report: Report, times_s: list[float], agent_mib: float, runner_mib: float) -> None:
+def _add_results(report: BenchReport, times_s: list[float], agent_mib: float, runner_mib: float) -> None:
     median_s = statistics.median(times_s)
     memory_mib = agent_mib + runner_mib
     rows: list[tuple[str, ...]] = [

@@ -73,7 +73,7 @@ def _progress(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-def _measure(context: typer.Context, run: Callable[[], report.Report], as_json: bool, record: Path | None) -> None:
+def _measure(context: typer.Context, run: Callable[[], report.BenchReport], as_json: bool, record: Path | None) -> None:
     """Run a benchmark, print and record its report, and exit."""
     if record is not None and not record.absolute().parent.is_dir():
         warn(f"cannot record in {record}: its directory does not exist")
@@ -123,7 +123,7 @@ def _headline(
     """
     from loggos.bench.headline import catalog, run, tables
 
-    def measure_and_report() -> report.Report:
+    def measure_and_report() -> report.BenchReport:
         if not saved:
             options = run.Options(results, seconds, repeats, warmup_percent / 100, data, _progress)
             run.measure(catalog.select(only or (), peer or ()), catalog.ROWS, options)

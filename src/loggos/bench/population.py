@@ -12,7 +12,7 @@ from typing import IO, Any, Final
 
 from loggos.bench.clusters import Cluster
 from loggos.bench.population_worker import ZNODES_PER_PARENT, PopulationSpec
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.worker import LoadError, Worker
 
 ZNODES_PER_SESSION: Final = 100
@@ -63,7 +63,7 @@ def count_leader_changes(current_leader: Callable[[], int], pipe: IO[bytes], int
 
 @contextmanager
 def all_populated(
-    clusters: Iterable[Cluster], size: int, report: Report, progress: Callable[[str], None], title: str = TITLE
+    clusters: Iterable[Cluster], size: int, report: BenchReport, progress: Callable[[str], None], title: str = TITLE
 ) -> Iterator[None]:
     """Fill each cluster with `size` znodes and keep its sessions open during the `with` block.
 
@@ -85,7 +85,7 @@ def progress_line(cluster: Cluster, creation: dict[str, Any]) -> str:
     return f"{cluster.label}: {creation['znodes']:,} znodes in {creation['znodes_s']:.0f} s{changes}"
 
 
-def fill_report(report: Report, creations: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
+def fill_report(report: BenchReport, creations: Iterable[tuple[Cluster, dict[str, Any]]], title: str = TITLE) -> None:
     """Add each cluster's znode and session creation rates to the report's table `title`, which is created if needed."""
     rows: list[tuple[str, ...]] = []
     for cluster, creation in creations:

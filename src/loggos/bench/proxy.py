@@ -24,7 +24,7 @@ from loggos import __version__
 from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import HOST, ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.host.processes import child_environment, cpu_seconds, listens, rss_bytes
 
 CONNECTIONS: Final = 32
@@ -137,12 +137,12 @@ def _start(stack: ExitStack, home: Path, baseline: str) -> dict[str, _Subject]:
     return subjects
 
 
-def run(seconds: int, repeats: int, progress: Callable[[str], None], baseline: str = "") -> Report:
+def run(seconds: int, repeats: int, progress: Callable[[str], None], baseline: str = "") -> BenchReport:
     """Measure both proxies, and that of the commit `baseline`, in `repeats` rounds of `seconds` each. Raises ConfigError."""
     programs = ("haproxy", "wrk", "git") if baseline else ("haproxy", "wrk")
     if missing := [program for program in programs if shutil.which(program) is None]:
         raise ConfigError(f"cannot find {' or '.join(missing)} on the PATH: install the packages {', '.join(programs)}")
-    report = Report("proxy: CPU per request, compared with HAProxy", notes=host_probe.warnings())
+    report = BenchReport("proxy: CPU per request, compared with HAProxy", notes=host_probe.warnings())
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home, ExitStack() as stack:
         report.facts |= host_probe.machine_facts(Path(home))
         subjects = _start(stack, Path(home), baseline)
@@ -165,7 +165,7 @@ def run(seconds: int, repeats: int, progress: Callable[[str], None], baseline: s
     return report
 
 
-def _add_results(report: Report, rounds: dict[str, list[Round]], memory_mib: dict[str, float], seconds: int) -> None:
+def _add_results(report: BenchReport, rounds: dict[str, list[Round]], memory_mib: dict[str, float], seconds: int) -> None:
     cpu_us = {name: statistics.median(each.cpu_us for each in measured) for name, measured in rounds.items()}
     rows: list[tuple[str, ...]] = []
     for name, measured in rounds.items():

@@ -28,7 +28,7 @@ from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import HOST, free_base_port
 from loggos.bench.proxy import running
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.processes import rss_bytes
 from loggos.proxy.settings import BACKLOG, Settings
@@ -117,11 +117,11 @@ def _upload(process: psutil.Process, port: int, count: int, size_bytes: int, pea
         return statuses
 
 
-def run(count: int, size_kb: int, progress: Callable[[str], None]) -> Report:
+def run(count: int, size_kb: int, progress: Callable[[str], None]) -> BenchReport:
     """Send `count` uploads of `size_kb` each. Raises ConfigError."""
     if sys.platform != "linux" or raise_descriptor_limit() < 4 * count:
         raise ConfigError(f"this benchmark needs Linux and {4 * count} open files: raise `ulimit -n`, or lower --uploads")
-    report = Report("uploads: the proxy's memory and disk under slow uploads", notes=host_probe.warnings())
+    report = BenchReport("uploads: the proxy's memory and disk under slow uploads", notes=host_probe.warnings())
     report.facts |= host_probe.machine_facts(Path(tempfile.gettempdir()))
     report.facts["method"] = f"{count:,} uploads of {size_kb:,} kB, in {TURNS} pieces {TURN_S:g} s apart; one synchronous replica"
     progress(report.facts["method"])

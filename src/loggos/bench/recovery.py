@@ -30,7 +30,7 @@ from loggos.bench.coordination import warm_for_writes
 from loggos.bench.node_processes import NodeProcesses
 from loggos.bench.peers import ZooKeeperCluster
 from loggos.bench.population_worker import ZNODES_PER_PARENT
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.rounds import Warmer
 from loggos.bench.worker import LoadError
 from loggos.host.processes import peak_bytes, reset_peak, rss_bytes
@@ -77,13 +77,13 @@ class RecoveryResult:
     version: str = ""
 
 
-def run(options: RecoveryOptions) -> Report:
+def run(options: RecoveryOptions) -> BenchReport:
     """Measure the time and memory that a follower needs to catch up after a fault, and return the benchmark report.
 
     Raises ConfigError if it cannot start. Later failures are listed in the report.
     """
     busy = ", on a busy disk" if options.busy_disk else ""
-    report = Report(f"recovery: a follower comes back to {options.size:,} znodes{busy}")
+    report = BenchReport(f"recovery: a follower comes back to {options.size:,} znodes{busy}")
     with workspace.directory(options.data, report) as home, ExitStack() as stack:
         measured = [RecoveryResult(cluster) for cluster in clusters(options, home)]
         neighbour = stack.enter_context(busy_disk(home)) if options.busy_disk else {}
@@ -95,7 +95,7 @@ def run(options: RecoveryOptions) -> Report:
     return report
 
 
-def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
+def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: BenchReport) -> None:
     """Measure follower recovery on each system (Loggos, ZooKeeper) in turn. Errors are added to the benchmark report."""
     warmer = Warmer(options.limits, options.progress)
     for item in measured:
@@ -207,7 +207,7 @@ def mib(size_bytes: float) -> str:
     return f"{size_bytes / (1 << 20):,.0f}"
 
 
-def fill_report(report: Report, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
+def fill_report(report: BenchReport, measured: list[RecoveryResult], options: RecoveryOptions) -> None:
     """Add each system's follower recovery times and peak memory to the benchmark report, as tables and as JSON data."""
     report.facts["systems"] = "; ".join(item.version for item in measured if item.version)
     population.fill_report(report, [(item.cluster, item.creation) for item in measured if item.creation])

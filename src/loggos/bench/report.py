@@ -39,7 +39,7 @@ class Table:
 
 
 @dataclass(slots=True)
-class Report:
+class BenchReport:
     """The result of one benchmark. `problems` lists failures, and `data` holds the raw measurements for JSON."""
 
     title: str
@@ -55,7 +55,7 @@ class Report:
         return 1 if self.problems else 0
 
 
-def to_json(report: Report) -> str:
+def to_json(report: BenchReport) -> str:
     """Return the report as one JSON object with facts, raw data, notes and problems."""
     value = {"benchmark": report.title, "facts": report.facts, **report.data, "notes": report.notes, "problems": report.problems}
     return json.dumps(value, indent=2)
@@ -66,7 +66,7 @@ def plain_table(table: Table) -> str:
     return "\n".join([table.title, *table_lines([table.columns, *table.rows])])
 
 
-def write(report: Report, out: IO[str] | None = None) -> None:
+def write(report: BenchReport, out: IO[str] | None = None) -> None:
     """Print the report, with rich tables on a terminal and as plain text otherwise."""
     out = out or sys.stdout
     rich = Console(file=out) if out.isatty() else None
@@ -86,7 +86,7 @@ def write(report: Report, out: IO[str] | None = None) -> None:
     out.flush()
 
 
-def to_markdown(report: Report, command: str, today: date) -> str:
+def to_markdown(report: BenchReport, command: str, today: date) -> str:
     """Return the report as a section for bench/RESULTS.md."""
     parts = [f"## {report.title}", "", f"`{command}`", "", f"- measured: {today.isoformat()}"]
     parts += [f"- {key}: {value}" for key, value in report.facts.items()]
@@ -125,7 +125,7 @@ def section_key(command: Sequence[str]) -> list[str]:
     return sorted(without_options(command, DURATION_OPTIONS))
 
 
-def record(report: Report, path: Path, command: Sequence[str], today: date | None = None) -> None:
+def record(report: BenchReport, path: Path, command: Sequence[str], today: date | None = None) -> None:
     """Write the report into a Markdown results file, replacing any earlier section for the same benchmark command."""
     section = to_markdown(report, " ".join(command), today or date.today())
     text = path.read_text(encoding="utf-8") if path.exists() else HEADER
@@ -137,7 +137,7 @@ def record(report: Report, path: Path, command: Sequence[str], today: date | Non
     path.write_text("\n\n".join(part.strip() for part in parts if part.strip()) + "\n", encoding="utf-8")
 
 
-def conclude(report: Report, path: Path | None, program: str) -> int:
+def conclude(report: BenchReport, path: Path | None, program: str) -> int:
     """Print a script's report, record it under the script's command line if there is a `path`, and return the exit code."""
     write(report)
     if path:
@@ -149,3 +149,6 @@ def command_of(section: str) -> list[str]:
     """Return the words of the benchmark command that a section of the results file quotes in backticks, or an empty list."""
     found = re.search(r"^`([^`]+)`$", section, flags=re.MULTILINE)
     return found[1].split() if found else []
+
+
+Report = BenchReport  # its released name

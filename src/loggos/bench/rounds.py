@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field
 from itertools import cycle
 from typing import Final, Protocol, TypeVar
 
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 
 T = TypeVar("T")
 ROUNDS: Final = 5  # the fewest measured rounds that a comparison needs
@@ -95,7 +95,7 @@ class Warmer:
         self.done.append(WarmUp(workload, system.label, seconds, self.total_s[system.label], rates, is_steady(rates)))
         self.progress(f"{system.label}, {workload}: {'steady' if is_steady(rates) else 'NOT steady'} after {seconds:.0f} s")
 
-    def fill_report(self, report: Report, rounds: int) -> None:
+    def fill_report(self, report: BenchReport, rounds: int) -> None:
         """Add the warm-ups to the report, and a note if `rounds` measured rounds are too few."""
         rows: list[tuple[str, ...]] = []
         for each in self.done:

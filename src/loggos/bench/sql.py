@@ -25,7 +25,7 @@ from loggos.analytics.decoding.schema import TopicSchema, format_schema
 from loggos.analytics.tables.sink import Copied, Sink, SinkOptions, source_of, store_of
 from loggos.bench import workspace
 from loggos.bench.clusters import ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.tls import running_system
 from loggos.client import Cluster, kafka_admin
 from loggos.client.streams.librdkafka import Consumer, TopicPartition, new_client
@@ -107,10 +107,10 @@ _READERS: Final[dict[str, Callable[[Workload], bool]]] = {**_LOOPS, _WITH_SCHEMA
 _TARGETS: Final = {_WITH_SCHEMA: (1.98, 0.0), "SQL": (0.0, 3.0), "table sink": (4.0, 2.0)}  # the floor and the goal; 0 is none
 
 
-def run(options: workspace.SuiteOptions) -> Report:
+def run(options: workspace.SuiteOptions) -> BenchReport:
     """Fill a topic on a new cluster, measure every reader, and return the benchmark report."""
     records = max(int(RECORDS * options.share), 1)
-    report = Report("SQL and tables: the client's CPU per record, over that of a bare confluent-kafka loop")
+    report = BenchReport("SQL and tables: the client's CPU per record, over that of a bare confluent-kafka loop")
     with (
         workspace.directory(options.data, report) as home,
         running_system(home / "cluster", free_base_port(), is_secure=False) as system,

@@ -22,7 +22,7 @@ from loggos import __version__
 from loggos.base.addresses import split_address
 from loggos.bench import wire, workspace
 from loggos.bench.clusters import ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.client import Cluster, connect
 from loggos.client.admin_api import AdminClient
 from loggos.client.transport import Transport
@@ -216,12 +216,12 @@ def _leader_changes(system: System) -> int:
     return int(total)
 
 
-def run(options: workspace.SuiteOptions) -> Report:
+def run(options: workspace.SuiteOptions) -> BenchReport:
     """Compare the CPU use of a cluster with TLS and sign-in to that of one without, and return the benchmark report.
 
     It also times many clients that connect simultaneously. Failures during the measurement are listed in the report.
     """
-    report = Report("security: CPU of three nodes with TLS and a user, over that without")
+    report = BenchReport("security: CPU of three nodes with TLS and a user, over that without")
     raise_descriptor_limit()
     with workspace.directory(options.data, report) as home, ExitStack() as stack:
         report.facts["systems"] = f"Loggos {__version__}: `loggos up` and `loggos up --secure`"

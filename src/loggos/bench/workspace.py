@@ -13,7 +13,7 @@ from loggos.base.errors import ConfigError
 from loggos.bench import host_probe
 from loggos.bench.clusters import Cluster, free_base_port
 from loggos.bench.peers import LoggosCluster, ZooKeeperCluster
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 from loggos.bench.rounds import WarmUpLimits
 from loggos.host.disk_probe import MEMORY_FILE_SYSTEMS, file_system
 
@@ -53,7 +53,7 @@ def check_disk(parent: Path, kind: str) -> None:
 
 
 @contextmanager
-def directory(data: Path | None, report: Report) -> Iterator[Path]:
+def directory(data: Path | None, report: BenchReport) -> Iterator[Path]:
     """Create a temporary directory on a real disk for the `with` block, and describe the machine in the report.
 
     Its parent is `data`, by default the system's temporary directory or, if that is in memory, the current one. Raises

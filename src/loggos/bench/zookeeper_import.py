@@ -14,7 +14,7 @@ from typing import Final
 
 from loggos.bench import workspace
 from loggos.bench.peers import child_environment
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.worker import LoadError
 from loggos.bench.zookeeper_files import write_log, write_snapshot
 from loggos.coordination.acl import OPEN_ACL
@@ -47,9 +47,9 @@ class Measurement:
         return (*totals, f"{1e6 * self.cpu_s / self.znodes:.0f}", f"{self.peak_bytes // self.znodes:,}")
 
 
-def run(percent: int, data: Path | None, progress: Callable[[str], None]) -> Report:
+def run(percent: int, data: Path | None, progress: Callable[[str], None]) -> BenchReport:
     """Import generated trees of `percent` of the standard sizes, and return the report."""
-    report = Report("import: ZooKeeper's files into a data directory")
+    report = BenchReport("import: ZooKeeper's files into a data directory")
     measured = []
     with workspace.directory(data, report) as home:
         for size in (size * percent // 100 for size in SIZES):

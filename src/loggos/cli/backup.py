@@ -345,7 +345,7 @@ def _local_configs(data: Path, nodes: int, is_secured: bool, consensus: str) -> 
 
 
 @dataclass(slots=True)
-class Report:
+class BackupFindings:
     """A command sets `damage` to what a verification has found, and `is_partial` if only damage would say anything.
 
     `outcome` is that of the backup that it has stored.
@@ -357,7 +357,7 @@ class Report:
 
 
 @contextmanager
-def reported(step: str, url: str, admin: AdminOptions) -> Iterator[Report]:
+def reported(step: str, url: str, admin: AdminOptions) -> Iterator[BackupFindings]:
     """Report to the cluster how the block has ended, so that a failure in a cron job becomes a problem.
 
     The command's own outcome never depends on that. Verifying and pruning need no cluster, so they report only to one that is
@@ -365,7 +365,7 @@ def reported(step: str, url: str, admin: AdminOptions) -> Iterator[Report]:
     """
     from loggos.local.backup_folder import keep_owner
 
-    report = Report()
+    report = BackupFindings()
     error = "its command was stopped"
     try:
         yield report

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from loggos.planner.advise.requirements import Needs
     from loggos.planner.forecast.forecast import Forecast
     from loggos.planner.plan.make import Plan, Refusal
-    from loggos.planner.report.blocks import Report
+    from loggos.planner.report.blocks import Document
     from loggos.planner.report.figures import Outlook
 
 plan_app = command_group("Size a cluster, forecast its load, and choose services for an application.")
@@ -69,7 +69,7 @@ def read_text(path: Path) -> str:
     return decode_text(sys.stdin.buffer.read(), "standard input") if str(path) == "-" else read_small_text(path)
 
 
-def renderer(path: Path) -> Callable[[Report], str]:
+def renderer(path: Path) -> Callable[[Document], str]:
     """Return the HTML or Markdown renderer, according to the file's extension. Raises InputError for any other."""
     from loggos.planner.report import html, markdown
 
@@ -87,7 +87,7 @@ def check_report(path: Path | None) -> None:
         check_report_path(path)
 
 
-def save_report(report: Report, path: Path) -> None:
+def save_report(report: Document, path: Path) -> None:
     """Render a report and write it to a file."""
     write_report(path, renderer(path)(report))
     warn(f"the report is in {path}")

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from loggos.cli.fleet.text import styled, table, wrapped
 
 if TYPE_CHECKING:
-    from loggos.planner.report.blocks import Report
+    from loggos.planner.report.blocks import Document
 
 
-def show_report(report: Report) -> None:
+def show_report(report: Document) -> None:
     """Print a report's answer and its sections, without the charts."""
     from loggos.planner.report.blocks import BulletList, Paragraph, Table
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 
 EXCESS_REQUESTS_MAX: Final = 2  # in flight on the mean replica of the zone, beyond those on the mean replica elsewhere
 FAILURES_MAX: Final = 3  # in a row, on one replica of the zone
@@ -53,7 +53,7 @@ class OwnZoneFirst(Policy):
         self._in_flight[name] += 1
         self._policy.started(name, now_s)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         """Count a request as finished."""
         self._release(name)
         if name in self._failures:
@@ -62,7 +62,7 @@ class OwnZoneFirst(Policy):
                 self._trusted_from_s = now_s + DISTRUST_S
         self._policy.finished(name, now_s, latency_s, ok, report)
 
-    def finished_without_outcome(self, name: str, now_s: float, latency_s: float, report: Report | None = None) -> None:
+    def finished_without_outcome(self, name: str, now_s: float, latency_s: float, report: LoadReport | None = None) -> None:
         """Count a request as finished. A tunnel that ends or a client that leaves is no failure of the replica."""
         self._release(name)
         self._policy.finished_without_outcome(name, now_s, latency_s, report)

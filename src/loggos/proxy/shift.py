@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from loggos.balance.balancer import Balancer
-    from loggos.balance.types import Report
+    from loggos.balance.types import LoadReport
     from loggos.proxy.upstream import Upstream
 
 
@@ -68,7 +68,7 @@ class Shifter:
             return Endpoint(self._address)
         return self._balancer.choose(now_s, key, (self._address,))
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None:
         """Record the end of an attempt, like `Balancer.finished`. One whose client has left counts only if it was late."""
         self._balancer.finished(name, now_s, latency_s, ok, report)
         is_late = latency_s > self.shift.latency_s

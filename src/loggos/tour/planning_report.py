@@ -8,7 +8,7 @@ from typing import Final
 
 from loggos.lib.charts.charts import Line, line_chart
 from loggos.planner.report import html, of_advice, of_plan
-from loggos.planner.report.blocks import Report
+from loggos.planner.report.blocks import Document
 from loggos.tour import lock_metrics
 from loggos.tour.balancing_experiment import PolicyResult
 from loggos.tour.lock_checks import CheckResult
@@ -50,7 +50,7 @@ def theory_rows(results: PlanningResults) -> list[tuple[str, ...]]:
     ]
 
 
-def planner_report_html(report: Report) -> str:
+def planner_report_html(report: Document) -> str:
     """Return a report of `loggos plan`, such as a capacity plan, as HTML for the tour's page."""
     return f"<h1>{escape(report.title)}</h1><p>{escape(report.answer)}</p>" + "".join(map(html.render_section, report.sections))
 

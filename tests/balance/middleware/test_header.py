@@ -7,16 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.balance.middleware.header import parse_report, render_report
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 
 def test_the_form() -> None:
-    assert render_report(Report(3, 0.0125)) == "TEXT named_metrics.in_flight=3, named_metrics.latency_s=0.0125"
+    assert render_report(LoadReport(3, 0.0125)) == "TEXT named_metrics.in_flight=3, named_metrics.latency_s=0.0125"
 
 
 @given(st.integers(0, 10**6), st.floats(0, 1e6))
 def test_round_trip(in_flight: int, latency_s: float) -> None:
-    back = parse_report(render_report(Report(in_flight, latency_s)))
+    back = parse_report(render_report(LoadReport(in_flight, latency_s)))
     assert back is not None and back.in_flight == in_flight
     assert back.latency_s == pytest.approx(latency_s, rel=1e-5)
 
@@ -30,7 +30,7 @@ def test_round_trip(in_flight: int, latency_s: float) -> None:
     ],
 )
 def test_other_writers(value: str) -> None:
-    assert parse_report(value) == Report(7, 0.5)
+    assert parse_report(value) == LoadReport(7, 0.5)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.balance.middleware.meter import METER_LEVELS_MAX, LoadMeter, RequestTicket
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 
 def serve(meter: LoadMeter, at_s: float, latency_s: float, others: int = 0) -> None:
@@ -19,14 +19,14 @@ def serve(meter: LoadMeter, at_s: float, latency_s: float, others: int = 0) -> N
 
 
 def test_nothing_is_known_at_first() -> None:
-    assert LoadMeter().report(5.0) == Report(0, 0.0)
+    assert LoadMeter().report(5.0) == LoadReport(0, 0.0)
 
 
 def test_the_median_of_the_present_level() -> None:
     meter = LoadMeter()
     for latency_s in (0.125, 0.5, 0.25):
         serve(meter, 1.0, latency_s)
-    assert meter.report(1.75) == Report(0, 0.25)
+    assert meter.report(1.75) == LoadReport(0, 0.25)
     serve(meter, 1.0, 0.75)
     assert meter.report(1.75).latency_s == 0.375
 
@@ -37,7 +37,7 @@ def test_each_level_has_its_own_latency_and_the_nearest_one_answers() -> None:
     serve(meter, 0.0, 0.5, others=4)
     assert meter.report(1.0).latency_s == 0.25
     started = [meter.started(1.0) for _ in range(3)]
-    assert meter.report(1.0) == Report(3, 0.5), "three is nearer to four than to nought"
+    assert meter.report(1.0) == LoadReport(3, 0.5), "three is nearer to four than to nought"
     meter.finished(started.pop(), 1.0)
     assert meter.in_flight == 2
 
@@ -47,7 +47,7 @@ def test_of_two_levels_equally_near_the_busier_one_answers() -> None:
     serve(meter, 0.0, 0.25)
     serve(meter, 0.0, 0.5, others=2)
     meter.started(1.0)
-    assert meter.report(1.0) == Report(1, 0.5)
+    assert meter.report(1.0) == LoadReport(1, 0.5)
 
 
 def test_the_request_whose_answer_carries_the_report_is_left_out() -> None:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loggos.balance.policies import POLICIES, make, options
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 from loggos.base.errors import ConfigError
 
 from .helpers import made, servers
@@ -64,10 +64,10 @@ def drive(policy: Policy, steps: Sequence[Step]) -> list[str]:
                 assert all(name in {one.name for one in members} for name in wanted)
                 assert len({*wanted}) == len(wanted)
         elif what == "probe" and members:
-            policy.probed(members[mask % len(members)].name, now_s, Report(small, mask / 100))
+            policy.probed(members[mask % len(members)].name, now_s, LoadReport(small, mask / 100))
         elif out:
             name, sent_s = out.pop(mask % len(out))
-            policy.finished(name, now_s, now_s - sent_s, what == "finish", Report(small, 0.1) if small > 4 else None)
+            policy.finished(name, now_s, now_s - sent_s, what == "finish", LoadReport(small, 0.1) if small > 4 else None)
     for name, sent_s in out:
         policy.finished(name, 1e3, 1e3 - sent_s, True)
     return names

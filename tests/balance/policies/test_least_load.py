@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loggos.balance.types import Policy, Report
+from loggos.balance.types import LoadReport, Policy
 
 from .helpers import chosen, made, servers, tally
 
@@ -118,10 +118,10 @@ def test_reports_outweigh_the_local_counts() -> None:
     among = servers(2)
     policy = made("p2c", among, load="reported")
     busy(policy, "s0", 1)
-    policy.finished("s0", 0.0, 0.1, True, Report(7, 0.1))
+    policy.finished("s0", 0.0, 0.1, True, LoadReport(7, 0.1))
     busy(policy, "s1", 3)
     assert tally(policy, among, 20) == {"s1": 20}
-    policy.probed("s0", 0.0, Report(1, 0.1))
+    policy.probed("s0", 0.0, LoadReport(1, 0.1))
     assert tally(policy, among, 20) == {"s0": 20}
     busy(policy, "s0", 3)  # sent since: 1 + 3
     assert tally(policy, among, 20) == {"s1": 20}
@@ -130,7 +130,7 @@ def test_reports_outweigh_the_local_counts() -> None:
 def test_what_came_back_without_a_report_counts_no_more() -> None:
     among = servers(2)
     policy = made("p2c", among, load="reported")
-    policy.probed("s0", 0.0, Report(2, 0.1))
+    policy.probed("s0", 0.0, LoadReport(2, 0.1))
     busy(policy, "s0", 2)
     busy(policy, "s1", 3)
     assert tally(policy, among, 20) == {"s1": 20}  # 4 and 3
@@ -143,7 +143,7 @@ def test_a_report_is_never_less_than_what_this_balancer_has_there() -> None:
     among = servers(2)
     policy = made("p2c", among, load="reported")
     busy(policy, "s0", 3)
-    policy.probed("s0", 0.0, Report(0, 0.1))  # made before they arrived
+    policy.probed("s0", 0.0, LoadReport(0, 0.1))  # made before they arrived
     busy(policy, "s1", 1)
     assert tally(policy, among, 20) == {"s1": 20}
 
@@ -151,7 +151,7 @@ def test_a_report_is_never_less_than_what_this_balancer_has_there() -> None:
 def test_a_report_fades() -> None:
     among = servers(2)
     policy = made("p2c", among, load="reported", fade_s=1.0)
-    policy.probed("s0", 0.0, Report(100, 0.1))
+    policy.probed("s0", 0.0, LoadReport(100, 0.1))
     busy(policy, "s1", 2)
     assert chosen(policy, among, now_s=3.9) == "s1"  # 100 e**-3.9 = 2.02
     assert chosen(policy, among, now_s=4.0) == "s0"  # 100 e**-4 = 1.83
@@ -163,8 +163,8 @@ def test_probes_are_asked_of_those_that_are_compared_next() -> None:
     chosen(policy, among)
     for turn in range(50):
         first, second = policy.probes_wanted(float(turn))
-        policy.probed(first, float(turn), Report(9, 0.1))
-        policy.probed(second, float(turn), Report(5, 0.1))
+        policy.probed(first, float(turn), LoadReport(9, 0.1))
+        policy.probed(second, float(turn), LoadReport(5, 0.1))
         assert chosen(policy, among, now_s=float(turn)) == second
 
 

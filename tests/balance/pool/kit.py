@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from loggos.balance import Pool
-from loggos.balance.types import Endpoint, Policy, Report
+from loggos.balance.types import Endpoint, LoadReport, Policy
 from loggos.sim.environment.hosts import SimEnvironment
 
 T = TypeVar("T")
@@ -21,9 +21,9 @@ class CheckingPolicy(Policy):
         """`spin`: turns of a loop that every call takes, so that threads have time to meet inside."""
         self._spin = spin
         self.open: dict[str, int] = {}
-        self.finishes: list[tuple[str, bool, Report | None]] = []
+        self.finishes: list[tuple[str, bool, LoadReport | None]] = []
         self.started_count = 0
-        self.probe_answers: list[tuple[str, Report]] = []
+        self.probe_answers: list[tuple[str, LoadReport]] = []
         self.wants: Sequence[str] = ()
         self.keys: list[bytes | None] = []
         self._turn = 0
@@ -40,7 +40,7 @@ class CheckingPolicy(Policy):
         self.started_count += 1
         self._alone(lambda: self.open.__setitem__(name, self.open.get(name, 0) + 1))
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         assert self.open.get(name, 0) > 0, f"{name} finished without a start"
         assert latency_s >= 0
         self._alone(lambda: self.open.__setitem__(name, self.open[name] - 1))
@@ -49,7 +49,7 @@ class CheckingPolicy(Policy):
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         return self.wants
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         self.probe_answers.append((name, report))
 
     @property

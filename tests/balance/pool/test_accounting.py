@@ -16,7 +16,7 @@ from loggos.balance.filters.breakers import Breakers
 from loggos.balance.filters.slow_start import SlowStart
 from loggos.balance.policies import POLICIES
 from loggos.balance.pool import Lease, NoEndpointError, PoolClosedError
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from tests.balance.pool.kit import CheckingPolicy, Clock
 
 NAMES = ["a:1", "b:2", "c:3", "d:4"]
@@ -60,7 +60,7 @@ class Accounting(RuleBasedStateMachine):
     def end(self, lease: Lease, error: BaseException | None, word: str, again: bool) -> None:
         if word:
             getattr(lease, word)()
-        lease.report(Report(1, 0.1))
+        lease.report(LoadReport(1, 0.1))
         lease.close(error)
         if again:
             lease.close(ConnectionResetError())
@@ -111,13 +111,13 @@ def test_every_policy_keeps_count_while_members_come_and_go() -> None:
         async with asyncio.timeout(0 if dice.random() < 0.1 else None), lease:
             for _ in range(dice.randrange(5)):
                 await asyncio.sleep(0)
-            lease.report(Report(dice.randrange(9), dice.random()))
+            lease.report(LoadReport(dice.randrange(9), dice.random()))
             if dice.random() < 0.2:
                 raise ConnectionResetError
 
-    async def probe(endpoint: Endpoint) -> Report:
+    async def probe(endpoint: Endpoint) -> LoadReport:
         await asyncio.sleep(0)
-        return Report(len(endpoint.name), 0.5)
+        return LoadReport(len(endpoint.name), 0.5)
 
     async def scenario(policy: str) -> None:
         dice = random.Random(7)
@@ -146,7 +146,7 @@ def test_threads_hammer_one_pool() -> None:
                 lease = pool.lease()
                 try:
                     with lease:
-                        lease.report(Report(1, 0.1))
+                        lease.report(LoadReport(1, 0.1))
                         if dice.random() < 0.3:
                             raise ConnectionResetError
                 except ConnectionResetError:

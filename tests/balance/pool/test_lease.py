@@ -14,10 +14,10 @@ from loggos.balance.filters.breakers import Breakers
 from loggos.balance.guards.breaker import Breaker
 from loggos.balance.guards.concurrency import AimdLimit
 from loggos.balance.pool import Lease, LimitedError, NoEndpointError, PoolClosedError, PoolError
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from tests.balance.pool.kit import CheckingPolicy, Clock
 
-REPORT = Report(3, 0.5)
+REPORT = LoadReport(3, 0.5)
 
 
 class StatusError(Exception):

@@ -11,7 +11,7 @@ import pytest
 
 from loggos.balance import HttpCheck, HttpProbe, Pool, TcpCheck
 from loggos.balance.pool import Check, NoEndpointError, PoolClosedError
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from loggos.base.errors import ConfigError
 from tests.balance.pool.kit import CheckingPolicy, pool_of, virtual
 
@@ -259,18 +259,18 @@ def test_a_check_that_fails_on_this_side_says_nothing_of_the_end_point() -> None
 
 def test_probes_that_the_policy_wants_are_sent_and_answered() -> None:
     async def scenario() -> None:
-        async def probe(endpoint: Endpoint) -> Report | None:
+        async def probe(endpoint: Endpoint) -> LoadReport | None:
             await asyncio.sleep(0.1)
             if endpoint.name == "b:2":
                 raise LookupError("in trouble")
-            return None if endpoint.name == "c:3" else Report(4, 0.5)
+            return None if endpoint.name == "c:3" else LoadReport(4, 0.5)
 
         checker = CheckingPolicy()
         checker.wants = ["a:1", "b:2", "c:3", "gone:4"]
         async with pool_of("a:1", "b:2", "c:3", policy=checker, probe=probe) as pool:
             async with pool.lease():
                 await asyncio.sleep(0.2)
-            assert checker.probe_answers == [("a:1", Report(4, 0.5))]
+            assert checker.probe_answers == [("a:1", LoadReport(4, 0.5))]
 
     virtual(scenario)
 
@@ -279,7 +279,7 @@ def test_probes_that_hang_do_not_gather() -> None:
     async def scenario() -> int:
         running = 0
 
-        async def probe(endpoint: Endpoint) -> Report | None:
+        async def probe(endpoint: Endpoint) -> LoadReport | None:
             nonlocal running
             running += 1
             await asyncio.Event().wait()
@@ -300,15 +300,15 @@ def test_threads_probe_in_the_background() -> None:
     answered = threading.Event()
 
     class RecordingPolicy(CheckingPolicy):
-        def probed(self, name: str, now_s: float, report: Report) -> None:
+        def probed(self, name: str, now_s: float, report: LoadReport) -> None:
             super().probed(name, now_s, report)
             answered.set()
 
-    async def probe(endpoint: Endpoint) -> Report | None:
-        return Report(1, 0.5)
+    async def probe(endpoint: Endpoint) -> LoadReport | None:
+        return LoadReport(1, 0.5)
 
     checker = RecordingPolicy()
     checker.wants = ["a:1"]
     with Pool(["a:1"], checker, probe=probe) as pool, pool.lease():
         assert answered.wait(60)
-    assert checker.probe_answers == [("a:1", Report(1, 0.5))]
+    assert checker.probe_answers == [("a:1", LoadReport(1, 0.5))]

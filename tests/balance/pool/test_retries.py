@@ -19,7 +19,7 @@ from loggos.balance.pool import (
     Verdict,
 )
 from loggos.balance.pool.retries import CALL_BACKOFF_S, AsyncCall
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from loggos.base.errors import ConfigError
 from tests.balance.pool.kit import CheckingPolicy, after, answers, elapsed, fails, pool_of, virtual
 
@@ -94,14 +94,14 @@ def test_an_error_that_blames_nobody_is_not_repeated() -> None:
 
 def test_a_judge_tells_bad_results_and_reports() -> None:
     def judge(result: str) -> Verdict:
-        return Verdict(result != "503", Report(2, 0.5), retry=result == "503")
+        return Verdict(result != "503", LoadReport(2, 0.5), retry=result == "503")
 
     async def scenario() -> None:
         checker = CheckingPolicy()
         pool = pool_of("a", "b", policy=checker)
         send = answers(a=after(0, "200"), b=after(0, "503"))
         assert [await pool.call(send, judge=judge, idempotent=True) for _ in range(2)] == ["200"] * 2
-        assert ("b", False, Report(2, 0.5)) in checker.finishes and ("a", True, Report(2, 0.5)) in checker.finishes
+        assert ("b", False, LoadReport(2, 0.5)) in checker.finishes and ("a", True, LoadReport(2, 0.5)) in checker.finishes
         both = answers(a=after(0, "503"), b=after(0, "503"))
         assert await pool.call(both, judge=judge, idempotent=True) == "503", "the last result, when none is good"
         assert await pool.call(both, judge=judge) == "503" and checker.all_finished

@@ -11,7 +11,7 @@ from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.middleware import HEADER, PROBE_PATH, parse_report
 from loggos.balance.pool import DeadlineExceededError, PoolError, Verdict
 from loggos.balance.pool.http1 import BadResponseError, HttpGetter, ResponseHead
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from loggos.base.errors import ConfigError
 from tests.balance.real.servers import HOST, Backend, free_port
 from tests.waiting import async_wait_for
@@ -187,12 +187,12 @@ def test_probes_say_what_the_middleware_knows() -> None:
             probe = HttpProbe()
             backend.load.meter.started(0.0)
             for _ in range(3):
-                assert await probe(Endpoint(backend.address)) == Report(1, 0.0)
+                assert await probe(Endpoint(backend.address)) == LoadReport(1, 0.0)
             await backend.stop()
             with pytest.raises(OSError):
                 await probe(Endpoint(backend.address))
             await backend.start()
-            assert await probe(Endpoint(backend.address)) == Report(1, 0.0), "a kept connection that broke is replaced"
+            assert await probe(Endpoint(backend.address)) == LoadReport(1, 0.0), "a kept connection that broke is replaced"
             probe.close()
         async with Backend(reports=False) as plain:
             assert await HttpProbe("/")(Endpoint(plain.address)) is None

@@ -28,7 +28,7 @@ from loggos.balance.filters.outliers import OutlierEjection
 from loggos.balance.filters.zone import ZoneAware
 from loggos.balance.guards.retry_budget import RetryBudget
 from loggos.balance.policies import POLICIES, make
-from loggos.balance.types import Dice, Endpoint, Policy, Report
+from loggos.balance.types import Dice, Endpoint, LoadReport, Policy
 from tests.balance.simulation.driving import policy, runs, streams
 from tests.bench.event_simulation.workloads import deterministic, hyperexponential
 
@@ -51,13 +51,13 @@ class Noted(Policy):
     def started(self, name: str, now_s: float) -> None:
         self.received.append(("started", name, now_s))
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         self.received.append(("finished", name, now_s, latency_s, ok, report))
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:
         return self.probes
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         self.received.append(("probed", name, now_s, report))
 
 
@@ -82,9 +82,9 @@ def test_a_recording_is_replayed_with_the_life_of_every_request() -> None:
         ("started", "s1", 0.0),
         ("started", "s0", 1.0),
         ("started", "s1", 1.5),
-        ("finished", "s1", 2.0, 2.0, True, Report(1, 2.0)),
-        ("finished", "s0", 2.0, 1.0, True, Report(0, 1.0)),
-        ("finished", "s1", 4.0, 2.5, True, Report(0, 2.0)),
+        ("finished", "s1", 2.0, 2.0, True, LoadReport(1, 2.0)),
+        ("finished", "s0", 2.0, 1.0, True, LoadReport(0, 1.0)),
+        ("finished", "s1", 4.0, 2.5, True, LoadReport(0, 2.0)),
     ]
 
 
@@ -92,10 +92,10 @@ def test_probes_are_answered_with_the_load_halfway_and_cost_work() -> None:
     scenario = recording([0.0, 0.5], [2.0, 0.0], equal_servers(1), probe_delay_s=0.2, probe_work_s=0.25)
     delivered = [event for event in replayed(scenario, Noted(["s0"])) if event[0] in ("probed", "finished")]
     assert delivered == [
-        ("probed", "s0", 0.2, Report(1, 0.0)),
-        ("probed", "s0", 0.7, Report(2, 0.0)),
-        ("finished", "s0", 2.0, 2.0, True, Report(1, 2.0)),
-        ("finished", "s0", 2.25, 1.75, True, Report(0, 2.0)),  # behind the work of the first probe
+        ("probed", "s0", 0.2, LoadReport(1, 0.0)),
+        ("probed", "s0", 0.7, LoadReport(2, 0.0)),
+        ("finished", "s0", 2.0, 2.0, True, LoadReport(1, 2.0)),
+        ("finished", "s0", 2.25, 1.75, True, LoadReport(0, 2.0)),  # behind the work of the first probe
     ]
 
 
@@ -105,10 +105,10 @@ def test_a_server_that_dies_answers_with_errors_and_comes_back_empty() -> None:
         recording([0.0, 1.25, 2.0, 4.0], [1.0, 1.0, 1.0, 1.0], equal_servers(1), failures=(dies,)), Noted(["s0"])
     )
     assert [event for event in delivered if event[0] == "finished"] == [
-        ("finished", "s0", 1.0, 1.0, True, Report(0, 1.0)),
+        ("finished", "s0", 1.0, 1.0, True, LoadReport(0, 1.0)),
         ("finished", "s0", 1.5, 0.25, False, None),  # lost
         ("finished", "s0", 2.0, 0.0, False, None),  # refused
-        ("finished", "s0", 5.0, 1.0, True, Report(0, 1.0)),
+        ("finished", "s0", 5.0, 1.0, True, LoadReport(0, 1.0)),
     ]
     assert [event[2] for event in delivered if event[0] == "probed"] == [0.0, 1.25, 4.0]
 
@@ -120,7 +120,7 @@ def test_a_server_that_stalls_continues_later_and_one_that_slows_is_late() -> No
     assert [event[2] for event in delivered if event[0] == "probed"] == [0.0], "who stalls answers no probe"
     slows = ServerFailure("s0", FailureKind.SLOWS, 0.5, 2.5, factor=0.25)
     delivered = replayed(recording([0.0], [2.0], equal_servers(1), failures=(slows,)), Noted())
-    assert delivered[-1] == ("finished", "s0", 3.5, 3.5, True, Report(0, 3.5))
+    assert delivered[-1] == ("finished", "s0", 3.5, 3.5, True, LoadReport(0, 3.5))
 
 
 def test_what_takes_too_long_is_given_up_and_the_server_does_not_know() -> None:

@@ -26,7 +26,7 @@ from loggos.base.users import process_user
 from loggos.databases.postgres.archive import Archive, Contents
 from loggos.databases.postgres.programs import find_programs
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
-from loggos.fleet.managed.postgres.drill_task import Message, Report, Request
+from loggos.fleet.managed.postgres.drill_task import DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import namespace_of
 from loggos.fleet.specs.workloads import Postgres
 from loggos.testing import start_cluster
@@ -204,7 +204,7 @@ class Site:
         try:
             base, keys = needed_objects(stored, 1, f"1 {self.last}")
         except BackupError as error:
-            return Report(str(error), is_damage=True)
+            return DrillReport(str(error), is_damage=True)
         assert base.size_bytes > 1 << 20
         folder = self.own_folder()
         bucket = f"drill-{os.urandom(4).hex()}"

@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from loggos.databases.redis.connection import RedisError
-from loggos.databases.redis.election import DOWN_AFTER_S, STARVED_DOWN_AFTER_S, Report
+from loggos.databases.redis.election import DOWN_AFTER_S, STARVED_DOWN_AFTER_S, InstanceState
 from loggos.databases.redis.instance import Member
 from loggos.databases.redis.volume import read_record
 from loggos.fleet.managed.redis.names import SNAPSHOT
@@ -350,7 +350,7 @@ def _stand_in(stack, root, report):
 @needs_redis
 def test_a_term_that_the_others_never_heard_of_lapses(tmp_path):
     """They may have continued in the former term for hours, and this one's Redis would wipe that when they hear of it."""
-    reports = [Report(replica, 10 + replica, is_witness=True) for replica in (1, 2)]
+    reports = [InstanceState(replica, 10 + replica, is_witness=True) for replica in (1, 2)]
     with ExitStack() as stack, running_group(tmp_path, REDIS) as group:
         group.members = {each.replica: _stand_in(stack, tmp_path, each) for each in reports}
         group.start(0)

@@ -15,8 +15,8 @@ from loggos.databases.redis.election import (
     DOWN_AFTER_S,
     EMPTY,
     PATIENCE_S,
+    InstanceState,
     Position,
-    Report,
     Term,
     down_after_s,
     is_steady,
@@ -32,17 +32,19 @@ from tests.fleet.export.test_export import objects_of
 
 
 def test_sentinel_waits_longer_only_around_starvation():
-    assert down_after_s(None, BUSY_S) == down_after_s(Report(), BUSY_S) == DOWN_AFTER_S
-    assert DOWN_AFTER_S < down_after_s(None, 0) == down_after_s(Report(), 0) < PATIENCE_S  # or no standby could be promoted
-    assert down_after_s(Report(is_starved=True), 0) > PATIENCE_S
+    assert down_after_s(None, BUSY_S) == down_after_s(InstanceState(), BUSY_S) == DOWN_AFTER_S
+    assert (
+        DOWN_AFTER_S < down_after_s(None, 0) == down_after_s(InstanceState(), 0) < PATIENCE_S
+    )  # or no standby could be promoted
+    assert down_after_s(InstanceState(is_starved=True), 0) > PATIENCE_S
 
 
 def test_a_redis_is_steady_only_with_all_members_in_their_roles():
     instance = Instance("jobs", 1, Member(0, 0), (Member(1, 1), Member(2, 2)), "", 128, (), "", {})
-    primary = Report(leads=True)
-    standby = Report(is_standby=True)
+    primary = InstanceState(leads=True)
+    standby = InstanceState(is_standby=True)
     assert is_steady(instance, [standby, primary, standby])
-    for third in [], [Report(is_linked=True)], [primary], [Report(is_standby=True, term=Term(2))]:
+    for third in [], [InstanceState(is_linked=True)], [primary], [InstanceState(is_standby=True, term=Term(2))]:
         assert not is_steady(instance, [standby, primary, *third])
     assert not is_steady(instance, [standby] * 3)
 
@@ -95,7 +97,8 @@ OLD, NEW, ABSENT = Position(1, 900), Position(2, 5), None
 def test_only_the_newest_data_claims_a_term(positions, is_running, waited_s, claimants):
     present = {replica: each for replica, each in enumerate(positions) if each is not ABSENT}
     reports = [
-        Report(replica, position=each, is_witness=each != EMPTY, is_running=is_running) for replica, each in present.items()
+        InstanceState(replica, position=each, is_witness=each != EMPTY, is_running=is_running)
+        for replica, each in present.items()
     ]
 
     def claims(own):

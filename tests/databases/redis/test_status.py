@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.databases.redis import status
-from loggos.databases.redis.election import Report
+from loggos.databases.redis.election import InstanceState
 from loggos.databases.redis.launch import dormant_of, members_of
 from loggos.fleet.state.applications import Deploy
 from loggos.fleet.state.commands import ConfirmVolumes
@@ -48,7 +48,7 @@ def test_the_verdict_needs_a_recent_write(fleet, primary, standby, age_ms, state
     nodes = {}
     for task in fleet.open_tasks_of(NAME):
         role = {"is_standby": True} | standby if task.number else {"leads": True, "wrote_ms": 1, "limit_bytes": 100} | primary
-        data = msgspec.json.encode(replace(Report(task.number, task=task.id), **role))
+        data = msgspec.json.encode(replace(InstanceState(task.number, task=task.id), **role))
         nodes[f"/loggos/redis/{NAME}/{task.number}".encode()] = SimpleNamespace(data=data, mtime=0)
     view = status.view(fleet, SimpleNamespace(nodes=nodes), fleet.workloads[NAME], age_ms)
     assert (view.state, [each.kind for each in status.troubles(view)]) == (state, kinds)
@@ -78,6 +78,6 @@ def test_a_copy_without_a_node_is_awaited_only_by_a_replica_that_has_none(fleet,
 def test_the_only_instance_is_starting_between_its_readiness_and_its_check_as_the_primary(fleet, is_ready, state):
     first = min(fleet.open_tasks_of(NAME), key=lambda each: each.number)
     fleet.tasks.put(replace(first, is_primary=False, is_ready=is_ready))
-    znode = SimpleNamespace(data=msgspec.json.encode(Report(0, task=first.id, leads=True)), mtime=0)
+    znode = SimpleNamespace(data=msgspec.json.encode(InstanceState(0, task=first.id, leads=True)), mtime=0)
     tree = SimpleNamespace(nodes={f"/loggos/redis/{NAME}/0".encode(): znode})
     assert status.view(fleet, tree, replace(fleet.workloads[NAME], replicas=1)).state == state

@@ -11,7 +11,7 @@ from loggos.client.fleet.service import Watcher, _PoolFollower
 from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
 from loggos.fleet.history.sampler import Readings, Sampler
 from loggos.fleet.history.series import Key
-from loggos.fleet.state.commands import Release, Report, Scale
+from loggos.fleet.state.commands import Release, ReportTask, Scale
 from loggos.fleet.state.table_rows import TaskState
 from loggos.local.proxy_process import RouterFollower
 from loggos.node.api import Call
@@ -29,7 +29,7 @@ class Agent:
         self.world.apply(service(count=2, routes=("shop",)), ticks=5)
         self.machine = self.world.machine
         for task in list(self.machine.tasks):
-            self.world.do(Report(task.node, task.epoch, task.id, pid=task.pid, port=8000 + task.id, is_ready=True))
+            self.world.do(ReportTask(task.node, task.epoch, task.id, pid=task.pid, port=8000 + task.id, is_ready=True))
         self.log = self.world
         self.epoch = self.world.hosts[1].epoch
         self.config = SimpleNamespace(id=1)

@@ -19,7 +19,7 @@ from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.runner.interface import TaskStatus
 from loggos.fleet.specs.workloads import Kind, Postgres, Redis, Session
-from loggos.fleet.state.commands import Report
+from loggos.fleet.state.commands import ReportTask
 from loggos.lib.starvation import STRETCH_MAX
 from loggos.lib.task_clock import task_timeout
 from loggos.protocols.service_watch import Outcomes
@@ -93,7 +93,7 @@ def verdict_of_trial(share, bad, bad_s):
     """Return the verdict on a replica whose requests all count as `bad` for its first `bad_s`, and when it was given."""
     world = updating(routes=("a.org",), **STRICT)
     for each in world.open():
-        world.do(Report(each.node, each.epoch, each.id, pid=each.pid, port=8_000 + each.id, is_ready=True))
+        world.do(ReportTask(each.node, each.epoch, each.id, pid=each.pid, port=8_000 + each.id, is_ready=True))
     *old, task = world.open()
     addresses = {each.id: f"{world.machine.nodes[each.node].offer.host}:{each.port}" for each in (*old, task)}
     verdicts = []

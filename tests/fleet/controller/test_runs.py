@@ -6,7 +6,7 @@ from loggos.base.events import NodeDrainChanged
 from loggos.fleet.controller.plan import ENDED_RUNS_KEPT, ENDED_TASKS_KEPT, TEMPORARY_KEPT, TEMPORARY_KEPT_MS
 from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import SecretRef
-from loggos.fleet.state.commands import Evict, Report, SetSecret, StartRun, Stop
+from loggos.fleet.state.commands import Evict, ReportTask, SetSecret, StartRun, Stop
 from loggos.fleet.state.table_rows import Cause, Exit, RunState, Task
 from tests.fleet.machine.world import World, batch, service
 
@@ -20,7 +20,7 @@ def causes(world: World, name: str = "job") -> list[Cause | None]:
 
 
 def finish(world: World, task: Task, code: int) -> None:
-    world.do(Report(task.node, task.epoch, task.id, exit=Exit(Cause.EXITED, code), has_ended=True))
+    world.do(ReportTask(task.node, task.epoch, task.id, exit=Exit(Cause.EXITED, code), has_ended=True))
 
 
 def test_a_task_runs_once_for_each_revision_that_is_applied() -> None:

@@ -15,7 +15,7 @@ from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.bounds import BACKOFF_MAX_MS
 from loggos.fleet.specs.workloads import Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
-from loggos.fleet.state.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop
+from loggos.fleet.state.commands import Adopt, Apply, Explain, ReportTask, Revert, Scale, SetSecret, Stop
 from loggos.fleet.state.controller_commands import Lose
 from loggos.fleet.state.table_rows import Cause, RolloutState, TaskState
 from tests.fleet.machine.world import OFFER, TIMING, WALL_MS, Host, World, service
@@ -396,7 +396,7 @@ def overload(world: World, task: int = 1) -> None:
     """Make a replica unready for good."""
     host = world.hosts[world.machine.tasks[task].node]
     world.hung.add(task)
-    world.do(Report(host.node, host.epoch, task, pid=task, health="it did not answer within 2 s"))
+    world.do(ReportTask(host.node, host.epoch, task, pid=task, health="it did not answer within 2 s"))
 
 
 def test_a_revert_ends_although_a_restored_replica_stays_unready() -> None:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.rules.trials import NO_TRIAL_MS
 from loggos.fleet.specs.workloads import Code
-from loggos.fleet.state.commands import EndTrial, Report, Revert, Scale, StopHung
+from loggos.fleet.state.commands import EndTrial, ReportTask, Revert, Scale, StopHung
 from loggos.fleet.state.table_rows import Cause, Exit, RolloutState, TaskState
 from tests.fleet.machine.world import OFFER, TIMING, World, service
 
@@ -33,7 +33,7 @@ def verdict(world, failure="", restarts=0):
 
 
 def crash(world, task):
-    world.do(Report(task.node, task.epoch, task.id, pid=task.pid, exit=Exit(Cause.EXITED, 3)))
+    world.do(ReportTask(task.node, task.epoch, task.id, pid=task.pid, exit=Exit(Cause.EXITED, 3)))
 
 
 @pytest.mark.parametrize("fields", [STRICT, PLAIN, {**STRICT, "is_on_every_node": True}])

@@ -8,7 +8,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.agent.reports import recorded_report
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.specs.uses import expand, variable_prefix
-from loggos.fleet.state.commands import Report
+from loggos.fleet.state.commands import ReportTask
 from loggos.fleet.state.table_rows import Task
 
 
@@ -34,4 +34,4 @@ def test_only_the_credentials_of_a_url_are_encoded():
 
 
 def test_a_task_without_named_ports_is_reported_as_older_nodes_expect():
-    assert type(recorded_report(Task(1, "web", 1, 1))) is Report
+    assert type(recorded_report(Task(1, "web", 1, 1))) is ReportTask

@@ -9,7 +9,7 @@ from loggos.fleet.specs.bounds import RELEASES_KEPT
 from loggos.fleet.specs.workloads import Code
 from loggos.fleet.state.applications import Deploy, StopApplication
 from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact, pinned_code, pinned_variables, with_last_rebuild
-from loggos.fleet.state.commands import Report
+from loggos.fleet.state.commands import ReportTask
 from loggos.fleet.state.table_rows import Cause, Exit, TaskState
 from loggos.operations.code_store import needed_archives
 from tests.fleet.machine.world import World, batch, service
@@ -50,7 +50,7 @@ class Builders(World):
         return self.propose(PublishArtifact(task.node, epoch, task.id, kind, inputs, platform, sha256, failure))
 
     def fail(self, task):
-        self.do(Report(task.node, task.epoch, task.id, exit=Exit(Cause.NOT_STARTED), has_ended=True))
+        self.do(ReportTask(task.node, task.epoch, task.id, exit=Exit(Cause.NOT_STARTED), has_ended=True))
 
     def release(self, version=1, sha256=ONE, inputs=INPUTS):
         for task in self.deploy(version):

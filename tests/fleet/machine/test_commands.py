@@ -32,7 +32,7 @@ def any_command() -> st.SearchStrategy[bytes]:
     common = pool * 20
     pool += [RemoveSecret("s"), Scale("a", 3), Revert("a"), Stop("a"), Stop("b", True), user.StartRun("b"), controller.EndRun(1)]
     for task in 1, 2:
-        pool += [user.Adopt(1, 1, task), user.Report(1, 1, task, pid=1), user.Report(1, 1, task, has_ended=True)]
+        pool += [user.Adopt(1, 1, task), user.ReportTask(1, 1, task, pid=1), user.ReportTask(1, 1, task, has_ended=True)]
         pool += [controller.Lose(task, 0), controller.Prune("a", (task,)), controller.Prune("b", (task,), (task,))]
     for term in range(1, 12):
         pool += [controller.CreateTasks("a", term, (controller.NewTask(),) * 2), controller.Retire(1, term, "why")]

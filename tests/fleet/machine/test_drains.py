@@ -4,7 +4,7 @@ import pytest
 
 from loggos.base.events import NodeDrainChanged
 from loggos.files.state_machine import FilesStateMachine
-from loggos.fleet.state.commands import Report
+from loggos.fleet.state.commands import ReportTask
 from loggos.fleet.state.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
 from loggos.operations.members.drain_progress import DrainSurvey
@@ -26,7 +26,7 @@ def test_a_drain_that_waits_for_an_unready_replica_says_so():
     world = World()
     world.apply(service(count=2), ticks=3)
     sick = world.open()[1]
-    world.do(Report(sick.node, sick.epoch, sick.id, pid=sick.pid, health="GET /health returned 500"))
+    world.do(ReportTask(sick.node, sick.epoch, sick.id, pid=sick.pid, health="GET /health returned 500"))
     world.event(NodeDrainChanged(1, is_draining=True))
     world.control()
     progress = progress_of(world)

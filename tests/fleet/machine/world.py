@@ -18,7 +18,7 @@ from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.rules.constraints import candidate_nodes
 from loggos.fleet.rules.room import Room
 from loggos.fleet.specs.workloads import Kind, Resources, Timing, WorkloadSpec
-from loggos.fleet.state.commands import AGENT, Adopt, Apply, Assignment, EndTrial, Offer, Place, Release, Report, Withhold
+from loggos.fleet.state.commands import AGENT, Adopt, Apply, Assignment, EndTrial, Offer, Place, Release, ReportTask, Withhold
 from loggos.fleet.state.table_rows import Cause, Condition, Exit, NodeOffer, Task, TaskState, Workload
 
 TIMING = Timing(start_ms=20_000, drain_ms=5_000, stop_ms=1_000, replace_ms=18_000, lease_ms=30_000)
@@ -161,21 +161,21 @@ class World:
         spec = self.machine.spec_of(task)
         process = host.processes.get(task.id)
         if host.failure and task.state is TaskState.PLACED:
-            self.do(Report(host.node, host.epoch, task.id, exit=host.failure, has_ended=True))
+            self.do(ReportTask(host.node, host.epoch, task.id, exit=host.failure, has_ended=True))
             return
         if process is None and task.state is TaskState.PLACED:
             host.processes[task.id] = Process(spec, task.run, self.now_ms + spec.timing.lease_ms * 2 // 3)
-            self.do(Report(host.node, host.epoch, task.id, pid=task.id))
+            self.do(ReportTask(host.node, host.epoch, task.id, pid=task.id))
             return
         exit = Exit(Cause.LOST) if process is None else process.exit or ENDINGS.get(spec.command[0])
         if exit is None and task.state is TaskState.STOPPING and task.id not in self.busy:
             exit = Exit(Cause.STOPPED, -15)
         if process is None or exit is not None:
             host.processes.pop(task.id, None)
-            self.do(Report(host.node, host.epoch, task.id, exit=exit, has_ended=True))
+            self.do(ReportTask(host.node, host.epoch, task.id, exit=exit, has_ended=True))
             return
         process.deadline_ms = self.now_ms + spec.timing.lease_ms * 2 // 3
-        report = Report(host.node, host.epoch, task.id, pid=task.id, is_ready=True)
+        report = ReportTask(host.node, host.epoch, task.id, pid=task.id, is_ready=True)
         if spec.command[0] == "unready" or task.id in self.hung:
             report = replace(report, is_ready=False, health="GET /health: 500")
         elif spec.command[0] == "crash":

@@ -10,7 +10,7 @@ from loggos.fleet.agent.placer import Placer
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.specs.workloads import QueueSpec, Resources
-from loggos.fleet.state.commands import Apply, Report, Stop
+from loggos.fleet.state.commands import Apply, ReportTask, Stop
 from loggos.fleet.state.table_rows import NodeOffer, TaskState
 from tests.fleet.machine.world import World, batch, service
 
@@ -86,7 +86,7 @@ def test_rounds_run_only_on_the_scheduler_with_pending_tasks_after_a_change_or_a
         world.reconcile(world.hosts[1])
         await context.step()
         before = (placer.rounds, context.proposed)
-        world.do(Report(1, context.epoch, placed.id, pid=1, health="slow"))
+        world.do(ReportTask(1, context.epoch, placed.id, pid=1, health="slow"))
         await context.step(3_600)
         assert (placer.rounds, context.proposed) == before
         context.task.cancel()

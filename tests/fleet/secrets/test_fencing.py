@@ -14,7 +14,7 @@ from loggos.files.state_machine import LOCK_HOLDER, FilesStateMachine
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
-from loggos.fleet.state.commands import FLEET, Admit, Adopt, Apply, Assignment, Offer, Place, Report, Stop
+from loggos.fleet.state.commands import FLEET, Admit, Adopt, Apply, Assignment, Offer, Place, ReportTask, Stop
 from loggos.fleet.state.controller_commands import CreateTasks, NewTask
 from loggos.fleet.state.table_rows import Cause, Exit, NodeOffer, TaskState
 from loggos.node.batch import encode_batch, encode_run
@@ -65,7 +65,7 @@ class World:
         return task.id
 
     def end(self, task: int) -> None:
-        self.apply(Report(1, EPOCH, task, exit=Exit(Cause.LOST), has_ended=True))
+        self.apply(ReportTask(1, EPOCH, task, exit=Exit(Cause.LOST), has_ended=True))
 
     def connect(self) -> SessionId:
         self.apply(encode_attach(SessionId(0), NodeId(1), 1, 4_000, bytes(16), "127.0.0.1"), MACHINE_ID)

@@ -19,7 +19,7 @@ from loggos.planner.plan.make import make_plan, plan_text
 from loggos.planner.plan.quick_intent import quick_intent
 from loggos.planner.report import html, markdown, of_advice, of_plan
 from loggos.planner.report import json_output as data
-from loggos.planner.report.blocks import Report, format_interval
+from loggos.planner.report.blocks import Document, format_interval
 from loggos.planner.report.figures import Outlook, date_ticks, downsample_max
 from loggos.planner.types import Estimate
 from tests.planner.plan.samples import intent
@@ -27,7 +27,7 @@ from tests.planner.plan.samples import intent
 SECTIONS = ["Load and capacity", "Cost", "Sensitivity", "Why", "Cross-checks"]
 
 
-def plan_report() -> Report:
+def plan_report() -> Document:
     return of_plan.report(plan_text(SAMPLE_INTENT, "sample"))
 
 

@@ -66,7 +66,7 @@ class Data(Arguments, frozen=True):
     request: AnyDataRequest
 
 
-class Report(Arguments, frozen=True):
+class CommandResult(Arguments, frozen=True):
     """The arguments of the admin API call that reports how a backup command has ended. `error` is empty after a success.
 
     `warning` is what the stored backup `name` lacks.
@@ -193,7 +193,7 @@ async def report_drill(call: AdminCall, arguments: Drilled) -> None:
     await record_drill(call.node, arguments.location, arguments.database, arguments.drill)
 
 
-async def report(call: AdminCall, arguments: Report) -> None:
+async def report(call: AdminCall, arguments: CommandResult) -> None:
     """Record a failure or an incomplete backup, which is a problem until the same step succeeds at that location."""
     result = Result(arguments.error, arguments.is_damage, arguments.name, warning=arguments.warning)
     await record_result(call.node, arguments.location, Step(arguments.step), result)
@@ -219,7 +219,7 @@ async def publish_topic(call: AdminCall, arguments: Publication) -> None:
 
 ROUTES: Final = {
     "backup/destinations": Route(Right.BACKUP, Arguments, list_destinations),
-    "backup/report": Route(Right.BACKUP, Report, report),
+    "backup/report": Route(Right.BACKUP, CommandResult, report),
     "backup/drilled": Route(Right.BACKUP, Drilled, report_drill),
     "backup/list": Route(Right.BACKUP, Arguments, list_backups),
     "backup/node": Route(Right.BACKUP, Arguments, identify),

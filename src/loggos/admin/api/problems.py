@@ -16,7 +16,7 @@ from loggos.operations.problems.model import Problem, ProblemList
 VALID_S_MAX: Final = 86_400
 
 
-class Report(Arguments, frozen=True):
+class FoundProblems(Arguments, frozen=True):
     """All that one duty of a monitor has found, and for how long that holds."""
 
     source: Annotated[str, msgspec.Meta(min_length=1, max_length=80)]
@@ -28,7 +28,7 @@ async def _list(call: AdminCall, _: Arguments) -> ProblemList:
     return await call.node.problems.list_for(call.principal)
 
 
-async def _report(call: AdminCall, report: Report) -> dict[str, int]:
+async def _report(call: AdminCall, report: FoundProblems) -> dict[str, int]:
     for each in flattened(report.problems):
         if not re.match(r"/(\w|$)", each.link):
             raise ApiError("a problem's link must be the path of a page of the console, such as /tables")
@@ -38,4 +38,7 @@ async def _report(call: AdminCall, report: Report) -> dict[str, int]:
     return {"problems": len(report.problems)}
 
 
-ROUTES: Final = {"problems/list": Route(Right.USER, Arguments, _list), "problems/report": Route(Right.ADMIN, Report, _report)}
+ROUTES: Final = {
+    "problems/list": Route(Right.USER, Arguments, _list),
+    "problems/report": Route(Right.ADMIN, FoundProblems, _report),
+}

@@ -32,7 +32,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.databases.postgres.archive import FETCH_AHEAD, BaseBackup, Contents
 from loggos.databases.postgres.wal import SEGMENT_BYTES, wal_keys
 from loggos.fleet.machine.state_machine import FleetStateMachine
-from loggos.fleet.managed.postgres.drill_task import READY, Message, Report, Request
+from loggos.fleet.managed.postgres.drill_task import READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import archive_bucket
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
@@ -86,13 +86,13 @@ class BackupDrills:
                 self._repository.write(f"drilled/{self.manifest.name}.{_digest(database)}", b"")
         except (LoggosError, OSError) as error:
             is_damage = isinstance(error, BackupError) and not isinstance(error, StoreError)
-            report = Report(str(error), is_damage)
+            report = DrillReport(str(error), is_damage)
         if report.is_damage and self.manifest.name not in self._repository.all_names():
-            report = Report("a prune has deleted the backup meanwhile")
+            report = DrillReport("a prune has deleted the backup meanwhile")
         times = report.recovery_ms, round((time.monotonic() - began_s) * 1000), report.last_commit_ms
         return Drill(self.manifest.name, time.time_ns() // 1_000_000, report.error, report.is_damage, *times)
 
-    def _drill(self, spec: WorkloadSpec, fleet: FleetClient, progress: Progress) -> Report:
+    def _drill(self, spec: WorkloadSpec, fleet: FleetClient, progress: Progress) -> DrillReport:
         from loggos.client.files.filesystem import LoggosFileSystem
 
         assert spec.postgres is not None
@@ -222,7 +222,7 @@ class _Task:
         """Submit the task, and return its bucket."""
         return str(self._call("db.drill", constraints=self._spec.constraints, tolerates=self._spec.tolerates))
 
-    def start(self, request: Request) -> Report | None:
+    def start(self, request: Request) -> DrillReport | None:
         """Wait until the task is ready for its objects. Return its report if it gives up before that."""
         while not (reply := self._read()).get("is_running") and "output" not in reply:
             pass
@@ -235,7 +235,7 @@ class _Task:
         """Keep the task from ending for lack of a client."""
         self._write(b"")
 
-    def finish(self) -> Report:
+    def finish(self) -> DrillReport:
         """Let the task restore and check the objects, and return its report."""
         self._write(b"", is_last=True)
         while self._latest.report is None:

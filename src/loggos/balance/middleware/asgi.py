@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, render_report
 from loggos.balance.middleware.meter import LoadMeter
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -26,7 +26,7 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 _HEADER: Final = HEADER.encode("ascii")
 
 
-def probe_body(report: Report) -> bytes:
+def probe_body(report: LoadReport) -> bytes:
     """Return a load report as the JSON body of a response to `GET /-/load`, for people and monitoring systems."""
     return json.dumps({"in_flight": report.in_flight, "latency_s": round(report.latency_s, 9)}).encode("ascii") + b"\n"
 

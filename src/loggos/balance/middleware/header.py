@@ -16,7 +16,7 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 LOAD_HEADER_BYTES_MAX: Final = 4 << 10  # a longer load report is ignored; ours has 60 bytes
 HEADER: Final = "endpoint-load-metrics"
@@ -26,13 +26,13 @@ _IN_FLIGHT: Final = "in_flight"
 _LATENCY: Final = "latency_s"
 
 
-def render_report(report: Report) -> str:
+def render_report(report: LoadReport) -> str:
     """Return `report` as the value of the `endpoint-load-metrics` header."""
     return f"TEXT {_PREFIX}{_IN_FLIGHT}={report.in_flight}, {_PREFIX}{_LATENCY}={report.latency_s:.6g}"
 
 
-def parse_report(value: str | None) -> Report | None:
-    """Return the `Report` in a value of the `endpoint-load-metrics` header, in the TEXT or JSON format.
+def parse_report(value: str | None) -> LoadReport | None:
+    """Return the `LoadReport` in a value of the `endpoint-load-metrics` header, in the TEXT or JSON format.
 
     Returns None, and never raises, unless both metrics are present, finite and not negative.
     """
@@ -46,7 +46,7 @@ def parse_report(value: str | None) -> Report | None:
         return None
     if not (math.isfinite(in_flight) and math.isfinite(latency_s)) or in_flight < 0 or latency_s < 0:
         return None
-    return Report(int(in_flight), latency_s)
+    return LoadReport(int(in_flight), latency_s)
 
 
 def _from_text(rest: str) -> dict[str, float]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 
 METER_WINDOW_S: Final = 10.0  # older latency samples do not reflect a server's present speed
 METER_SAMPLES_MAX: Final = 16  # samples per concurrency level: enough for a median that is stable but still adapts
@@ -76,13 +76,13 @@ class LoadMeter:
             level = self._levels[ticket.level] = deque(maxlen=self._samples)
         level.append(self._latest)
 
-    def report(self, now_s: float, *, besides: int = 0) -> Report:
+    def report(self, now_s: float, *, besides: int = 0) -> LoadReport:
         """Return the current load. Its `latency_s` is 0.0 until a request has completed.
 
         `besides` requests are not counted. Pass 1 to exclude the request whose response carries the report.
         """
         in_flight = max(self._in_flight - besides, 0)
-        return Report(in_flight, self._latency_s(in_flight, now_s))
+        return LoadReport(in_flight, self._latency_s(in_flight, now_s))
 
     def _latency_s(self, in_flight: int, now_s: float) -> float:
         oldest_s = now_s - self._window_s

@@ -21,7 +21,7 @@ from typing import Final
 
 from loggos.balance.policies.validation import check_above
 from loggos.balance.policies.views import Load, LoadTable, ViewCache
-from loggos.balance.types import Dice, Endpoint, Policy, Report
+from loggos.balance.types import Dice, Endpoint, LoadReport, Policy
 
 MASK: Final = (1 << 64) - 1
 
@@ -95,7 +95,7 @@ class HashingPolicy(Policy):
         self._loads.started(name)
         self._in_flight += name in self._loads
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         self._loads.finished(name)
         self._in_flight -= name in self._loads
 

@@ -21,7 +21,7 @@ from typing import Generic
 from loggos.balance.policies.random_choice import check_choices, cumulative_weights, draw_some
 from loggos.balance.policies.validation import check_above, check_one_of
 from loggos.balance.policies.views import AnyLoad, Load, LoadTable, ViewCache
-from loggos.balance.types import Dice, Endpoint, Policy, Report
+from loggos.balance.types import Dice, Endpoint, LoadReport, Policy
 
 View = tuple[list[AnyLoad], list[float] | None]
 
@@ -65,7 +65,7 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         self._loads.finished(name)
 
     def _draw(self, among: Sequence[Endpoint], cumulative: list[float] | None) -> Sequence[int]:
@@ -86,7 +86,7 @@ class ReportedLoad(Load):
         self.reported_at_s = float("-inf")
         self.sent_since = 0
 
-    def record_report(self, report: Report, now_s: float) -> None:
+    def record_report(self, report: LoadReport, now_s: float) -> None:
         """Record a load report from the endpoint."""
         self.reported = report.in_flight
         self.reported_at_s = now_s
@@ -130,7 +130,7 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name).sent_since += 1
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         load = self._loads.finished(name)
         load.sent_since -= 1
         if report is not None:
@@ -142,7 +142,7 @@ class PowerOfTwoChoices(PowerOfChoices[ReportedLoad]):
         self._probed_indexes = draw_some(self._rng, len(self._last_among), self._d, self._views.of(self._last_among)[1])
         return [self._last_among[index].name for index in self._probed_indexes]
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         if name in self._loads:
             self._loads[name].record_report(report, now_s)
 
@@ -195,7 +195,7 @@ class LeastRequest(Policy):
     def started(self, name: str, now_s: float) -> None:
         self._loads.started(name)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         self._loads.finished(name)
 
     def _view(self, among: Sequence[Endpoint]) -> View[Load]:

@@ -20,7 +20,7 @@ from typing import Final
 from loggos.balance.policies.least_load import PowerOfChoices
 from loggos.balance.policies.validation import check_above
 from loggos.balance.policies.views import Load, LoadTable
-from loggos.balance.types import Dice, Report
+from loggos.balance.types import Dice, LoadReport
 
 UNTRIED_S: Final = 1e6  # the assumed latency until the first response, which keeps a second request away
 
@@ -74,7 +74,7 @@ class PeakEwma(PowerOfChoices[PeakLoad]):
             now_s = sent_s[-1]  # the clock went back
         sent_s.append(now_s)
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         load = self._loads.finished(name)
         load.forget(now_s - latency_s)
         assert len(load.sent_s) == load.in_flight

@@ -24,7 +24,7 @@ from loggos.balance.policies.quantile import WindowQuantile
 from loggos.balance.policies.random_choice import draw_some
 from loggos.balance.policies.validation import check_above, check_at_least, check_between, check_integer
 from loggos.balance.policies.views import ViewCache
-from loggos.balance.types import Dice, Endpoint, Policy, Report
+from loggos.balance.types import Dice, Endpoint, LoadReport, Policy
 
 PROBES_PER_PICK_MAX: Final = 16  # probes that one request may cause
 PROBE_POOL_MAX: Final = 1_024  # responses kept per balancer; the paper's pools have 16, and each pick scans all
@@ -38,7 +38,7 @@ class _Probe:
 
     __slots__ = ("at_s", "in_flight", "latency_s", "name", "uses_left")
 
-    def __init__(self, name: str, report: Report, at_s: float, uses: float) -> None:
+    def __init__(self, name: str, report: LoadReport, at_s: float, uses: float) -> None:
         self.name = name
         self.in_flight = report.in_flight
         self.latency_s = report.latency_s
@@ -129,7 +129,7 @@ class Prequal(Policy):
             if probe.name == name:
                 probe.in_flight += 1
 
-    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: Report | None = None) -> None:
+    def finished(self, name: str, now_s: float, latency_s: float, ok: bool, report: LoadReport | None = None) -> None:
         if self._use_reports and report is not None:
             self.probed(name, now_s, report)
 
@@ -140,7 +140,7 @@ class Prequal(Policy):
             return ()
         return [self._endpoints[index].name for index in draw_some(self._rng, len(self._endpoints), wanted, None)[:wanted]]
 
-    def probed(self, name: str, now_s: float, report: Report) -> None:
+    def probed(self, name: str, now_s: float, report: LoadReport) -> None:
         if name not in self._names:
             return
         self._reported_in_flight.add(report.in_flight)

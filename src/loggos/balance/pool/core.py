@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from loggos.balance.balancer import Balancer, SendRejection
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.pool.errors import DeadlineExceededError, LimitedError, NoEndpointError, PoolClosedError
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 
 NAMED_IN_ERRORS = 3  # an error message names this many endpoints and counts the rest
 
@@ -151,12 +151,12 @@ class PoolCore:
             # Return the endpoint as it was configured, because slow start may have lowered the weight of the chosen copy.
             return Assignment(self._by_name[endpoint.name], now_s, counters)
 
-    def release(self, assignment: Assignment, ok: bool | None, report: Report | None) -> None:
+    def release(self, assignment: Assignment, ok: bool | None, report: LoadReport | None) -> None:
         """Record that a request has ended. `ok` is whether it succeeded, or None if it counts as neither success nor failure."""
         with self._lock:
             self._settle(assignment, self.clock(), ok, report)
 
-    def keep_busy(self, assignment: Assignment, report: Report | None) -> Assignment:
+    def keep_busy(self, assignment: Assignment, report: LoadReport | None) -> Assignment:
         """Record a request as a success, but keep counting it as load on its endpoint, as for a WebSocket that stays open.
 
         Return a replacement for `assignment`, which the caller passes to `release` when the connection ends.
@@ -175,7 +175,7 @@ class PoolCore:
         """
         self._abandoned.append(assignment)
 
-    def _settle(self, assignment: Assignment, now_s: float, ok: bool | None, report: Report | None) -> None:
+    def _settle(self, assignment: Assignment, now_s: float, ok: bool | None, report: LoadReport | None) -> None:
         assert not assignment.is_settled, f"a lease of {assignment.endpoint.name} was released twice"
         assignment.is_settled = True
         self._balancer.finished(assignment.endpoint.name, now_s, max(now_s - assignment.started_s, 0.0), ok, report)
@@ -194,7 +194,7 @@ class PoolCore:
         with self._lock:
             return [self._by_name[name] for name in self._balancer.probes_wanted(self.clock()) if name in self._by_name]
 
-    def probed(self, name: str, report: Report) -> None:
+    def probed(self, name: str, report: LoadReport) -> None:
         """Record the load `report` that the endpoint `name` returned when it was asked for its load."""
         with self._lock:
             self._balancer.probed(name, self.clock(), report)

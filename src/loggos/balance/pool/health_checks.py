@@ -3,7 +3,7 @@
     health=TcpCheck()              a connection can be opened
     health=HttpCheck("/healthz")   a GET returns an expected status
     probe=HttpProbe()              a GET returns the header `endpoint-load-metrics` (middleware/header.py)
-    probe=my_probe                 any `async def my_probe(endpoint) -> Report | None`
+    probe=my_probe                 any `async def my_probe(endpoint) -> LoadReport | None`
 
 They only do the I/O. The pool decides when to run them and what their results mean.
 """
@@ -19,14 +19,14 @@ from typing import Final
 from loggos.balance.middleware.header import HEADER, PROBE_PATH, parse_report
 from loggos.balance.pool.discovery import split_address
 from loggos.balance.pool.http1 import HttpGetter
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 from loggos.base.errors import ConfigError
 
 HEALTH_INTERVAL_S: Final = 5.0  # between active checks of one endpoint; at two failures, a dead idle one is noticed in 10 s
 HEALTH_TIMEOUT_S: Final = 1.0  # for one check: far above a round trip between regions
 PROBE_TIMEOUT_S: Final = 0.5  # an older probe response does not reflect the present load
 
-Probe = Callable[[Endpoint], Awaitable[Report | None]]
+Probe = Callable[[Endpoint], Awaitable[LoadReport | None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,8 +103,8 @@ class HttpProbe:
 
     Pass it as `Pool(probe=HttpProbe())`.
 
-    `timeout_s` is in seconds, and `tls` and `host` are as for `HttpCheck`. Calling it with an `Endpoint` returns the `Report`, or
-    None if the response has none.
+    `timeout_s` is in seconds, and `tls` and `host` are as for `HttpCheck`. Calling it with an `Endpoint` returns the
+    `LoadReport`, or None if the response has none.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class HttpProbe:
         self._timeout_s = timeout_s
         self._getter = HttpGetter(path, tls=tls, host=host)
 
-    async def __call__(self, endpoint: Endpoint) -> Report | None:
+    async def __call__(self, endpoint: Endpoint) -> LoadReport | None:
         async with asyncio.timeout(self._timeout_s):
             response = await self._getter.get(endpoint.name)
         return parse_report(response.headers.get(HEADER))

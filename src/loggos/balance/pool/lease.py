@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from loggos.balance.pool.error_attribution import blames as blames  # importable from here since release 0.1
 from loggos.balance.pool.errors import PoolError
-from loggos.balance.types import Endpoint, Report
+from loggos.balance.types import Endpoint, LoadReport
 
 if TYPE_CHECKING:
     from loggos.balance.guards.deadline import Deadline
@@ -45,7 +45,7 @@ class Lease:
         self._assignment: Assignment | None = None
         self._ok: bool | None = None
         self._abandoned = False
-        self._report: Report | None = None
+        self._report: LoadReport | None = None
         self._used = False
         self.unsent = True  # whether a connection error still proves that nothing was sent
 
@@ -58,7 +58,7 @@ class Lease:
             raise PoolError(f"a lease of pool {self._pool.name} has no endpoint until it is entered: use `with` or `async with`")
         return self._assignment.endpoint
 
-    def report(self, report: Report | None) -> None:
+    def report(self, report: LoadReport | None) -> None:
         """Store the load that the server reported in its response, which the load balancing policy gets when the request ends.
 
         None, for a response without a report, is ignored.

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, Type
 from loggos.balance.guards.deadline import Deadline
 from loggos.balance.pool.errors import BudgetExhaustedError, DeadlineExceededError, PoolError
 from loggos.balance.pool.lease import Lease
-from loggos.balance.types import Report
+from loggos.balance.types import LoadReport
 from loggos.base.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Verdict(NamedTuple):
     """
 
     ok: bool = True
-    report: Report | None = None
+    report: LoadReport | None = None
     retry: bool = False
     not_before_s: float = 0.0
 

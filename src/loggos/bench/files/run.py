@@ -16,7 +16,7 @@ from loggos.bench import rounds, workspace
 from loggos.bench.clusters import ClusterError, free_base_port
 from loggos.bench.files import load
 from loggos.bench.hadoop import Hadoop, Hdfs
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.streams.peers import LoggosBrokers
 from loggos.host import loop
 from loggos.host.processes import cpu_seconds, process_tree, tree_bytes
@@ -76,12 +76,12 @@ class MeasuredSystem:
         return sum([cpu_seconds(process) for pid in self.pids for process in process_tree(pid)])
 
 
-def run(options: workspace.SuiteOptions, limits: rounds.WarmUpLimits) -> Report:
+def run(options: workspace.SuiteOptions, limits: rounds.WarmUpLimits) -> BenchReport:
     """Measure the CPU cost of writing and reading files on Loggos and on HDFS, and return the benchmark report.
 
     Failures during the measurement are listed in the report, and not raised.
     """
-    report = Report("files: three nodes, three replicas, WebHDFS in two steps")
+    report = BenchReport("files: three nodes, three replicas, WebHDFS in two steps")
     size = int(1_000 * options.share)
     small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)
     both = {
@@ -146,7 +146,7 @@ def _run_round(system: MeasuredSystem, kind: FileWorkload) -> dict[str, tuple[fl
     return took
 
 
-def _fill_report(report: Report, systems: list[MeasuredSystem], kinds: list[FileWorkload]) -> None:
+def _fill_report(report: BenchReport, systems: list[MeasuredSystem], kinds: list[FileWorkload]) -> None:
     def row(name: str, values: list[list[float]], floor: int = 0) -> tuple[str, ...]:
         ratio = rounds.ratio(*values) if len(values) == 2 else ""
         return name, *map(_median_and_range, values), ratio, f"≤ {1 / floor:g}×" if floor else ""

@@ -24,7 +24,7 @@ from loggos.bench.headline import results
 from loggos.bench.headline.catalog import Contender, Row, Start
 from loggos.bench.headline.results import Sample, Series
 from loggos.bench.headline.systems import SOURCE, System
-from loggos.bench.report import Report
+from loggos.bench.report import BenchReport
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.loop import tune_malloc
 
@@ -64,7 +64,7 @@ def measure(chosen: Sequence[Row], catalog: Sequence[Row], options: Options) -> 
         raise ConfigError(f"cannot create {options.results}: {error.strerror}: choose another directory with --results") from None
     raise_descriptor_limit()
     tune_malloc()  # otherwise the client of a large file is slower than the servers
-    machine = Report("")
+    machine = BenchReport("")
     with workspace.directory(options.data, machine) as home, ExitStack() as stack:
         facts = {"commit": _commit(), "date": date.today().isoformat(), **machine.facts}
         facts["rounds"] = f"{options.repeats} of {options.seconds:g} s"

@@ -14,7 +14,7 @@ from loggos.base.errors import ConfigError
 from loggos.bench.headline import results
 from loggos.bench.headline.catalog import Row
 from loggos.bench.headline.results import Comparison, Series
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.rounds import spread
 
 COLUMNS: Final = (
@@ -43,13 +43,13 @@ def compare(ours: Sequence[float], theirs: Sequence[float], is_rate: bool) -> tu
     return text, "ahead" if ratio > 1 else "BEHIND"
 
 
-def saved_report(directory: Path, catalog: Sequence[Row], name: str | None = None) -> Report:
+def saved_report(directory: Path, catalog: Sequence[Row], name: str | None = None) -> BenchReport:
     """Return the report of all saved rows. Raises ConfigError if there are none."""
     groups = {group: results.load(directory, group) for group in dict.fromkeys(row.group for row in catalog)}
     saved = [(row, comparison) for row in catalog for comparison in groups[row.group].get(row.key, [])]
     if not saved:
         raise ConfigError(f"{directory} holds no results: run without --saved, or choose another directory with --results")
-    report = Report(f"headline: {name or 'three nodes against peers and releases'}", _facts(saved))
+    report = BenchReport(f"headline: {name or 'three nodes against peers and releases'}", _facts(saved))
     report.data["groups"] = msgspec.to_builtins(groups)
     tables: dict[str, Table] = {}
     for row, comparison in saved:

@@ -24,7 +24,7 @@ from loggos.bench import workspace
 from loggos.bench.clusters import ClusterError
 from loggos.bench.hadoop import Hadoop
 from loggos.bench.jobs import datasets
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.host.processes import child_environment, cpu_seconds, process_tree, signal_tree, tree_bytes
 
 HERE: Final = Path(__file__).parent
@@ -81,7 +81,7 @@ def _run_timed(command: list[str], home: Path) -> Usage:
 
 
 class _JobBenchmark:
-    def __init__(self, options: workspace.SuiteOptions, home: Path, report: Report) -> None:
+    def __init__(self, options: workspace.SuiteOptions, home: Path, report: BenchReport) -> None:
         self._options = options
         self._home = home
         self._report = report
@@ -168,12 +168,12 @@ class _JobBenchmark:
         )
 
 
-def run(options: workspace.SuiteOptions) -> Report:
+def run(options: workspace.SuiteOptions) -> BenchReport:
     """Time word count and sort on Loggos and on systems such as Hadoop and Spark, and return the benchmark report.
 
     Failed commands and differing outputs are listed in the report, and not raised.
     """
-    report = Report("jobs: word count and sort on local files, two workers")
+    report = BenchReport("jobs: word count and sort on local files, two workers")
     with workspace.directory(options.data, report) as home:
         report.facts["method"] = (
             f"whole commands; medians of {options.repeats} alternating rounds; Hadoop, Spark, Dask and mrjob once"

@@ -16,7 +16,7 @@ from typing import Final
 
 from loggos.bench import rounds, workspace
 from loggos.bench.clusters import ClusterError, free_base_port
-from loggos.bench.report import Report, Table
+from loggos.bench.report import BenchReport, Table
 from loggos.bench.streams.load import CLIENT, KafkaLoad, LoadError, RoundResult
 from loggos.bench.streams.peers import ApacheKafka, Brokers, LoggosBrokers
 
@@ -96,13 +96,13 @@ UNBATCHED: Final = Workload("one-record batches", "unbatched", 100)
 BATCHED: Final = [Workload(f"{part} {name}", part, size) for name, size in SIZES.items() for part in ("produce", "consume")]
 
 
-def run(options: StreamsOptions) -> Report:
+def run(options: StreamsOptions) -> BenchReport:
     """Measure producing and consuming on Loggos and on Apache Kafka, and return the benchmark report.
 
     Raises ConfigError if it cannot start. Later failures are listed in the report.
     """
     variant = (", both synced" if options.synced else "") + (", TLS and SCRAM" if options.secure else "")
-    report = Report(f"streams: three brokers, three replicas, acks=all, idempotent{variant}")
+    report = BenchReport(f"streams: three brokers, three replicas, acks=all, idempotent{variant}")
     with workspace.directory(options.data, report) as home, ExitStack() as stack:
         systems: list[Brokers] = []
         if options.loggos:
@@ -183,7 +183,7 @@ def _measure_rates(measured: list[StreamsResult], options: StreamsOptions, warme
         options.progress(f"{item.brokers.label}, {workload.name}: {done.records / done.seconds:,.0f}/s")
 
 
-def _fill_report(report: Report, measured: list[StreamsResult], floors: dict[str, float]) -> None:
+def _fill_report(report: BenchReport, measured: list[StreamsResult], floors: dict[str, float]) -> None:
     rows: list[tuple[str, ...]] = []
     for name in measured[0].rates if measured else ():
         rates = [item.rates.get(name, [0.0]) for item in measured]

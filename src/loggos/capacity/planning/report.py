@@ -28,7 +28,7 @@ from loggos.capacity.planning.sizing import METHOD, PERCENTILE, Sizing
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.lib.charts.charts import Line, ReferenceLine, line_chart
 from loggos.planner.observe.findings import format_duration, format_time
-from loggos.planner.report.blocks import Block, BulletList, Paragraph, Plot, Report, Section, Table, Tiles
+from loggos.planner.report.blocks import Block, BulletList, Document, Paragraph, Plot, Section, Table, Tiles
 from loggos.planner.report.figures import date_ticks
 
 TITLE: Final = "Capacity of the cluster"
@@ -47,7 +47,7 @@ SHOWN: Final[dict[Resource, tuple[str, str, float]]] = {  # the label, the unit,
 }
 
 
-def report(plan: ClusterPlan) -> Report:
+def report(plan: ClusterPlan) -> Document:
     """Return the report of a plan."""
     tiles = [
         (str(len(plan.nodes)), "usable nodes"),
@@ -56,7 +56,7 @@ def report(plan: ClusterPlan) -> Report:
     ]
     if plan.fits and plan.shortage is not None and plan.shortage.expected_s is not None:
         tiles.append((_date(plan.shortage.expected_s), f"{_remedy(plan.shortage_losses).lower()} is needed"))
-    return Report(TITLE, QUESTION, answer(plan), Tiles(tiles), list(_sections(plan)))
+    return Document(TITLE, QUESTION, answer(plan), Tiles(tiles), list(_sections(plan)))
 
 
 def answer(plan: ClusterPlan) -> str:

@@ -18,14 +18,14 @@ from loggos.capacity.planning.outlook import cost_sentences, filling_sentence, t
 from loggos.capacity.planning.plan import ClusterPlan
 from loggos.capacity.planning.report import QUESTION, TITLE, forecast_sentences, today_sentences
 from loggos.capacity.planning.sizing import Sizing
-from loggos.planner.report.blocks import BulletList, Report, Section, Tiles
+from loggos.planner.report.blocks import BulletList, Document, Section, Tiles
 
 NAMES_MAX: Final = 3  # in one sentence; the rest are counted
 LINES_MAX: Final = 3  # of one kind, such as advice on reservations; the rest are counted
 SAFE_NODES: Final = 3  # the fewest with which a database survives the loss of one
 
 
-def summary(plan: ClusterPlan) -> Report:
+def summary(plan: ClusterPlan) -> Document:
     """Return what the terminal shows of a plan."""
     verdict = " ".join(today_sentences(plan))
     load = _load_sentences(plan, verdict)
@@ -37,7 +37,7 @@ def summary(plan: ClusterPlan) -> Report:
     caveats = [*_bounded(plan.caveats, "note"), *_sizing_caveats(plan.sizes)]
     lists = {"What to do": steps or ["This plan advises no change today."], "Outlook": outlook, "Caveats": caveats}
     sections = [Section(title, "", [BulletList(lines)]) for title, lines in lists.items() if lines]
-    return Report(TITLE, QUESTION, verdict, Tiles([]), sections)
+    return Document(TITLE, QUESTION, verdict, Tiles([]), sections)
 
 
 def _cost(plan: ClusterPlan) -> list[str]:

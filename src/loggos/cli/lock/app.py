@@ -21,7 +21,7 @@ from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.fleet.text import one_line, table
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, choice_option, command_group
 from loggos.cli.lock import output
-from loggos.cli.lock.reader import LockReader, Report, read_lock
+from loggos.cli.lock.reader import LockReader, LockSnapshot, read_lock
 from loggos.cli.options import SECONDS, WHOLE_SECONDS, as_typed, confirm
 from loggos.cli.probe import require_cluster
 from loggos.cli.znode import Auth, zookeeper_session
@@ -71,7 +71,7 @@ def _connected(cluster: ClusterChoice, auth: str, **options: Any) -> Iterator[Cl
         raise CommandError(Situation.REJECTED, str(error).replace("use names=", "use --names ")) from None
 
 
-def _read_report(path: str, cluster: ClusterChoice, auth: str) -> Report:
+def _read_report(path: str, cluster: ClusterChoice, auth: str) -> LockSnapshot:
     with zookeeper_session(cluster, auth, "read", path) as client:
         return LockReader(client, cluster, auth).report(_normalized(path))
 

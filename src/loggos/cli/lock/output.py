@@ -10,7 +10,7 @@ import msgspec
 
 from loggos.base.durations import time_left
 from loggos.cli.fleet.text import counted, duration, one_line, table
-from loggos.cli.lock.reader import Report
+from loggos.cli.lock.reader import LockSnapshot
 from loggos.client.lock_deadlocks import Deadlock
 from loggos.client.lock_inspection import LockState, QueueEntry, explain_loss
 from loggos.protocols.lock_delay import LockLoss
@@ -29,7 +29,7 @@ def lock_fields(lock: LockState) -> dict[str, Any]:
     }
 
 
-def report_fields(report: Report) -> dict[str, Any]:
+def report_fields(report: LockSnapshot) -> dict[str, Any]:
     """Return a lock with its lock-delay, losses and deadlocks as JSON values."""
     rest = msgspec.to_builtins({"delay": report.delay, "losses": report.losses, "deadlocks": report.deadlocks})
     return {**lock_fields(report.lock), **rest}
@@ -68,7 +68,7 @@ def _queue_row(role: str, entry: QueueEntry, now_ms: int) -> list[str]:
     return [role + mode, entry.label, f"{_age(entry, now_ms)} ago", str(entry.token or ""), session, entry.user, entry.client]
 
 
-def details(report: Report, now_ms: int) -> Iterator[str]:
+def details(report: LockSnapshot, now_ms: int) -> Iterator[str]:
     """Yield the lines of `lock show`."""
     lock = report.lock
     yield one_line(f"{lock.path}: {lock.kind}, {lock.state}")
@@ -80,7 +80,7 @@ def details(report: Report, now_ms: int) -> Iterator[str]:
     yield from map(one_line, [*_delay_sentences(report, now_ms), *losses, *_deadlock_sentences(report.deadlocks)])
 
 
-def explanation(report: Report, now_ms: int) -> Iterator[str]:
+def explanation(report: LockSnapshot, now_ms: int) -> Iterator[str]:
     """Yield the sentences of `lock why`, without escaping."""
     lock = report.lock
     if lock.live_holders:
@@ -105,7 +105,7 @@ def _loss_sentence(loss: LockLoss, now_ms: int) -> str:
     return f"{holder} (token {loss.token}) lost the lock {duration(now_ms - loss.lost_ms)} ago: {explain_loss(loss)}."
 
 
-def _delay_sentences(report: Report, now_ms: int) -> Iterator[str]:
+def _delay_sentences(report: LockSnapshot, now_ms: int) -> Iterator[str]:
     if ends_ms := report.lock.delay_ends_ms:
         yield f"A lock-delay runs for at least another {duration(ends_ms - now_ms)}."
         yield f"If the former holder has stopped, end the delay with {_break_command(report.lock.path, 0)}."

@@ -21,7 +21,7 @@ from loggos.client.lock_inspection import FoundLocks, LockState, describe_locks,
 from loggos.client.lock_walk import read_locks, walk_locks
 
 
-class Report(NamedTuple):
+class LockSnapshot(NamedTuple):
     """All that is known of one lock. `losses` is None if the cluster does not record them."""
 
     lock: LockState
@@ -74,16 +74,16 @@ class LockReader:
         locks = describe_locks(self._api, paths).locks
         return [read_locks(self._client, [lock.path])[0] if lock.unlisted else lock for lock in locks]
 
-    def report(self, path: str) -> Report:
+    def report(self, path: str) -> LockSnapshot:
         """Return a lock's state, lock-delay and losses, and the deadlocks that it is part of."""
         _sync_readable(self._client, path)
         [lock] = self.describe([path])
         contended = self.describe(self._find("/").contended) if lock.waiters else []
         deadlocks = [each for each in lasting_deadlocks(contended, self.describe) if path in each.paths]
         try:
-            return Report(lock, delay_of(self._client, path), last_losses(self._client, path), deadlocks)
+            return LockSnapshot(lock, delay_of(self._client, path), last_losses(self._client, path), deadlocks)
         except ClientError:  # Apache ZooKeeper, or an earlier feature level
-            return Report(lock, None, None, deadlocks)
+            return LockSnapshot(lock, None, None, deadlocks)
 
     def _find(self, prefix: str) -> FoundLocks:
         found = walk_locks(self._client, prefix) if self._api is None else find_locks(self._api, prefix)

@@ -25,7 +25,7 @@ from loggos.security.profile import Profile
 TRANSACTION_WAIT_S: Final = 5.0  # how long to wait for an open transaction
 # A record may fit its topic's limit only when compressed. Uncompressed comes first, because every consumer can read it.
 _CODECS: Final = ("none", "gzip", "zstd")
-Report = Callable[[str], None]
+Notify = Callable[[str], None]
 
 
 class MirrorResult(NamedTuple):
@@ -50,7 +50,7 @@ class Mirror:
         source: str,
         target: str,
         topics: Sequence[str],
-        report: Report,
+        report: Notify,
         *,
         accept_differences: bool = False,
         transaction_wait_s: float = TRANSACTION_WAIT_S,

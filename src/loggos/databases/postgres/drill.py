@@ -26,7 +26,7 @@ from loggos.databases.postgres.bootstrap import set_passwords
 from loggos.databases.postgres.instance import Instance
 from loggos.databases.postgres.programs import DatabaseError, find_programs, run
 from loggos.databases.postgres.recovery import GapError, last_commit, recover_from, running, watching
-from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, Message, Report, Request
+from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
 
 RESERVE_BYTES: Final = 512 << 20  # stays free, which is more than a node needs to take further tasks
@@ -133,7 +133,7 @@ class _Copy:
         self._check("pg_checksums", "--check", str(_DATA))
 
 
-def drill(request: Request, archive: Archive, send: Send) -> Report:
+def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
     """Recover and check the copy. There is no second base backup to fall back on. Raises DatabaseError."""
     began_s = time.monotonic()
     rules = Path("pg_hba.conf").absolute()
@@ -156,7 +156,7 @@ def drill(request: Request, archive: Archive, send: Send) -> Report:
     set_passwords(instance, data)
     copy = _Copy(instance)
     with running(instance, data, settings):
-        report = Report(recovery_ms=round((time.monotonic() - began_s) * 1000))
+        report = DrillReport(recovery_ms=round((time.monotonic() - began_s) * 1000))
         send(Message("checking the tables and indexes"))
         copy.check_relations()
         if request.query:
@@ -179,7 +179,7 @@ def _require_room(needed_bytes: int) -> None:
         need = f"{format_size(needed_bytes)} besides a reserve" if needed_bytes else "a reserve"
         where = f"node {os.environ['LOGGOS_NODE']} has {format_size(free_bytes)} free"
         error = f"there is no room for the copy: {where}, and it needs {need} of {format_size(RESERVE_BYTES)}"
-        _send(Message(report=Report(error)))
+        _send(Message(report=DrillReport(error)))
         os._exit(0)
 
 
@@ -203,7 +203,7 @@ def main() -> None:
             raise
     except DatabaseError as error:
         cause = error.cause if isinstance(error, GapError) else re.sub("^(psql|postgres) failed: .*FATAL: ", "", str(error))
-        report = Report(cause, is_damage=not _NOT_THE_BACKUP.search(cause))
+        report = DrillReport(cause, is_damage=not _NOT_THE_BACKUP.search(cause))
     _send(Message(report=report))
 
 

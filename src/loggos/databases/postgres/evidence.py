@@ -33,7 +33,7 @@ _SLOT: Final = "database_slot"
 KINDS: Final = (DAMAGED, UNUSABLE, WAITING, _CONNECTIONS, _AGE, _TRANSACTION, _SLOT)
 
 
-class Report(msgspec.Struct, frozen=True):
+class InstanceEvidence(msgspec.Struct, frozen=True):
     """The content of an instance's znode. A primary `is_proven` if the application's sign-in and last commit have succeeded."""
 
     task: int = 0

@@ -25,7 +25,7 @@ from loggos.databases.postgres.connections import holders_of
 from loggos.databases.postgres.counters import CounterReader
 from loggos.databases.postgres.damage import Damage
 from loggos.databases.postgres.disk_guard import Space, shortage_finding
-from loggos.databases.postgres.evidence import REPORT_S, Counters, Report
+from loggos.databases.postgres.evidence import REPORT_S, Counters, InstanceEvidence
 from loggos.databases.postgres.locks import LockWatch
 from loggos.databases.postgres.programs import DatabaseError, run
 from loggos.databases.postgres.refusals import Refusals
@@ -168,11 +168,11 @@ class Probe:
         self._activity: Activity | None = None
         self._counted: tuple[float, int] | None = None  # the time and the commits at the last measurement
 
-    def first_report(self) -> Report:
+    def first_report(self) -> InstanceEvidence:
         """Return what is known without asking PostgreSQL."""
-        return Report(self._task, tuple(self._damage.findings()))
+        return InstanceEvidence(self._task, tuple(self._damage.findings()))
 
-    def check(self, now_s: float) -> Report:
+    def check(self, now_s: float) -> InstanceEvidence:
         """Do one round at a monotonic time. Raises DatabaseError or OSError if the counters cannot be read."""
         writer = self._writer
         counters = self.reader.counters(self._instance.logins.of(OWNER).user)
@@ -194,9 +194,9 @@ class Probe:
         waits = {"lock_waiters": self._locks.stuck, "refused_per_s": refused_per_s}
         activity = replace(self._activity or Activity(), connections=counters.connections, **waits)
         holders = holders_of(counters.backends)
-        return Report(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, activity, blockage, holders)
+        return InstanceEvidence(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, activity, blockage, holders)
 
-    def watch(self, publish: Callable[[Report], None]) -> NoReturn:
+    def watch(self, publish: Callable[[InstanceEvidence], None]) -> NoReturn:
         """Check for ever. A report is published if its verdict differs, after ROUND_S if it has waits, or after REPORT_S."""
         verdict: object = None
         published_s = 0.0
@@ -238,18 +238,18 @@ class Probe:
         self._activity = Activity(counters.data_bytes, counters.connections, counters.connections_max, rate, slowest_s)
 
 
-def _has_waits(report: Report) -> bool:
+def _has_waits(report: InstanceEvidence) -> bool:
     return report.activity is not None and bool(report.activity.lock_waiters or report.activity.refused_per_s)
 
 
-def _is_scarce(report: Report) -> bool:
+def _is_scarce(report: InstanceEvidence) -> bool:
     if (activity := report.activity) is None:
         return False
     is_full = (activity.connections or 0) >= (activity.connections_max or inf)
     return is_full or _has_waits(report)
 
 
-def _verdict(report: Report) -> object:
+def _verdict(report: InstanceEvidence) -> object:
     """Return what must be published at once if it changes. A remedy names the sessions that hold a lock."""
     roots = report.blockage and [each.pid for each in report.blockage.roots]
     return report.is_proven, [each.kind for each in report.findings], roots, _has_waits(report)
@@ -261,7 +261,7 @@ def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -
     address = (LOOPBACK, int(port)) if port else (instance.server.host, instance.server.port)
     probe = Probe(instance, int(os.environ["LOGGOS_TASK"]), address)
 
-    def publish(report: Report) -> None:
+    def publish(report: InstanceEvidence) -> None:
         write_znode(f"{instance.namespace}/{evidence.report_znode(instance.replica)}", msgspec.json.encode(report))
 
     publish(probe.first_report())

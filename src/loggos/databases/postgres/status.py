@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
 from loggos.databases.postgres.connections import service_connections
-from loggos.databases.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
+from loggos.databases.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, InstanceEvidence, report_znode
 from loggos.databases.postgres.locks import lock_finding
 from loggos.databases.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
 from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
@@ -125,7 +125,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     return _with_evidence(found, reports, stale)
 
 
-def _with_lock_finding(fleet: FleetTables, name: str, report: Report) -> Report:
+def _with_lock_finding(fleet: FleetTables, name: str, report: InstanceEvidence) -> InstanceEvidence:
     if report.blockage is None:
         return report
     command = fleet.workloads.get(scoped(scope_of(name), RELEASE))
@@ -142,7 +142,7 @@ def _replicas_of(fleet: FleetTables, names: tuple[str, ...]) -> dict[str, int]:
     return {name: sum(task.state is TaskState.RUNNING for task in fleet.open_tasks_of(name)) for name in services}
 
 
-def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, Report], list[int]]:
+def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, InstanceEvidence], list[int]]:
     """Return the report of each replica's present task, and the running replicas whose reports are stale.
 
     A launcher publishes a report before it starts Patroni. So an instance that runs without one has no probe.
@@ -152,7 +152,7 @@ def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int)
     for each in view.instances:
         path = f"{namespace_of(view.name)}/{report_znode(each.replica)}"
         task = _task_of(fleet, view.name, each.replica)
-        report = _decoded(tree, path, Report)
+        report = _decoded(tree, path, InstanceEvidence)
         if task is not None and report.task == task.id:
             is_stale = wall_ms - tree.nodes[path.encode()].mtime > STALE_MS
             kinds = (DAMAGED,) if is_stale or each.role != PRIMARY else KINDS  # the others are about a primary at present
@@ -162,7 +162,7 @@ def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int)
     return reports, stale
 
 
-def _with_evidence(view: DatabaseView, reports: dict[int, Report], stale: list[int]) -> DatabaseView:
+def _with_evidence(view: DatabaseView, reports: dict[int, InstanceEvidence], stale: list[int]) -> DatabaseView:
     """Return the view with the probes' findings. They can only make its state worse than Patroni's."""
     name = view.name
     found: dict[str, Finding] = {}

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.databases.redis.election import LEASE_S, Report
+from loggos.databases.redis.election import LEASE_S, InstanceState
 from loggos.databases.redis.instance import Instance, secret_path
 from loggos.fleet.managed.redis import names
 from loggos.lib.task_clock import TaskClock, task_timeout
@@ -90,9 +90,9 @@ class Connection:
             _send(writer, f"{line}\n".encode())
             return await reader.readuntil()
 
-    async def report(self, request: str = REPORT) -> Report:
+    async def report(self, request: str = REPORT) -> InstanceState:
         """Return a launcher's report."""
-        return msgspec.json.decode(await self.ask(request), type=Report)
+        return msgspec.json.decode(await self.ask(request), type=InstanceState)
 
     @asynccontextmanager
     async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:

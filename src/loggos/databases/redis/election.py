@@ -56,7 +56,7 @@ class Position(NamedTuple):
 EMPTY: Final = Position()
 
 
-class Report(msgspec.Struct):
+class InstanceState(msgspec.Struct):
     """An instance's state. It contains no secret."""
 
     replica: int = 0
@@ -86,14 +86,14 @@ class Report(msgspec.Struct):
     queues: tuple[QueueView, ...] | None = None  # only in the znode, because the launcher's port asks for no password
 
 
-def down_after_s(primary: Report | None, calm_s: float) -> int:
+def down_after_s(primary: InstanceState | None, calm_s: float) -> int:
     """Return how long Sentinel waits for a silent primary, if neither that nor the local Redis has been starved for `calm_s`."""
     if primary is not None and primary.is_starved:
         return STARVED_DOWN_AFTER_S
     return BUSY_DOWN_AFTER_S if calm_s < BUSY_S else DOWN_AFTER_S
 
 
-def is_steady(instance: Instance, reports: Collection[Report]) -> bool:
+def is_steady(instance: Instance, reports: Collection[InstanceState]) -> bool:
     """Return whether all members have reported, this one included, and are the primary and the standbys of one term."""
     has_all = len(reports) == len(instance.others) + 1
     has_one_term = len({each.term for each in reports}) == 1
@@ -101,7 +101,7 @@ def is_steady(instance: Instance, reports: Collection[Report]) -> bool:
     return has_all and has_one_term and has_one_primary and all(each.leads or each.is_standby for each in reports)
 
 
-def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
+def claim_obstacle(instance: Instance, reports: Collection[InstanceState]) -> str:
     """Return why the members that have reported, this one included, may lack the newest data, or ""."""
     name = instance.name
     sound = [each for each in reports if not each.is_damaged]
@@ -119,7 +119,7 @@ def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
     return f"{cause}{advice} To delete the data for good, run {removals}."
 
 
-def may_claim(instance: Instance, own: Report, others: Collection[Report], waited_s: float) -> bool:
+def may_claim(instance: Instance, own: InstanceState, others: Collection[InstanceState], waited_s: float) -> bool:
     """Return whether this instance begins a term, after `waited_s` without a sign of a primary."""
     reports = [own, *others]
     is_cold = len(others) == len(instance.others) and not any(each.is_running for each in reports)

@@ -9,7 +9,7 @@ from ssl import SSLContext
 from time import monotonic
 
 from loggos.databases.redis.connection import FAILURES, REPORT, WAKE, Connection
-from loggos.databases.redis.election import LEASE_S, Report
+from loggos.databases.redis.election import LEASE_S, InstanceState
 from loggos.databases.redis.instance import Member
 from loggos.databases.redis.pace import LATE_S, Pace
 
@@ -22,12 +22,12 @@ class Peers:
         self._members = members
         self._tls = tls
         self._pace = pace
-        self._answers: dict[int, tuple[float, Report]] = {}  # by replica, with the time of the request
+        self._answers: dict[int, tuple[float, InstanceState]] = {}  # by replica, with the time of the request
         self._awaited: set[int] = set()  # the replicas that have yet to answer
         self._have_answered = asyncio.Event()
 
     @property
-    def answers(self) -> list[tuple[float, Report]]:
+    def answers(self) -> list[tuple[float, InstanceState]]:
         """The members' reports, each after the time at which it was requested."""
         volumes = {each.volume for each in self._members()}
         return [(asked_s, report) for asked_s, report in self._answers.values() if report.volume in volumes]

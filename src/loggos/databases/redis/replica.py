@@ -19,8 +19,8 @@ from loggos.databases.redis.election import (
     DOWN_AFTER_S,
     LEASE_S,
     PATIENCE_S,
+    InstanceState,
     Position,
-    Report,
     Term,
     claim_obstacle,
     claimed_term,
@@ -67,7 +67,7 @@ class Replica:
         sentinel_port = own_port(names.SENTINEL_PORT)
         sentinel = Connection(self.host, sentinel_port, self.tls, instance.admin_password, timeout_s=1, clock=clock)
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
-        self.report = Report(instance.own.replica, instance.own.volume, instance.task)
+        self.report = InstanceState(instance.own.replica, instance.own.volume, instance.task)
         self.info: dict[str, str] = {}
         self.answered_s = clock.monotonic()
         self.peers = Peers(lambda: self.instance.others, self.tls, pace)
@@ -87,7 +87,7 @@ class Replica:
         return monotonic() < self._serves_until_s
 
     @property
-    def primary(self) -> Report | None:
+    def primary(self) -> InstanceState | None:
         """The report of the instance that leads in the highest term."""
         term = self.volume.record.term
         return next((each for each in (self.report, *self._others) if each.leads and each.term == term), None)
@@ -97,7 +97,7 @@ class Replica:
         return monotonic() < self._may_lead_until_s
 
     @property
-    def _others(self) -> list[Report]:
+    def _others(self) -> list[InstanceState]:
         return [report for _, report in self.peers.answers]
 
     @property

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from loggos.base.sizes import format_size
-from loggos.databases.redis.election import Report
+from loggos.databases.redis.election import InstanceState
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.redis.names import namespace_of
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, Activity, DatabaseView, Finding, InstanceView
@@ -25,16 +25,16 @@ STALE_MS: Final = 60_000  # four times the interval at which a launcher publishe
 NEARLY_FULL: Final = 0.9
 
 
-def _report(fleet: FleetTables, tree: Znodes, task: Task, wall_ms: int) -> Report | None:
+def _report(fleet: FleetTables, tree: Znodes, task: Task, wall_ms: int) -> InstanceState | None:
     znode = tree.nodes.get(f"{namespace_of(task.workload)}/{task.number}".encode())
     if znode and fleet.is_visible(task) and wall_ms - znode.mtime < STALE_MS:
         with suppress(msgspec.MsgspecError, UnicodeError):
-            report = msgspec.json.decode(bytes(znode.data or b""), type=Report)
+            report = msgspec.json.decode(bytes(znode.data or b""), type=InstanceState)
             return report if report.task == task.id else None
     return None
 
 
-def _instance(fleet: FleetTables, replica: int, task: Task | None, report: Report | None) -> InstanceView:
+def _instance(fleet: FleetTables, replica: int, task: Task | None, report: InstanceState | None) -> InstanceView:
     if task is None:
         return InstanceView(replica, 0, "waiting")
     if report is None:
@@ -84,7 +84,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     )
 
 
-def _state(view: DatabaseView, workload: Workload, primary: Report | None, *, is_unknown: bool) -> str:
+def _state(view: DatabaseView, workload: Workload, primary: InstanceState | None, *, is_unknown: bool) -> str:
     if workload.is_stopped:
         return "stopped"
     if primary is None and workload.rollout is RolloutState.ROLLING and workload.revision == 1:
@@ -98,7 +98,7 @@ def _state(view: DatabaseView, workload: Workload, primary: Report | None, *, is
     return "ready" if view.working >= workload.replicas else "degraded"
 
 
-def _findings(name: str, primary: Report | None, reports: dict[int, Report]) -> Iterator[Finding]:
+def _findings(name: str, primary: InstanceState | None, reports: dict[int, InstanceState]) -> Iterator[Finding]:
     logs = f"See `loggos fleet logs {name}`"
     if primary and primary.write_failure:
         reason = primary.write_failure.removesuffix(".")

@@ -37,7 +37,7 @@ from loggos.operations.code_store import archive_path
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-Report = Callable[[str], None]  # receives a line about each step that takes time
+Notify = Callable[[str], None]  # receives a line about each step that takes time
 
 CHUNK_BYTES: Final = 704 << 10  # in base64, it fits into a request of 1 MiB
 RETRY_S: Final = 20.0  # outlasts an election, or the restart of a node
@@ -52,7 +52,7 @@ def upload_sources(
     *,
     vendor: bool = False,
     rebuild: bool = False,
-    report: Report = lambda _: None,
+    report: Notify = lambda _: None,
     is_dry_run: bool = False,
     checks_syntax: bool = False,
 ) -> tuple[WorkloadSpec, ...]:
@@ -117,7 +117,7 @@ def _is_fleet_file(applied: Path, may_submit: bool, path: Path) -> bool:
         return False
 
 
-def upload_folder(folder: Path, api: FleetClient, *, vendor: bool = False, report: Report = lambda _: None) -> Code:
+def upload_folder(folder: Path, api: FleetClient, *, vendor: bool = False, report: Notify = lambda _: None) -> Code:
     """Upload a folder with its locked requirements, unless the cluster has it already. Raises InputError."""
     return _Uploader(api, vendor, report).folder(folder, Packaging())
 
@@ -126,7 +126,7 @@ def upload_folder(folder: Path, api: FleetClient, *, vendor: bool = False, repor
 class _Uploader:
     api: FleetClient
     is_vendoring: bool
-    report: Report
+    report: Notify
     is_dry_run: bool = False
     checks_syntax: bool = False
 

@@ -38,7 +38,7 @@ from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, Runner
 from loggos.fleet.specs.uses import WAITS_FOR
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import is_release_command
-from loggos.fleet.state.commands import CONDITIONS_LEVEL, Adopt, Report, StopHung
+from loggos.fleet.state.commands import CONDITIONS_LEVEL, Adopt, ReportTask, StopHung
 from loggos.fleet.state.table_rows import Cause, Exit, Task, TaskState
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class _Tracked:
     prepared: Launch | None = None  # kept until the runner has it, since a start that seemed to fail may have taken effect
     stop_sent: bool = False
     rejected: tuple[Command, int] | None = None  # with the task's term; it is not proposed again until one of them changes
-    reported: Report | None = None
+    reported: ReportTask | None = None
     budget: ReportBudget = field(default_factory=ReportBudget)
     ending: LastExit | None = None  # why it has ended, if the runner does not know
     start: tuple[int, int] | None = None  # the pid and the restarts of the start that `health` checks
@@ -333,7 +333,7 @@ class Reconciler:
         self._wake.set()
 
     async def _propose(self, command: Command, term: int, tracked: _Tracked) -> None:
-        if isinstance(command, Report) and command.exit is not None:
+        if isinstance(command, ReportTask) and command.exit is not None:
             await self._monitor.announce_disks()
         outcome = await self.agent.propose(command)
         if outcome is None:
@@ -342,7 +342,7 @@ class Reconciler:
         elif not outcome.is_done:
             tracked.rejected = command, term
             logger.info("a command was rejected", {"command": type(command).__name__, "why": outcome.reason})
-        elif isinstance(command, Report):
+        elif isinstance(command, ReportTask):
             tracked.reported = command
             tracked.budget.spend(self.agent.env.clock.monotonic())
 
@@ -425,6 +425,6 @@ class Reconciler:
         return may_move and is_node_failure(agent.machine, task, Exit(Cause.NOT_STARTED))
 
     async def _report_delay(self, task: Task, why: str, tracked: _Tracked) -> None:
-        report = Report(task.node, task.epoch, task.id, health=why[:DETAIL_CHARACTERS_MAX])
+        report = ReportTask(task.node, task.epoch, task.id, health=why[:DETAIL_CHARACTERS_MAX])
         if report != tracked.reported and not tracked.budget.wait_s(self.agent.env.clock.monotonic()):
             await self._propose(report, task.term, tracked)

@@ -1,4 +1,4 @@
-"""Builds the `Report` of a task from what the runner and the health check say, and limits how often one is proposed."""
+"""Builds the `ReportTask` of a task from what the runner and the health check say, and limits how often one is proposed."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.runner.interface import TaskStatus
 from loggos.fleet.specs.workloads import Ports
-from loggos.fleet.state.commands import PortsReport, Report
+from loggos.fleet.state.commands import PortsReport, ReportTask
 from loggos.fleet.state.table_rows import STARVED, Cause, Exit, Task
 
 DETAIL_CHARACTERS_MAX: Final = 400  # of a text that a task's row stores
@@ -18,11 +18,11 @@ REPORT_INTERVAL_S: Final = 5.0  # between further ones, so that a task that flap
 _STARVED_SUFFIX: Final = f", and {STARVED}"
 
 
-def report_of(task: Task, status: TaskStatus, health: HealthCheck | None, is_starved: bool) -> Report:
+def report_of(task: Task, status: TaskStatus, health: HealthCheck | None, is_starved: bool) -> ReportTask:
     """Return the report of the epoch that has adopted `task`. `health` is None unless its command is running."""
     last = status.exit
     problem = health.problem if health is not None else ""
-    report = Report(
+    report = ReportTask(
         task.node,
         task.epoch,
         task.id,
@@ -47,13 +47,13 @@ def recorded_problem(task: Task) -> str:
     return task.health.removesuffix(_STARVED_SUFFIX).removesuffix(STARVED)
 
 
-def recorded_report(task: Task) -> Report:
+def recorded_report(task: Task) -> ReportTask:
     """Return the report that would leave the row of `task` as it is."""
     state = (task.pid, task.port, task.is_ready, task.health, task.restarts, task.oom_kills, task.exit)
-    return _extended(Report(task.node, task.epoch, task.id, *state), task.ports, task.is_primary)
+    return _extended(ReportTask(task.node, task.epoch, task.id, *state), task.ports, task.is_primary)
 
 
-def _extended(report: Report, ports: Ports, is_primary: bool) -> Report:
+def _extended(report: ReportTask, ports: Ports, is_primary: bool) -> ReportTask:
     return PortsReport(**asdict(report), ports=ports, is_primary=is_primary) if ports or is_primary else report
 
 

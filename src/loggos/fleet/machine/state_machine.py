@@ -67,7 +67,7 @@ class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandle
                 commands.StopHung: self._stop_hung,
                 commands.Adopt: self._adopt,
                 commands.Admit: self._admit,
-                commands.Report: self._report,
+                commands.ReportTask: self._report,
                 commands.PortsReport: self._report,
                 ClaimArtifact: self._claim_artifact,
                 PublishArtifact: self._publish_artifact,

@@ -144,7 +144,7 @@ class Adopt(Command, frozen=True, tag=11):
     task: int
 
 
-class Report(Command, frozen=True, tag=12):
+class ReportTask(Command, frozen=True, tag=12):
     """Records what the runner and the health check say about a task. A task with a `pid` has started."""
 
     node: int
@@ -160,8 +160,8 @@ class Report(Command, frozen=True, tag=12):
     has_ended: bool = False  # none of its processes is left, and the runner will not start it again (F7)
 
 
-class PortsReport(Report, frozen=True, tag=85):
-    """A report with what only the tasks of feature level 6 can have. Older nodes could not decode a longer `Report`."""
+class PortsReport(ReportTask, frozen=True, tag=85):
+    """A report with what only the tasks of feature level 6 can have. Older nodes could not decode a longer `ReportTask`."""
 
     ports: Ports = ()
     is_primary: bool = False

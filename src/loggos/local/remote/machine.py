@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from loggos.base.errors import ConfigError, OperationError
 from loggos.lib.ssh import check_destination, common_options
 
-Report = Callable[[str], None]
+Notify = Callable[[str], None]
 _Result = TypeVar("_Result")
 
 _STEPS: Final = files(__package__).joinpath("steps.sh").read_text("utf-8")
@@ -40,7 +40,7 @@ class RemoteError(OperationError):
 class RemoteMachine:
     """The machine that `ssh` reaches as `destination`. `control` is the path of the socket of its shared connection."""
 
-    def __init__(self, destination: str, control: Path, report: Report) -> None:
+    def __init__(self, destination: str, control: Path, report: Notify) -> None:
         self.destination = destination
         self._report = report
         self._last_note = ""
@@ -131,7 +131,7 @@ class RemoteMachine:
 
 
 @contextmanager
-def connected(destinations: Sequence[str], report: Report) -> Iterator[list[RemoteMachine]]:
+def connected(destinations: Sequence[str], report: Notify) -> Iterator[list[RemoteMachine]]:
     """Yield a machine for each destination, and end their connections afterwards. Raises ConfigError."""
     for destination in destinations:
         check_destination(destination)

@@ -85,7 +85,7 @@ class Section:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class Document:
     """A complete report. `answer` responds to `question` in one or two sentences, and is shown before the details."""
 
     title: str
@@ -113,3 +113,6 @@ def format_percent_interval(estimate: Estimate) -> str:
         return format_percent(estimate.value)
     high = format_percent(estimate.high) if not isinf(estimate.high) else "overloaded"
     return f"{format_percent(estimate.value)} [{format_percent(estimate.low)}, {high}]"
+
+
+Report = Document  # its released name

@@ -12,16 +12,16 @@ from loggos.planner.report.blocks import (
     BulletList,
     Checklist,
     DefinitionList,
+    Document,
     Paragraph,
     Plot,
-    Report,
     Section,
     Table,
     Tiles,
 )
 
 
-def render(report: Report) -> str:
+def render(report: Document) -> str:
     """Return the report as a complete HTML document."""
     head = f"<h1>{escape(report.title)}</h1><p class='soft'>{escape(report.question)}</p>"
     head += f'<p class="answer">{escape(report.answer)}</p>'

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from loggos.planner.report.blocks import Block, BulletList, Checklist, DefinitionList, Paragraph, Plot, Report, Table, Tiles
+from loggos.planner.report.blocks import Block, BulletList, Checklist, DefinitionList, Document, Paragraph, Plot, Table, Tiles
 
 
-def render(report: Report) -> str:
+def render(report: Document) -> str:
     """Return the report as a Markdown document that ends with a newline."""
     parts = [
         f"# {escape(report.title)}",

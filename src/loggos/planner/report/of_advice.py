@@ -10,10 +10,10 @@ from loggos.planner.advise.service_catalog import SERVICES, WRITE_MS
 from loggos.planner.advise.voter_layouts import VoterLayout
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.formatting import format_number
-from loggos.planner.report.blocks import Block, DefinitionList, Paragraph, Plot, Report, Section, Table, Tiles
+from loggos.planner.report.blocks import Block, DefinitionList, Document, Paragraph, Plot, Section, Table, Tiles
 
 
-def report(advice: Advice) -> Report:
+def report(advice: Advice) -> Document:
     """Return the report of `loggos plan advise`, ready to be rendered as HTML or Markdown."""
     needs = advice.needs
     where = f"in {len(needs.regions)} regions" if len(needs.regions) > 1 else "in one region"
@@ -27,7 +27,7 @@ def report(advice: Advice) -> Report:
     sections = [Section("Voter placement", voters_note(advice), layout_blocks(advice))] if advice.layouts else []
     sections += [Section(heading(verdict), verdict.service.what, verdict_blocks(verdict)) for verdict in advice.verdicts]
     sections.append(Section("What Loggos has today", "", [state_table()]))
-    return Report(f"Advice for {needs.name}", question, advice.summary, tiles(advice), sections)
+    return Document(f"Advice for {needs.name}", question, advice.summary, tiles(advice), sections)
 
 
 def heading(verdict: ServiceVerdict) -> str:

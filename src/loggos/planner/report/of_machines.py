@@ -14,7 +14,7 @@ from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.machines import Machines
 from loggos.planner.plan.make import Plan
 from loggos.planner.report import figures, growth
-from loggos.planner.report.blocks import Block, BulletList, Paragraph, Report, Section, Table, Tiles
+from loggos.planner.report.blocks import Block, BulletList, Document, Paragraph, Section, Table, Tiles
 from loggos.planner.report.figures import Outlook
 from loggos.planner.report.json_output import estimate_to_dict
 
@@ -125,7 +125,7 @@ def caveats(answer: MachinesAnswer) -> list[str]:
     return list(filter(None, lines))
 
 
-def report(answer: MachinesAnswer, *, is_brief: bool = False) -> Report:
+def report(answer: MachinesAnswer, *, is_brief: bool = False) -> Document:
     """Return the plan's report. A brief one, for a terminal, leaves out how the forecast was made."""
     plan = answer.plan
     count = answer.machines.count
@@ -144,7 +144,7 @@ def report(answer: MachinesAnswer, *, is_brief: bool = False) -> Report:
     tiles = [(str(count), "machines today"), (f"{answer.machines.peak:.0f} %", "CPU at today's peak")]
     tiles.append((str(plan.chosen.nodes), "machines to plan for"))
     question = "How many machines like the present ones are needed, also after losing one?"
-    return Report("A plan for your machines", question, verdict(answer), Tiles(tiles), sections)
+    return Document("A plan for your machines", question, verdict(answer), Tiles(tiles), sections)
 
 
 def to_dict(answer: MachinesAnswer) -> dict[str, Any]:

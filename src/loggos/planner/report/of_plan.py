@@ -26,8 +26,8 @@ from loggos.planner.report.blocks import (
     Block,
     BulletList,
     Checklist,
+    Document,
     Paragraph,
-    Report,
     Section,
     Table,
     Tiles,
@@ -42,7 +42,7 @@ NOTHING_FAILS: Final = "none"
 GROWTH_TITLE: Final = "Load and capacity"
 
 
-def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Report:
+def report(answer: Plan | Refusal, outlook: Outlook | None = None) -> Document:
     """Return the report of a capacity plan, or of a `Refusal` (no cluster meets the objectives), ready to be rendered.
 
     `outlook` adds a chart of the measured load and its forecast.
@@ -73,7 +73,7 @@ def answer_text(plan: Plan) -> str:
     return f"{best.nodes} × {best.kind.name}{where}, {format_number(best.cost)} {currency} a month.{fails}"
 
 
-def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
+def plan_report(plan: Plan, outlook: Outlook | None) -> Document:
     """Return the report of a feasible capacity plan. `outlook` adds a chart of the measured load and its forecast."""
     best = plan.chosen
     downtime_minutes = downtime_s_per_year(min(1.0, best.availability)) / 60
@@ -108,7 +108,7 @@ def plan_report(plan: Plan, outlook: Outlook | None) -> Report:
         Section("Measurements and assumptions", "", [BulletList(list(assumptions(plan, outlook)))]),
         Section("What to measure next", "", [BulletList(list(measure_next(plan, outlook)))]),
     ]
-    return Report(f"A plan for {plan.intent.name}", question(plan.intent), answer_text(plan), Tiles(tiles), sections)
+    return Document(f"A plan for {plan.intent.name}", question(plan.intent), answer_text(plan), Tiles(tiles), sections)
 
 
 def interval_suffix(estimate: Estimate) -> str:
@@ -303,7 +303,7 @@ def measure_next(plan: Plan, outlook: Outlook | None = None) -> Iterator[str]:
     yield "Plan again when the load leaves the forecast's interval, or a month before an order must be placed."
 
 
-def refusal_report(answer: Refusal) -> Report:
+def refusal_report(answer: Refusal) -> Document:
     """Return the report for objectives that no cluster can meet: the reasons, and the changes that would allow a plan."""
     nearly = list(answer.nearly) or ["None of the changes that were tried allows a plan. Resolve the cause above first."]
     sections = [
@@ -312,7 +312,7 @@ def refusal_report(answer: Refusal) -> Report:
     ]
     tiles = Tiles([("no plan", "satisfies the intent as it stands")])
     first = answer.why[0] if answer.why else "nothing satisfies it"
-    return Report(f"No plan for {answer.intent.name}", question(answer.intent), f"None: {first}.", tiles, sections)
+    return Document(f"No plan for {answer.intent.name}", question(answer.intent), f"None: {first}.", tiles, sections)
 
 
 # The former names, which released programs may use.

@@ -1,6 +1,6 @@
 """The handlers that move a task through its states.
 
-    PENDING --Place--> PLACED --Report--> RUNNING --Retire--> DRAINING --EndDrain--> STOPPING --Report--> ENDED
+    PENDING --Place--> PLACED --ReportTask--> RUNNING --Retire--> DRAINING --EndDrain--> STOPPING --ReportTask--> ENDED
 
 An agent adopts a task before it starts it. So a task that was never adopted has no process, and may end at once. Any other task
 ends when its agent reports that, or by `Lose` after a `Doubt` that no `Adopt` has cancelled (F5).
@@ -33,7 +33,7 @@ from loggos.fleet.state.commands import (
     PortsReport,
     Release,
     Renew,
-    Report,
+    ReportTask,
     StopHung,
 )
 from loggos.fleet.state.controller_commands import CreateTasks, Doubt, EndDrain, Lose, Prune, Retire, RetireInTurn
@@ -150,7 +150,7 @@ class TaskHandlers(VolumeHandlers):
 
     # --- what agents say -----------------------------------------------------------------------------------------------------
 
-    def _require_own_task(self, command: Adopt | EndTrial | Renew | Report | StopHung) -> Task:
+    def _require_own_task(self, command: Adopt | EndTrial | Renew | ReportTask | StopHung) -> Task:
         self._require_agent(command.node, command.epoch)
         task = self._require_task(command.task)
         if task.node != command.node or task.is_orphaned:
@@ -164,7 +164,7 @@ class TaskHandlers(VolumeHandlers):
         self._update(replace(task, epoch=command.epoch, doubted_ms=0, unready_ms=unready_ms))
         return task.token
 
-    def _report(self, command: Report, index: Index, stamps: Stamps) -> int:
+    def _report(self, command: ReportTask, index: Index, stamps: Stamps) -> int:
         old = self._require_own_task(command)
         if old.epoch != command.epoch and not command.has_ended:
             raise CommandRejectedError(f"task {old.id} has not been adopted by the epoch {command.epoch}")

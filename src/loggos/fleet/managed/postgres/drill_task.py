@@ -34,7 +34,7 @@ class Request(msgspec.Struct, frozen=True):
     query: str = ""
 
 
-class Report(msgspec.Struct, frozen=True):
+class DrillReport(msgspec.Struct, frozen=True):
     """How a drill has ended. An `error` that is not `is_damage` says nothing about the backup."""
 
     error: str = ""
@@ -49,7 +49,7 @@ class Message(msgspec.Struct, frozen=True):
     step: str = ""
     done_bytes: int = 0
     total_bytes: int = 0
-    report: Report | None = None
+    report: DrillReport | None = None
 
 
 class _Drill(Managed):
