@@ -10,7 +10,6 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from loggos.admin.api.calls import Right
 from loggos.admin.api.routes import ROUTES
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
@@ -20,6 +19,7 @@ from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
+from loggos.protocols.api.rights import Right
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType

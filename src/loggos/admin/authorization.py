@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.base.errors import NotReadyError
 from loggos.node.api import (
     STATUSES,
@@ -27,6 +27,8 @@ from loggos.node.api import (
 )
 from loggos.node.http_server import API_PATH, HttpRequest, HttpResponse, Page
 from loggos.node.proposals import OutcomeUnknownError
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import Right
 from loggos.runtime.running_node import RunningNode
 from loggos.security.access import MONITOR
 from loggos.security.denials import ask_for_grant
@@ -109,7 +111,8 @@ class Gateway:
         name = request.path.removeprefix(API_PATH)
         route = ROUTES.get(name)
         if route is None:
-            raise ApiError(f"this node has no route {name[:80]!r}: use the same Loggos version for the command and the node", 404)
+            message = f"this node has no route {name[:80]!r}: use the same Loggos version for the command and the node"
+            raise ApiError(message, 404, ErrorCode.UNKNOWN_ENDPOINT)
         require_json_post(request)
         if self._access.is_enabled and not request.client.is_encrypted and self._node.config.security.secrets:
             raise ApiError("the admin API of a secured node requires TLS: use https://", 403)

@@ -19,6 +19,7 @@ from loggos.cli.db_views import find_database, list_databases, slowest_statement
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, command_group
+from loggos.databases.api.endpoints import DB_SWITCHOVER
 from loggos.fleet.managed.views import DatabaseView
 
 SWITCHOVER_S: Final = 60.0
@@ -83,7 +84,7 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CHOICE, as_json: Js
         return found.is_writable and found.primary is not None and found.primary.replica != former.replica
 
     with fleet_client(cluster) as api:
-        api.call_through_election("db.switchover", is_repeatable=False, name=name, primary=former.replica)
+        api.send_through_election(DB_SWITCHOVER(name=name, primary=former.replica), is_repeatable=False)
     view = poll(lambda: find_database(admin, name), SWITCHOVER_S, POLL_S, until=has_switched)
     if view.primary is None or not has_switched(view):
         raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is {view.state} after the switchover: see `loggos db show {name}`")

@@ -3,29 +3,37 @@
 from __future__ import annotations
 
 import http.client
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from loggos.base.errors import LoggosError
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.transport import API_PATH, Failures, Reply, Transport, Unreachable, describe_failures
+from loggos.client.transport import API_PATH, CodedMessage, Failures, Reply, Transport, Unreachable, describe_failures
+from loggos.protocols.api.error_codes import ErrorCode, code_of_status
+from loggos.protocols.api.released_errors import code_of_message
 
 if TYPE_CHECKING:  # What only a secured cluster needs is imported late, so that other commands start faster.
+    from loggos.protocols.api.endpoint import Request
+    from loggos.protocols.api.rights import Right
     from loggos.security.profile import Profile
     from loggos.security.secrets_directory import SecretsDirectory
 
 CALL_TIMEOUT_S: Final = 30.0
 OUTCOME_UNKNOWN: Final = 504
+_CODES: Final = {code.value: code for code in ErrorCode}
+Result = TypeVar("Result")
 
 
 class AdminError(LoggosError):
-    """The cluster rejected a call of the admin API. `status` is the HTTP status, such as 401 for a wrong secret."""
+    """The cluster rejected a call of an API. `code` says why, and `status` is the HTTP status, such as 401 for a wrong secret."""
 
-    def __init__(self, message: str, status: int) -> None:
+    def __init__(self, message: str, status: int, code: ErrorCode | None = None) -> None:
         super().__init__(message)
         self.status = status
+        self.code = code or code_of_message(message) or code_of_status(status)
 
 
 class AdminClient:
@@ -33,6 +41,8 @@ class AdminClient:
 
     It uses TLS and the credentials in `profile`, or plain HTTP and the header value `authorization` if there is no profile.
     """
+
+    timeout_s = CALL_TIMEOUT_S  # of a call that names none
 
     def __init__(self, consoles: Sequence[str], profile: Profile | None = None, authorization: str = "") -> None:
         self.consoles = tuple(consoles)
@@ -44,12 +54,16 @@ class AdminClient:
         """Return a client with the same profile for other admin addresses."""
         return AdminClient(consoles, self.profile)
 
-    def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, **arguments: object) -> Any:
-        """Call the admin API endpoint `route`, and return its decoded JSON, or `bytes` for a binary response.
+    def send(self, request: Request[Right, Result], *, timeout_s: float | None = None) -> Result:
+        """Call an endpoint of the admin API, and return its reply.
 
         Raises AdminError if the call is rejected, ConnectError if no node can serve it, and OutcomeUnknown if the connection is
         lost after the call was sent.
         """
+        return send_with(partial(self.call, timeout_s=timeout_s or self.timeout_s), request)
+
+    def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, **arguments: object) -> Any:
+        """Like `send`, but by name, unchecked, and with the decoded JSON as its result. Loggos itself uses `send`."""
         return self._request(API_PATH + route, msgspec.json.encode(arguments), timeout_s)
 
     def read_page(self, path: str) -> Any:
@@ -74,8 +88,22 @@ def result_of(reply: Reply) -> Any:
     if reply.status == OUTCOME_UNKNOWN:
         raise OutcomeUnknown(reply.content)
     if reply.status != http.client.OK:
-        raise AdminError(reply.content, reply.status)
+        named = reply.content.code if isinstance(reply.content, CodedMessage) else ""
+        raise AdminError(str(reply.content), reply.status, _CODES.get(named))
     return reply.content
+
+
+def send_with(call: Callable[..., object], request: Request[Any, Result]) -> Result:
+    """Send a request through a client's untyped `call`, and return the reply as its declared type."""
+    endpoint = request.endpoint
+    try:
+        content = call(endpoint.name, **request.fields())
+    except AdminError as error:
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT:
+            raise
+        cause = f"the node is older than feature level {endpoint.level}, which {endpoint.name} needs"
+        raise AdminError(f"{cause}: upgrade all nodes", error.status, error.code) from None
+    return request.read_reply(content)
 
 
 def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Sequence[str]) -> Profile:

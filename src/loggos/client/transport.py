@@ -41,6 +41,12 @@ class Unreachable(str):
     """A failure to connect, as opposed to one of SSH, of TLS or of a request."""
 
 
+class CodedMessage(str):
+    """The message of an error whose response names a code, which may be one of a later release."""
+
+    code: str
+
+
 class Reply(NamedTuple):
     """A node's response. `content` is decoded JSON, `bytes` for a binary response, or the message of an error."""
 
@@ -185,7 +191,12 @@ def exchange(
     if response.status == http.client.OK:
         return response.status, msgspec.json.decode(data) if is_json else data
     text = data[:300].decode(errors="replace").strip()
-    return response.status, msgspec.json.decode(data).get("error", text) if is_json else text
+    if not is_json:
+        return response.status, text
+    content = msgspec.json.decode(data)
+    message = CodedMessage(content.get("error", text))
+    message.code = content.get("code", "")
+    return response.status, message
 
 
 def describe_failures(failures: Failures) -> str:

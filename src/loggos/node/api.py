@@ -1,14 +1,12 @@
-"""What a route is made of, in the admin API and in the fleet's API. Each API has its own enum of rights.
+"""The server's side of the admin API and of the fleet's API: routes, sign-in, and the encoding of results and errors.
 
-A call is `POST /api/v1/NAME` with a JSON object and Basic authentication. It returns JSON, or `{"error": MESSAGE}` with a status
-from 400 on.
+protocols/api/ has the contract. A call carries Basic authentication.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from enum import Enum
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -16,11 +14,12 @@ import msgspec
 from loggos.base.errors import ClientError, ConfigError, NotReadyError, OverloadedError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.node.http_server import API_PATH, JSON, HttpRequest, HttpResponse
+from loggos.protocols.api.endpoint import AnyArguments, AnyRight, Arguments, Endpoint, Reply
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.security.access import AccessControl, Client, SignInError
 from loggos.security.basic_auth import parse_basic
 from loggos.security.grants import Principal
 
-AnyRight = TypeVar("AnyRight", bound=Enum)
 AnyCall = TypeVar("AnyCall", bound="Call")
 Statuses = dict[type[Exception], int]  # the HTTP status for each kind of error; the first match counts
 STATUSES: Final[Statuses] = {
@@ -33,15 +32,12 @@ STATUSES: Final[Statuses] = {
 
 
 class ApiError(ClientError):
-    """A call of an API cannot be carried out. `status` is the HTTP status of the error response."""
+    """A call of an API cannot be carried out. `status` is the HTTP status, and `code` is given if it says more than that."""
 
-    def __init__(self, message: str, status: int = 400) -> None:
+    def __init__(self, message: str, status: int = 400, code: ErrorCode | None = None) -> None:
         super().__init__(message)
         self.status = status
-
-
-class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The base class of a call's JSON object. Used as it is, it stands for a call without arguments."""
+        self.code = code
 
 
 @dataclass(frozen=True)
@@ -59,6 +55,18 @@ class Route(NamedTuple, Generic[AnyRight, AnyCall]):
     right: AnyRight
     arguments: type[Arguments]
     handler: Callable[[AnyCall, Any], Awaitable[Any]]
+
+
+def serve(
+    endpoint: Endpoint[AnyRight, ..., AnyArguments, Reply], handler: Callable[[AnyCall, AnyArguments], Awaitable[Reply]]
+) -> tuple[str, Route[AnyRight, AnyCall]]:
+    """Return an endpoint's entry for `route_table`. Here mypy checks the handler against the declaration."""
+    return endpoint.name, Route(endpoint.right, endpoint.arguments, handler)
+
+
+def route_table(*entries: tuple[str, Route[AnyRight, AnyCall]]) -> dict[str, Route[AnyRight, AnyCall]]:
+    """Return the routes of `serve` by name."""
+    return dict(entries)
 
 
 async def sign_in(access: AccessControl, request: HttpRequest) -> Principal:
@@ -101,4 +109,7 @@ def error_response(error: Exception, statuses: Statuses) -> HttpResponse:
     """Return the response to an API call that failed with an ApiError or with one of `statuses`."""
     matches = (status for kind, status in statuses.items() if isinstance(error, kind))
     status = error.status if isinstance(error, ApiError) else next(matches)
-    return HttpResponse(JSON, msgspec.json.encode({"error": str(error)}) + b"\n", status)
+    content = {"error": str(error)}
+    if isinstance(error, ApiError) and error.code is not None:
+        content["code"] = error.code
+    return HttpResponse(JSON, msgspec.json.encode(content) + b"\n", status)

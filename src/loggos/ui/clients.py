@@ -54,6 +54,8 @@ def ask_nodes(transport: Transport, addresses: Sequence[str], path: str, body: b
 class PooledAdminClient(AdminClient):
     """A client of the admin API that uses the connections of `transport`."""
 
+    timeout_s = ADMIN_TIMEOUT_S
+
     def __init__(self, consoles: Sequence[str], transport: Transport) -> None:
         super().__init__(consoles, transport.profile)
         self._transport = transport
@@ -78,6 +80,7 @@ class _FleetClient(FleetClient):
     """A client whose connection lasts from one refresh of a page to the next, and whose calls time out sooner."""
 
     idle_s_max = IDLE_S_MAX
+    timeout_s = CALL_TIMEOUT_S
 
     def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, retry_s: float = 0.0, **arguments: object) -> Any:
         return super().call(route, timeout_s=timeout_s, retry_s=retry_s, **arguments)

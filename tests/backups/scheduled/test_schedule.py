@@ -13,7 +13,6 @@ import pytest
 import requests
 from msgspec.structs import replace
 
-from loggos.admin.api.calls import Right
 from loggos.admin.api.routes import ROUTES
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
@@ -23,6 +22,7 @@ from loggos.backups.repository.repository import Repository
 from loggos.backups.repository.repository_lock import RepositoryLock
 from loggos.backups.scheduled.client import ScheduleClient
 from loggos.client.admin_api import AdminClient, AdminError
+from loggos.protocols.api.rights import Right
 from loggos.security.profile import load_profile
 from tests.backups.store_servers import S3Server, SftpServer
 from tests.chaos.volumes import small_volume

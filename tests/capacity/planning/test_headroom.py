@@ -11,13 +11,13 @@ from loggos.capacity.measure.estimate_api import HeadroomApi, OfService
 from loggos.capacity.planning.growth import Growth
 from loggos.capacity.planning.headroom import headrooms
 from loggos.capacity.planning.needs import FutureNeeds, need_of
-from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.history.api import History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.fleet.state.headroom import ROUTE, Headroom
 from loggos.fleet.state.measurements import Measurement
 from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.access import Client
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
 from tests.capacity.planning.months import tables, usage

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.client.grants import make_grants
-from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.log_search import SearchLogs
 from loggos.fleet.state.applications import Deploy
 from loggos.node.api import ApiError, Route
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.denials import ask_for_grant, kafka_advice, with_names
 from loggos.security.grants import Principal
 from tests.fleet.api.test_lagging import LaggingNode, post, server_of

@@ -7,11 +7,12 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.api.server import CALLS_MAX, FleetApiServer
-from loggos.node.api import Arguments, Route
+from loggos.node.api import Route
 from loggos.node.config import Ports
 from loggos.node.http_server import JSON, HttpRequest
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.access import AccessControl, Client
 from loggos.security.basic_auth import format_basic
 from loggos.security.grants import Grant, Operation, Principal, ResourceType

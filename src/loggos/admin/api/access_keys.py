@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.users import NOT_SECURED, change_and_audit
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.security.access_keys import ACCESS_KEYS_LEVEL, AddAccessKey, RevokeAccessKey, generate_key, seal_secret
 from loggos.security.sealing import Protection, protection_of
 from loggos.security.state_machine import NODE_USER

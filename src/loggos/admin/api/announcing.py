@@ -8,11 +8,13 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.joining import Word, secrets_of
 from loggos.base.errors import NotReadyError
 from loggos.base.ids import NODE_ID_MAX
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.storage.identity import NO_CLUSTER_ID
 
 ANNOUNCE: Final = "members/announce"

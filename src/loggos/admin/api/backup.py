@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.backups.capture.preparation import prepare
 from loggos.backups.capture.rehearsal import is_rehearsal
 from loggos.backups.capture.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
@@ -20,8 +20,10 @@ from loggos.backups.records.schedule import Result, Step
 from loggos.backups.records.schedule_health import Destination
 from loggos.backups.repository.tail import is_interim
 from loggos.base.errors import NotReadyError
-from loggos.fleet.agent.calls import FleetRight, allows
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.fleet.agent.calls import allows
+from loggos.node.api import ApiError, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight, Right
 from loggos.runtime.backup_results import record_drill, record_result
 from loggos.streams.topics.changes import PublishTopic
 

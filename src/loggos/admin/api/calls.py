@@ -4,21 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum
 
 from loggos.node.api import Call
 from loggos.runtime.running_node import RunningNode
-
-
-class Right(Enum):
-    """An enum of the access levels that a call or a page of the admin API can require, once authentication is enforced."""
-
-    ANYONE = "anyone"
-    USER = "any user"
-    OWNER = "any user, for its own credentials"
-    MONITOR = "a user who may describe the cluster"
-    BACKUP = "a user with the grant backup or the role admin"
-    ADMIN = "a user with the role admin"
 
 
 @dataclass(frozen=True, kw_only=True)

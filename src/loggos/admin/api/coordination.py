@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.base.ids import NodeId, SessionId
 from loggos.coordination.acl import IP, SASL, SUPER, Identities, permits
 from loggos.coordination.path_rights import PathRights
@@ -21,7 +21,9 @@ from loggos.coordination.tree import Znode
 from loggos.coordination.watches import parent_of
 from loggos.coordination.zookeeper.codec import PERM_READ
 from loggos.files.context import paced
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.security.grants import Operation
 
 ROWS_MAX: Final = 5_000  # per list in a response, which is encoded in one turn of the event loop

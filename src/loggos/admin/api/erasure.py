@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.erasure.messages import Erasure
-from loggos.node.api import Arguments, Route
+from loggos.node.api import Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 
 
 class TopicKey(Arguments, frozen=True):

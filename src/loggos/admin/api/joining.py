@@ -9,17 +9,19 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.base.engine_names import PAXOS
 from loggos.base.errors import NotReadyError
 from loggos.base.plurals import counted
 from loggos.base.volume_loss import describe_volumes
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.node.config import is_loopback, parse_address, parse_ip
 from loggos.node.config_keys import with_current_keys
 from loggos.node.membership.messages import MemberStatus
 from loggos.node.membership.planner import address_in_use
 from loggos.node.membership.saved_members import MemberRecord
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.runtime.running_node import RunningNode
 from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret

@@ -11,12 +11,14 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.joining import check_replaceable, secrets_of
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.node.membership.messages import MemberStatus
 from loggos.operations.members.holdings import survey_holdings
 from loggos.operations.members.zones import Preference, prefer_zone
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken, JoinToken, RevokeTokens
 

@@ -7,11 +7,13 @@ from typing import Annotated, Final
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.admin.api.calls import AdminCall
+from loggos.node.api import ApiError, Route
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem, ProblemList
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 
 VALID_S_MAX: Final = 86_400
 

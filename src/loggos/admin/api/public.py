@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.files.context import paced
 from loggos.files.ids import ROOT
 from loggos.files.namespace.traversal import children
@@ -12,7 +12,9 @@ from loggos.files.objects.public import exposures
 from loggos.files.state_machine import FilesStateMachine
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.rules.buckets import public_patterns, publishers
-from loggos.node.api import Arguments, Route
+from loggos.node.api import Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 
 
 async def list_public(call: AdminCall, arguments: Arguments) -> list[dict[str, object]]:

@@ -18,8 +18,9 @@ from loggos.admin.api import (
     settings,
     users,
 )
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.node.api import Route
+from loggos.protocols.api.rights import Right
 
 ROUTES: Final[dict[str, Route[Right, AdminCall]]] = {
     **announcing.ROUTES,

@@ -10,13 +10,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.members import list_members
 from loggos.admin.api.users import change_and_audit
 from loggos.admin.directory import describe_nodes
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.node.config import parse_address
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.runtime.access import NodeTls
 from loggos.runtime.security_reports import CONTROL, OutdatedTask, ProcessId, ProcessReport
 from loggos.security.authority import Authority

@@ -6,11 +6,13 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.backups.capture.rehearsal import is_rehearsal
 from loggos.backups.records.schedule import SCHEDULE
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.operations.settings import SettingRow
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.security.access import MONITOR
 from loggos.security.sealing import protection_of
 

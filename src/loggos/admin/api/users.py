@@ -6,13 +6,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from loggos.admin.api.calls import AdminCall, Right
+from loggos.admin.api.calls import AdminCall
 from loggos.base.state_machine import Command
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.specs.workloads import REMOVED_SUFFIX
-from loggos.node.api import ApiError, Arguments, Route
+from loggos.node.api import ApiError, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import OutcomeUnknownError
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import Right
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
 from loggos.security.grants import (
     BACKUP_GRANT_LEVEL,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from loggos.capacity.impact.inputs import ClusterState, Member
-from loggos.fleet.agent.calls import FleetRight, Routes, allows, require
+from loggos.fleet.agent.calls import Routes, allows, require
 from loggos.fleet.managed.registry import BUILT_IN, built_in, proxy_among
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.table import default_proxy
@@ -17,8 +17,10 @@ from loggos.fleet.rules.releases import declared_replicas
 from loggos.fleet.rules.validation import queue_problem, spec_problem
 from loggos.fleet.specs.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.membership.nodes import current_nodes
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.capacity.impact.release import ReleaseFit

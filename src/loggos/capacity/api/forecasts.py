@@ -16,13 +16,15 @@ import msgspec
 
 from loggos.capacity.api.fit import known_members
 from loggos.capacity.impact.inputs import Member
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.measurements import Measurement
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -24,7 +24,7 @@ from loggos.capacity.measure.generated import GeneratedMeasurement
 from loggos.capacity.measure.live import LiveMeasurement, NotLiveError, why_not_live
 from loggos.capacity.measure.procedure import Procedure
 from loggos.capacity.measure.spare import answer_reads, why_no_spare
-from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.machine.handlers.measurements import why_changed
 from loggos.fleet.specs.levels import CAPACITY_LEVEL
@@ -32,8 +32,10 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.commands import BeginMeasurement, EndMeasurement
 from loggos.fleet.state.headroom import rate
 from loggos.fleet.state.measurements import Measurement, Measuring
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:

@@ -9,12 +9,14 @@ from msgspec.structs import replace
 from loggos.capacity.measure.estimate import behaviour_of, headroom_of
 from loggos.capacity.measure.estimate_steps import METRICS, Step, steps_of
 from loggos.capacity.measure.limits import used_services
-from loggos.fleet.agent.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import Routes
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.api import History, HistoryApi, Query
 from loggos.fleet.state.headroom import ROUTE, Headroom
 from loggos.fleet.state.table_rows import Revision
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

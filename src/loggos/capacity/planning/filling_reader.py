@@ -17,6 +17,7 @@ from loggos.fleet.history.api import History
 from loggos.fleet.history.parts import PART
 from loggos.fleet.history.series import Key
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -73,7 +74,7 @@ def _query(api: FleetClient, **arguments: Any) -> History | None:
     try:
         return msgspec.convert(api.call("history.query", scope="node", **arguments), History, str_keys=True)
     except AdminError as error:
-        if f"has no metric {PART!r}" in str(error):
+        if error.code is ErrorCode.UNKNOWN_METRIC:
             return None
         raise
 

@@ -6,6 +6,7 @@ import errno
 import http.client
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -14,7 +15,7 @@ import msgspec
 from loggos.base.addresses import join_address
 from loggos.base.retrying import retry
 from loggos.base.task_identity import task_submit_token
-from loggos.client.admin_api import CALL_TIMEOUT_S, AdminError, result_of
+from loggos.client.admin_api import CALL_TIMEOUT_S, AdminError, Result, result_of, send_with
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.discovery import find_agent
 from loggos.client.resolver.listeners import WrongSecretError, split_cluster
@@ -23,6 +24,8 @@ from loggos.security.fleet_token import read_token
 from loggos.security.tls_errors import describe_connect_error
 
 if TYPE_CHECKING:
+    from loggos.protocols.api.endpoint import Request
+    from loggos.protocols.api.rights import FleetRight
     from loggos.security.profile import Profile
 
 IDLE_S_MAX: Final = 5.0  # half of the time after which an agent closes an idle connection
@@ -38,6 +41,7 @@ class FleetClient:
     """
 
     idle_s_max = IDLE_S_MAX
+    timeout_s = CALL_TIMEOUT_S  # of a call that names none
 
     def __init__(self, cluster: str = "", profile: Profile | None = None, *, agents: Sequence[str] = ()) -> None:
         self.cluster = cluster or ",".join(profile.cluster if profile is not None else ())
@@ -62,21 +66,29 @@ class FleetClient:
         """Close the connection. The next call opens another."""
         self._transport.close()
 
-    def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, retry_s: float = 0.0, **arguments: object) -> Any:
-        """Call `route`, and return its decoded JSON, or `bytes` for a binary response.
+    def send(self, request: Request[FleetRight, Result], *, timeout_s: float | None = None, retry_s: float = 0.0) -> Result:
+        """Call an endpoint of the fleet's API, and return its reply.
 
         Raises AdminError if the call is rejected, ConnectError if no agent can serve it, and OutcomeUnknown if the connection is
         lost after the call was sent. A call that may safely be repeated can set `retry_s`: it is then repeated after the last two
         errors, until that long after the first.
         """
+        return send_with(partial(self.call, timeout_s=timeout_s or self.timeout_s, retry_s=retry_s), request)
+
+    def send_through_election(self, request: Request[FleetRight, Result], *, is_repeatable: bool = True) -> Result:
+        """Call an endpoint, and repeat that for up to ELECTION_S while the cluster has no leader. If no node runs, fail at once.
+
+        A call whose outcome is unknown is repeated only if it `is_repeatable`. This raises the same errors as `send`.
+        """
+        return send_with(partial(self.call_through_election, is_repeatable=is_repeatable), request)
+
+    def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, retry_s: float = 0.0, **arguments: object) -> Any:
+        """Like `send`, but by name, unchecked, and with the decoded JSON as its result. Loggos itself uses `send`."""
         body = msgspec.json.encode(arguments)
         return retry(lambda: self._call_any(route, body, timeout_s), (ConnectError, OutcomeUnknown), retry_s, RETRY_PAUSE_S)
 
     def call_through_election(self, route: str, /, *, is_repeatable: bool = True, **arguments: object) -> Any:
-        """Call `route`, and repeat that for up to ELECTION_S while the cluster has no leader. If no node runs, fail at once.
-
-        A call whose outcome is unknown is repeated only if it `is_repeatable`. This raises the same errors as `call`.
-        """
+        """Like `send_through_election`, but by name and unchecked."""
         body = msgspec.json.encode(arguments)
         deadline_s = None
         unknown: OutcomeUnknown | None = None

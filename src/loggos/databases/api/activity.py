@@ -11,13 +11,15 @@ import msgspec
 from msgspec.structs import astuple
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.databases import DATABASE_VIEWS
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.series import DATABASE_METRICS, REPLICA_CONNECTIONS, Backlogs, Key
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, LockSession, QueueView, Statements
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.databases.postgres.launch import DatabaseStep

@@ -18,7 +18,7 @@ from loggos.databases.postgres.archive import Contents
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.server import wal_position
 from loggos.databases.postgres.wal import reaches
-from loggos.fleet.agent.calls import FleetRight, FleetRoute, Routes, require
+from loggos.fleet.agent.calls import FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, POSITION_S, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.managed.postgres.names import archive_bucket, namespace_of
@@ -26,7 +26,9 @@ from loggos.fleet.managed.postgres.rules import version_change_problem
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.specs.workloads import WorkloadSpec, scoped
 from loggos.fleet.state.table_rows import VolumeState
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.databases.postgres.launch import DatabaseStep

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.databases.api.archive_api import Named
 from loggos.databases.api.znodes import publish
-from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.api.admission import impossible_resources
 from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX, OfSession
 from loggos.fleet.api.workload_rows import find_rows
@@ -26,6 +26,7 @@ from loggos.fleet.state.commands import Apply
 from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.code_store import CodeStore, StoredArchives
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -14,7 +14,7 @@ import msgspec
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.polling import seconds_until_tick
-from loggos.fleet.agent.calls import FleetRight, Routes, commit
+from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.agent.managed_parts import rotation_part
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.machine.handlers.rotations import former_holders
@@ -23,8 +23,10 @@ from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.managed.views import RotationView
 from loggos.fleet.state.commands import ROTATION_LEVEL, AdvanceRotation, BeginRotation
 from loggos.fleet.state.table_rows import Rotation, RotationStage, Task, TaskState
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host

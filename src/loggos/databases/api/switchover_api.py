@@ -6,25 +6,19 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import LoggosError
+from loggos.databases.api.endpoints import DB_SWITCHOVER, Switchover
 from loggos.databases.postgres.launch import DatabaseStep
 from loggos.databases.postgres.leases import end_leases
-from loggos.fleet.agent.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import Routes
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.managed.postgres.names import member_name
 from loggos.fleet.managed.registry import is_database
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
 TIMEOUT_S: Final = 25.0  # Patroni waits 20 s for the result, and a client 30 s for the agent
-
-
-class Switchover(Arguments, frozen=True):
-    """Names the replica that the caller has seen as the primary, so that a repeated call does not switch back."""
-
-    name: str
-    primary: int
 
 
 class SwitchoverApi:
@@ -33,7 +27,7 @@ class SwitchoverApi:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._agent = host.agent
-        self.routes: Routes = {"db.switchover": Route(FleetRight.SUBMIT, Switchover, self._switch)}
+        self.routes: Routes = route_table(serve(DB_SWITCHOVER, self._switch))
 
     async def _switch(self, call: Call, arguments: Switchover) -> None:
         rows = find_rows(self._agent.machine, call, arguments.name)

@@ -11,12 +11,14 @@ from loggos.databases.api.archive_api import Named
 from loggos.databases.api.znodes import data_version, published, with_znodes
 from loggos.databases.postgres.generation_record import Generation
 from loggos.databases.postgres.upgrade_record import CHECKING, DONE, UPGRADE_ZNODE, Upgrade
-from loggos.fleet.agent.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import Routes
 from loggos.fleet.managed.postgres.names import namespace_of
 from loggos.fleet.managed.postgres.rules import UPGRADE_LEVEL
 from loggos.fleet.state.table_rows import RolloutState, VolumeState
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient

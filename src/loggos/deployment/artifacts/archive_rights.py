@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRight, FleetRoute, Routes, allows
+from loggos.fleet.agent.calls import FleetRoute, Routes, allows
 from loggos.fleet.api.admission import require_rights
 from loggos.fleet.state.artifacts import kept_bindings, with_last_rebuild
 from loggos.node.api import ApiError, Call
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -18,9 +18,11 @@ import msgspec
 
 from loggos.base.errors import InputError, LoggosError, OverloadedError
 from loggos.deployment.artifacts.archive_rights import ArchiveRights
-from loggos.fleet.agent.calls import FleetRight, Routes
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.fleet.agent.calls import Routes
+from loggos.node.api import ApiError, Call, Route
 from loggos.operations.code_store import FOLDER, CodeStore
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 ARCHIVE_BYTES_MAX: Final = 8 << 30  # the largest images with GPU libraries have about as much
 UPLOADS_MAX: Final = 16  # in progress on one agent

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRight, Routes, require
+from loggos.fleet.agent.calls import Routes, require
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.rules.constraints import admits, constraint_problem
 from loggos.fleet.runner.client import RunnerClient
@@ -23,8 +23,10 @@ from loggos.fleet.runner.interface import ContainerSupport, Launch, RunnerUnavai
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.specs.workloads import Image, WorkloadSpec
 from loggos.fleet.state.table_rows import Task
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
 from loggos.operations.code_store import CodeStore
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -27,7 +27,6 @@ from loggos.fleet.managed.postgres.names import authority_file
 from loggos.fleet.removal.views import Item
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.protocol import UNKNOWN_CALL
 from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, clipped
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.commands import DeleteVolumes
@@ -35,6 +34,7 @@ from loggos.fleet.state.removal_commands import SHARED, Destruction, ReportDestr
 from loggos.node.api import ApiError
 from loggos.operations.certificates.state import CERTIFICATE
 from loggos.operations.settings import RemoveSetting
+from loggos.protocols.api.released_errors import is_unknown_call
 
 if TYPE_CHECKING:
     from loggos.client.files.webhdfs import WebHdfs
@@ -206,7 +206,7 @@ class Destroyer:
         try:
             has_logs = not await self._logs.erase_own(name)
         except RunnerUnavailableError as error:
-            if UNKNOWN_CALL not in str(error):
+            if not is_unknown_call(error):
                 raise
             has_logs = False  # An older runner has deleted the output with the tasks.
         await self._confirm_own(row)

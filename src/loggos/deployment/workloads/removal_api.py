@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, Routes, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_bucket
 from loggos.fleet.api.choices import OfApplication
 from loggos.fleet.managed.names import SEED_PREFIX
@@ -18,8 +18,10 @@ from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.removal_commands import DestroyApplication, hosts_of, seeded_databases
 from loggos.fleet.volumes.api import ListVolumes
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import ResourceType
 from loggos.security.log_topics import log_topic
 

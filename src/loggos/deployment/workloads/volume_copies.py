@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
+from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.agent.launch import LaunchError, account_of
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.machine.volume_copies import COPY_S, backup_settings, copy_path, spec_of_volume
@@ -28,7 +28,9 @@ from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.state.commands import DeleteVolumes
 from loggos.fleet.state.table_rows import Task, Volume, VolumeState
 from loggos.fleet.volumes.archive import CHANGED
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

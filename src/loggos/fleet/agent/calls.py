@@ -7,7 +7,6 @@ least one name, and on the argument `name` if it has one. A handler checks any f
 from __future__ import annotations
 
 import re
-from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -17,6 +16,7 @@ from loggos.base.state_machine import Command, CommandRejectedError
 from loggos.fleet.state.applications import ChangeSecrets, scope_of
 from loggos.fleet.state.commands import RemoveSecret, SetSecret
 from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.access import AccessControl
 from loggos.security.grants import Operation, Principal, ResourceType
 
@@ -25,19 +25,6 @@ if TYPE_CHECKING:
 
 WAIT_MS_MAX: Final = 20_000  # of a long poll, so that a client can tell an agent that hangs from one that waits
 WaitMs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX)]
-
-
-class FleetRight(Enum):
-    """What a route needs. On a cluster without users, all but USER and VIEW need the node's token (safety rule F11)."""
-
-    USER = "any user"  # to find a service's replicas
-    VIEW = "a user who may describe the fleet"
-    LOGS = "a user who may read the fleet's logs"
-    DEPLOY = "a user who may deploy to the fleet"  # changes what runs, but deletes nothing
-    SUBMIT = "a user who may submit to the fleet"
-    REMOVE = "a user who may submit, or deploy what is temporary"  # admits like DEPLOY; the handler calls `require_submit`
-    EXEC = "a user who may run commands in the fleet's workloads"
-    SUPERUSER = "a user who may be a database's superuser"  # no route has it; handlers require it in addition
 
 
 FleetRoute = Route[FleetRight, Call]

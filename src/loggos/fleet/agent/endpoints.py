@@ -22,7 +22,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.private_sites import is_unindexed, locked, without_passwords
 from loggos.fleet.agent.serving_revisions import asset_keys, serving_revisions
 from loggos.fleet.agent.shifts import Shifts
@@ -36,8 +36,10 @@ from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.commands import Release
 from loggos.fleet.state.table_rows import Task, TaskState, Workload
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.registrations.state_machine import Location
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.service_watch import (
     WAIT_MS_MAX,
     WATCH_ROUTE,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, allows, require, require_submit
+from loggos.fleet.agent.calls import allows, require, require_submit
 from loggos.fleet.api.views import Refusal
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.removal.losses import losses
@@ -20,6 +20,7 @@ from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.table_rows import FleetNode, Revision, VolumeState
 from loggos.fleet.state.tables import FleetTables
 from loggos.node.api import ApiError, Call
+from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.routes import Route
 from loggos.security.access import AccessControl
 from loggos.security.denials import ask_for_grant

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from loggos.fleet.agent.calls import FleetRight, allows
+from loggos.fleet.agent.calls import allows
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.views import (
@@ -26,6 +26,7 @@ from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import Application, AppRelease, ReleaseState, prefix_of
 from loggos.fleet.state.artifacts import artifacts_of
 from loggos.fleet.state.table_rows import RolloutState, TaskState
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import Principal
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
 from loggos.fleet.api.choices import ChoiceApi, OfApplication
@@ -19,7 +19,9 @@ from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promo
 from loggos.fleet.rules.releases import revert_target
 from loggos.fleet.state.applications import Application, RevertApplication, StopApplication, prefix_of
 from loggos.fleet.state.removal_commands import RevertKeepingSecrets
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

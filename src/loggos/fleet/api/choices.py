@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
+from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import maintenance_view, release_view
 from loggos.fleet.api.status import choice_view
@@ -20,8 +20,10 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import Deploy, prefix_of
 from loggos.fleet.state.choices import Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.state.commands import Apply
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.agent.calls import FleetRight, allows, require
+from loggos.fleet.agent.calls import allows, require
 from loggos.fleet.api.views import Promotable, Refusal
 from loggos.fleet.rules.projects import is_same_project
 from loggos.fleet.rules.releases import specs_of, with_implied_secrets
@@ -19,6 +19,7 @@ from loggos.fleet.state.artifacts import pinned_code, pinned_variables
 from loggos.fleet.state.table_rows import Secret
 from loggos.node.api import ApiError, Call
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.timeouts import with_timeout
-from loggos.fleet.agent.calls import FleetRight, Routes, allows, require
+from loggos.fleet.agent.calls import Routes, allows, require
 from loggos.fleet.api.workload_rows import find_rows, name_hint
 from loggos.fleet.logs.entries import Filter, LogArchive, Mode, Page, Position, Query
 from loggos.fleet.logs.messages import Pages, Read
@@ -20,7 +20,9 @@ from loggos.fleet.logs.policy import known_tasks, query_of, retention_of
 from loggos.fleet.runner.log_text import STREAM_NAMES
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.table_rows import TaskState
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

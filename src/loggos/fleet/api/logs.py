@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
-from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs
+from loggos.fleet.agent.calls import Routes, WaitMs
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows
 from loggos.fleet.runner.interface import LogChunk, RunnerUnavailableError
 from loggos.fleet.state.table_rows import Cause, RunState, Task, TaskState
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from loggos.base.addresses import join_address
 from loggos.base.errors import InputError, NotReadyError, OverloadedError
 from loggos.base.polling import poll_until
-from loggos.fleet.agent.calls import CHANGING, FleetRight, Routes, allows, require
+from loggos.fleet.agent.calls import CHANGING, Routes, allows, require
 from loggos.fleet.agent.config import API
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.older_clients import for_older_client
@@ -26,7 +26,6 @@ from loggos.fleet.state.commands import AGENT
 from loggos.node.api import (
     STATUSES,
     ApiError,
-    Arguments,
     Call,
     Route,
     Statuses,
@@ -39,6 +38,9 @@ from loggos.node.api import (
 from loggos.node.config import parse_ip
 from loggos.node.http_server import API_PATH, HttpRequest, HttpResponse, HttpServer, Page
 from loggos.node.origin_check import OriginCheck
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.access import SignInError
 from loggos.security.credentials import hash_secret
 from loggos.security.fleet_token import TOKEN_FILE, create_token
@@ -110,7 +112,8 @@ class FleetApiServer:
         name = request.path.removeprefix(API_PATH)
         route = self.routes.get(name)
         if route is None:
-            raise ApiError(f"this agent has no route {name[:80]!r}: use the same Loggos version as the node", 404)
+            message = f"this agent has no route {name[:80]!r}: use the same Loggos version as the node"
+            raise ApiError(message, 404, ErrorCode.UNKNOWN_ENDPOINT)
         require_json_post(request)
         is_current = route.right is FleetRight.USER or await self._catch_up(route.right)
         call = Call(await self._identify(request, route.right), request.client, is_current)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
+from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.admission import impossible_resources
 from loggos.fleet.api.status import details_of
@@ -32,8 +32,10 @@ from loggos.fleet.specs.workloads import Kind, Session, WorkloadSpec, scoped
 from loggos.fleet.state.applications import prefix_of
 from loggos.fleet.state.commands import Apply, Stop
 from loggos.fleet.state.table_rows import Cause, Revision, TaskState
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from loggos.fleet.agent.calls import FleetRight, allows
+from loggos.fleet.agent.calls import allows
 from loggos.fleet.choices.rules import choices_of, what_to_start
 from loggos.fleet.rules.constraints import is_open_to
 from loggos.fleet.rules.dependencies import leaving_users, why_unavailable
@@ -16,6 +16,7 @@ from loggos.fleet.state.applications import is_release_command
 from loggos.fleet.state.choices import Choice
 from loggos.fleet.state.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
 from loggos.node.api import ApiError, Call
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.machine.state_machine import FleetStateMachine

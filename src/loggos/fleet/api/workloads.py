@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.agent.holds import holds_of
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.admission import (
@@ -57,8 +57,10 @@ from loggos.fleet.state.applications import (
 from loggos.fleet.state.choices import Pages
 from loggos.fleet.state.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.state.table_rows import Workload
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -9,11 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.history.merge import MergedHistory, Series, merge_backlogs, merge_samples, stored_metric
 from loggos.fleet.history.recorder import READ, ask_all, latest_samples
 from loggos.fleet.history.series import NAMED_ONLY, UNITS, Backlogs, NearLimit, Page, Scope, Selection, resolutions
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import Operation, Principal, ResourceType
 
 if TYPE_CHECKING:
@@ -125,7 +128,8 @@ def select(query: Query, now_s: int, sample_s: int) -> Selection:
     known = UNITS[query.scope]
     for metric in query.metrics:
         if metric not in known:
-            raise ApiError(f"a {query.scope} has no metric {metric[:80]!r}: use one of {', '.join(known)}")
+            message = f"a {query.scope} has no metric {metric[:80]!r}: use one of {', '.join(known)}"
+            raise ApiError(message, code=ErrorCode.UNKNOWN_METRIC)
     settled_s = now_s - 1 - (now_s - 1) % sample_s  # all nodes have stored their samples up to here
     end_s = min(query.end_s or now_s, settled_s)
     start_s = query.start_s or max((query.end_s or settled_s) - query.since_s, 0)

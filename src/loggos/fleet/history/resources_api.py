@@ -6,13 +6,15 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.history.recent import Recent, resources_of
 from loggos.fleet.history.recorder import RECENT, ask_all
 from loggos.fleet.resources.consumers import consumer_of
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import ROUTE, Needs, Resource, Resources
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import Principal
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.logs.entries import Mode, Page, Position, Query
 from loggos.fleet.logs.policy import known_tasks, query_of, retention_of, source_of
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
-from loggos.fleet.runner.protocol import UNKNOWN_CALL
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import Application
 from loggos.fleet.state.table_rows import Task
+from loggos.protocols.api.released_errors import is_unknown_call
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -74,7 +74,7 @@ class NodeLogs:
         try:
             return await self._agent.ask(node, "log_page", request, Page, READ_TIMEOUT_S)
         except AgentUnreachableError as error:
-            if UNKNOWN_CALL in str(error) or "does not know the request" in str(error):
+            if is_unknown_call(error):
                 return Page(unstamped={task.id: task.workload for task in self._known(request.query, node)})
             _, is_refusal, reason = str(error).partition(f"node {node}: ")
             return Page(failure=f"cannot read its logs ({reason})" if is_refusal else SILENT)
@@ -132,5 +132,5 @@ class NodeLogs:
                 sent = wanted if wanted == sent or await self._runner.log_call("retain_logs", applications=wanted) else None
             except RunnerUnavailableError as error:  # which the node's monitor reports
                 sent = None
-                pause_s = OLDER_RUNNER_RETRY_S if UNKNOWN_CALL in str(error) else RETRY_S
+                pause_s = OLDER_RUNNER_RETRY_S if is_unknown_call(error) else RETRY_S
             await (asyncio.sleep(pause_s) if sent is None else has_changed.wait())

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.recorder import READ, ask_all
 from loggos.fleet.history.series import HOURLY, MISS_METRICS, STATUS_METRICS, Page, Selection, resolutions
@@ -21,7 +21,9 @@ from loggos.fleet.objectives.unanswered import USUAL_S
 from loggos.fleet.specs.bounds import WORKLOADS_MAX
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:

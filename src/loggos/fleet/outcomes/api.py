@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.managed_parts import use_part
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.references import literal_references
@@ -16,7 +16,9 @@ from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.outcomes.findings import replica_findings, unchecked, unused_database
 from loggos.fleet.outcomes.replicas import INSPECT, INSPECT_S, Inspect, Inspection
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host

@@ -34,7 +34,6 @@ from loggos.fleet.runner.processes import read_process, send_signal
 from loggos.fleet.runner.programs import Programs
 from loggos.fleet.runner.protocol import (
     OPTIONAL_FIELDS,
-    UNKNOWN_CALL,
     VERSION,
     Message,
     encode,
@@ -45,6 +44,7 @@ from loggos.fleet.runner.protocol import (
 )
 from loggos.fleet.runner.settings import HANG_MS, PORTS, RunnerSettings
 from loggos.lib.hangs import HangDetector
+from loggos.protocols.api.released_errors import is_unknown_call
 
 logger = logging.getLogger(__name__)
 
@@ -117,7 +117,7 @@ class RunnerClient:
         try:
             return bool(await self._call("put_file", task=task, name=name, data=b64encode(data).decode()))
         except RunnerUnavailableError as error:
-            if UNKNOWN_CALL in str(error):
+            if is_unknown_call(error):
                 return False
             raise
 
@@ -164,7 +164,7 @@ class RunnerClient:
         try:
             return list(await self._call("features"))
         except RunnerUnavailableError as error:
-            if UNKNOWN_CALL in str(error):
+            if is_unknown_call(error):
                 return []
             raise
 
@@ -173,7 +173,7 @@ class RunnerClient:
         try:
             await self._call("put_file", task=0, name="", data="")
         except RunnerUnavailableError as error:
-            return UNKNOWN_CALL in str(error)
+            return is_unknown_call(error)
         return False
 
     async def container_support(self) -> ContainerSupport:
@@ -247,7 +247,7 @@ class RunnerClient:
         try:
             return bool(await self._call("keep_accounts", names=names))
         except RunnerUnavailableError as error:
-            if UNKNOWN_CALL in str(error):  # such a runner has no accounts
+            if is_unknown_call(error):  # such a runner has no accounts
                 return True
             raise
 

@@ -25,7 +25,7 @@ SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on
 
 # An older runner can do without these fields of a launch. They are sent beside the launch, where it ignores them.
 OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses", "logs", "priority")
-UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release
+UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release, since agents recognise it by that
 
 # What the call "features" returns: behaviour that an agent relies on, and that an older runner would lack without an error.
 ENCRYPTING_PORTS: Final = "encrypting ports"  # its relay, which is at least as recent, serves them

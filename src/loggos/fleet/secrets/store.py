@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.agent.calls import FleetRight, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import allows, commit, require, require_submit
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.managed.names import SEED_PREFIX
@@ -19,8 +19,10 @@ from loggos.fleet.specs.workloads import SecretRef, WorkloadSpec, scoped
 from loggos.fleet.state.applications import APPLICATIONS_LEVEL, INSTALLER_PREFIX, ChangeSecrets, prefix_of, scope_of
 from loggos.fleet.state.commands import RESEAL_LEVEL, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.state.table_rows import Secret, Task
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 from loggos.security.sealing import NONCE_BYTES, VALUE_BYTES_MAX, has_former_key, protection_of, seal, unseal
 
 if TYPE_CHECKING:

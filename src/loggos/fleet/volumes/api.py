@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.agent.calls import FleetRight, Routes, allows, commit, require
+from loggos.fleet.agent.calls import Routes, allows, commit, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.rules.volumes import is_wanted
 from loggos.fleet.runner.interface import VolumeUsage
@@ -14,7 +14,9 @@ from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.state.commands import CONDITIONS_LEVEL, DeleteVolumes
 from loggos.fleet.state.table_rows import Volume, VolumeState
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
-from loggos.node.api import Arguments, Call, Route
+from loggos.node.api import Call, Route
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

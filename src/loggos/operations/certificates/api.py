@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.agent.calls import FleetRight, allows, require
+from loggos.fleet.agent.calls import allows, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.bounds import WORKLOADS_MAX
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.certificates import hosts
 from loggos.operations.certificates.delivery import SERVES_CERTIFICATE, SERVES_CHALLENGE, CertificateDelivery
@@ -37,6 +37,8 @@ from loggos.operations.certificates.state import (
 )
 from loggos.operations.certificates.views import Accepted, CertificateList, CertificateView, ordered_view, revocation_views, utc
 from loggos.operations.settings import PutSetting
+from loggos.protocols.api.endpoint import Arguments
+from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
