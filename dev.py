@@ -412,11 +412,11 @@ def do_check(venv: "Venv", arguments: "list[str]") -> "int":
 
 
 def do_docs(venv: "Venv", arguments: "list[str]") -> "int":
-    return subprocess.call([venv.python, "-m", "tests.docs.generate"], cwd=ROOT)
+    return subprocess.call([venv.python, "-m", "tools.manual.generate"], cwd=ROOT)
 
 
 def do_release(venv: "Venv", arguments: "list[str]") -> "int":
-    return exec_command([venv.python, "-m", "tests.release.publish", *arguments])
+    return exec_command([venv.python, "-m", "tools.publish", *arguments])
 
 
 COMMANDS = {

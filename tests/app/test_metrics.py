@@ -18,12 +18,12 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
+from tools.manual.metrics_page import SECTIONS
 
 from loggos.node.metrics import label_key
 from loggos.streams.metrics import bounded_lag
 from loggos.streams.traffic import OTHER, TrafficByTopic
 from loggos.testing.cluster import Cluster, Server
-from tests.docs.metrics_page import SECTIONS
 
 ALERTS = Path(__file__).resolve().parents[2] / "examples" / "prometheus" / "alerts.yml"
 SPECS = [spec for specs in SECTIONS.values() for spec in specs]

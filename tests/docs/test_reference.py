@@ -6,9 +6,8 @@ import difflib
 from itertools import islice
 
 import pytest
-
-from tests.docs.generate import PAGES, REFERENCE
-from tests.docs.markdown import COMMAND
+from tools.manual.generate import PAGES, REFERENCE
+from tools.manual.markdown import COMMAND
 
 
 @pytest.mark.parametrize("name", PAGES)

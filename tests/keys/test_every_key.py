@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from tests.docs import configuration_page
+from tools.manual import configuration_page
 
 TESTS = Path(__file__).parents[1]
 WITHOUT_KEYS = ("A task's environment",)

@@ -40,7 +40,7 @@ from tests.mutation.report import Result, interval_text, markdown, reason_of, wi
 CACHE = Path(__file__).with_name(".cache")
 RESULTS = Path(__file__).with_name("RESULTS.md")
 NOTES = "## Notes\n"  # what people wrote under this heading is kept when the page is written again
-COPIED = ("pyproject.toml", "src", "tests", "bench", "docs", "examples")  # tests import or read the last three
+COPIED = ("pyproject.toml", "src", "tests", "bench", "tools", "docs", "examples")  # tests import or read the last four
 TRACE_CPU_S = 1800.0
 STAGE_CPU_S = 2 * judges.STAGE_ENDS_S[-1]  # a mutant that needs more than this hangs
 WALL_FACTOR = 5.0  # wall time allowed per second of CPU: the machine may be busy

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tools.manual import metrics_page
 
-from tests.docs import metrics_page
 from tests.release.interfaces import ROOT, SCRIPTS, broken, documented_metrics, observe, promised
 from tests.release.observer import flags, keys, root_command
 

@@ -5,10 +5,10 @@ import subprocess
 import tarfile
 
 import pytest
+from tools.publish import has_dated_section, main
 
 from tests.cli.kit import variables
 from tests.fleet.code.projects import write_files
-from tests.release.publish import has_dated_section, main
 from tests.skip_ledger import RELEASES
 
 # uv has this backend built in.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.tidy import rules
+from tests.tidy import density, rules
 from tests.tidy.rules import Source
 
 Rule = Callable[[Source], Iterator[str]]
@@ -35,6 +35,13 @@ CASES: list[tuple[Rule, str, str]] = [
         "try:\n    f()\nexcept BaseException as e:\n    raise ValueError from e\n",
         "try:\n    f()\nexcept BaseException:\n    clean()\n    raise\n",
     ),
+    (density.packed_code, "x = f' at {a}' * bool(a)\n", "x = ' ' * width\n"),
+    (density.packed_code, "x = 's' * (count != 1)\n", "x = 2 * (count != 1)\n"),
+    (density.packed_code, "x = row.is_late * [a]\n", "x = row.copies * [a]\n"),
+    (density.packed_code, "x = a if b else c if d else e\n", "x = (a if b else c, d if e else f)\n"),
+    (density.packed_code, "x = f(a if b else c) if d else e\n", "x = f(a if b else c)\n"),
+    (density.packed_code, "if a and (b := f()):\n    g(b)\n", "if (b := f()) is None:\n    g()\n"),
+    (density.packed_code, "x = g(b := f())\n", "x = [b for a in c if (b := f(a))]\n"),
     (rules.prints, "def f():\n    print(1)\n", "def f():\n    console.print(1)\n"),
     (rules.bare_tasks, "asyncio.create_task(f())\n", "spawner.spawn(f(), 'name')\n"),
     (rules.bare_tasks, "loop.create_task(f())\n", "create_task = 1\n"),

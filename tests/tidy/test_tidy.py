@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy import allowed, rules
+from tests.tidy import allowed, density, rules
 from tests.tidy.rules import Source
 
 ROOT = Path(__file__).parents[2]
-CODE = ("src", "tests", "bench")  # and dev.py
+CODE = ("src", "tests", "bench", "tools")  # and dev.py
 TEXT_SUFFIXES = {".py", ".md", ".txt", ".toml", ".cfg", ".yml", ".yaml", ".json", ".sh", ""}
-TEXT_FOLDERS = ("src", "tests", "bench", "docs", ".ci", ".github", "examples")
+TEXT_FOLDERS = ("src", "tests", "bench", "tools", "docs", ".ci", ".github", "examples")
 INSTALL_FILES = ("pyproject.toml", "constraints.txt", "dev.py", "Makefile", ".ci/run", ".ci/install.sh")
 
 
@@ -125,7 +125,7 @@ def test_the_ratchet_is_tight() -> None:
 
 
 def test_modules_say_what_they_are() -> None:
-    report(f for file in under("src/", "dev.py", "bench/") for f in rules.missing_docstring(file))
+    report(f for file in under("src/", "dev.py", "bench/", "tools/") for f in rules.missing_docstring(file))
 
 
 def test_every_folder_of_code_is_a_package() -> None:
@@ -138,6 +138,10 @@ def test_no_error_is_swallowed() -> None:
     files = under("src/", "dev.py", "bench/")
     report(f for file in files for f in rules.broad_excepts(file, allowed.BROAD_EXCEPTS))
     needed(allowed.BROAD_EXCEPTS, (f for file in files for f in rules.broad_excepts(file)), "BROAD_EXCEPTS")
+
+
+def test_no_code_is_packed() -> None:
+    report(f for file in under("src/", "dev.py", "bench/", "tools/") for f in density.packed_code(file))
 
 
 def test_only_the_command_line_prints() -> None:

@@ -14,10 +14,10 @@ import textwrap
 from collections.abc import Iterator, Mapping
 
 import griffe
+from tests.release.public_api import INTERNAL, SourceTree, documented, working_tree
 
 from loggos.base.moved_modules import MOVED_MODULES
-from tests.docs.markdown import code, escaped, fenced, link, page
-from tests.release.public_api import INTERNAL, SourceTree, documented, working_tree
+from tools.manual.markdown import code, escaped, fenced, link, page
 
 WIDTH = 110  # a longer signature gets one line per parameter
 SPECIAL_METHODS = ("__call__", "__enter__", "__aenter__", "__iter__", "__aiter__", "__getitem__", "__contains__", "__len__")

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from tests.skip_ledger import RELEASES
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 UV = (sys.executable, "-m", "uv")
 VERSION_FILE = "src/loggos/__init__.py"
 DATE = r"\((\d{4}-\d\d-\d\d)\)"  # in a heading of the changelog

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.docs import commands_page, configuration_page, metrics_page, python_api_page
-from tests.docs.site.build import build
+from tools.manual import commands_page, configuration_page, metrics_page, python_api_page
+from tools.manual.site.build import build
 
 ROOT = Path(__file__).resolve().parents[2]
 REFERENCE = ROOT / "docs" / "reference"

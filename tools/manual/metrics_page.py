@@ -18,7 +18,7 @@ from loggos.operations.problems.metrics import PROBLEM_METRICS
 from loggos.runtime.access import ACCESS_METRICS, DATA_ACCESS_METRICS
 from loggos.streams import metrics as streams
 from loggos.streams.traffic import OTHER, TOPIC_LABELS_MAX
-from tests.docs.markdown import code, escaped, link, page, table
+from tools.manual.markdown import code, escaped, link, page, table
 
 SECTIONS: dict[str, Sequence[MetricSpec[Any]]] = {
     "Problems, certificates and workloads": PROBLEM_METRICS,

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 from playwright.sync_api import expect
+from tools.manual.site.build import build
 
-from tests.docs.site.build import build
 from tests.docs.terminal import ROOT
 from tests.ui.conftest import browser  # noqa: F401
 

@@ -10,14 +10,14 @@ from collections.abc import Iterator
 
 import msgspec
 from msgspec import inspect
+from tests.release.public_api import SourceTree, working_tree
 
 from loggos.app.services.registry import sections
 from loggos.node.config import NodeConfig
 from loggos.protocols.kafka.topic_config import NO_EFFECT
 from loggos.streams.topics.broker_settings import BROKER_SETTINGS, CLUSTER_WIDE, TOPIC_NAMES
 from loggos.streams.topics.settings import TOPIC_SETTINGS, SettingDefinition, allowed_values
-from tests.docs.markdown import code, escaped, link, page, table
-from tests.release.public_api import SourceTree, working_tree
+from tools.manual.markdown import code, escaped, link, page, table
 
 HIDDEN_KEYS = ("services", "inner_host")  # each service has a section of its own instead, and the node finds its inner host
 COMPUTED_DEFAULTS = {"host": "the host of this node's peer address", "peer": "the port of this node's peer address"}
@@ -92,7 +92,7 @@ def _type_name(kind: inspect.Type) -> str:
             return "table"
     if isinstance(kind, inspect.LiteralType):
         return " or ".join(code(json.dumps(value)) for value in kind.values)
-    raise AssertionError(f"add a name for {kind} to tests/docs/configuration_page.py")
+    raise AssertionError(f"add a name for {kind} to tools/manual/configuration_page.py")
 
 
 def _topic_settings() -> Iterator[str]:

@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.docs.site.pages import files_of, navigation, site_path, with_site_links
-from tests.docs.site.scripts import copy_scripts
+from tools.manual.site.pages import files_of, navigation, site_path, with_site_links
+from tools.manual.site.scripts import copy_scripts
 
 HERE = Path(__file__).parent
 # Zensical ends a strict build with an exception after it has named the bad links. Any other traceback is shown.

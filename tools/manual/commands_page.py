@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections import Counter
 from collections.abc import Iterator
 from enum import Enum, EnumType
 from pathlib import Path
@@ -17,7 +18,7 @@ import typer
 from loggos.__main__ import TOOLS
 from loggos.cli.exit_codes import Situation
 from loggos.cli.main import build_app
-from tests.docs.markdown import code, escaped, fenced, link, page, table
+from tools.manual.markdown import code, escaped, fenced, link, page, table
 
 INTRODUCTION = """\
 `loggos help COMMAND` prints a command's help. `loggos --version` prints the version, and `loggos --install-completion` sets up
@@ -41,15 +42,32 @@ UNITS = """\
 | other sizes | an error |"""
 _WRITTEN_DEFAULT = re.compile(r"\s*\[default: (.*)\]\.?\s*$", re.DOTALL)  # a default that is not the parameter's own value
 _EXAMPLE = re.compile(r"Examples?:\s*")
+_PARAMETER_COLUMNS = ("argument or option", "description", "default")
+_SHARING_MIN = 10  # an option that this many commands describe alike is described once
+Row = tuple[str, ...]
 
 
 def render() -> str:
     root = typer.main.get_command(build_app(TOOLS))
     commands = _subcommands(root, "loggos")
     blocks = [INTRODUCTION, _summaries(commands), "## Durations and sizes", UNITS, "## Exit codes", _exit_codes()]
+    shared = _shared_options(root)
+    blocks += ["## Shared options", "Each command below names those of these options that it takes."]
+    blocks.append(table(("option", "description", "default"), shared))
     for path, command in commands.items():
-        blocks += _described(path, command, level=2)
+        blocks += _described(path, command, shared, level=2)
     return page("Commands", blocks)
+
+
+def _shared_options(root: Any) -> list[Row]:
+    counts = Counter(row for command in _all_commands(root) for row in _parameter_rows(command))
+    return sorted(row for row, count in counts.items() if count >= _SHARING_MIN and row[0].startswith("`-"))
+
+
+def _all_commands(group: Any) -> Iterator[Any]:
+    for command in _subcommands(group, "").values():
+        yield command
+        yield from _all_commands(command)
 
 
 def _exit_codes() -> str:
@@ -76,24 +94,38 @@ def _summaries(commands: dict[str, Any]) -> str:
     return table(("command", "summary"), rows)
 
 
-def _described(path: str, command: Any, level: int) -> Iterator[str]:
+def _described(path: str, command: Any, shared: list[Row], level: int) -> Iterator[str]:
     subcommands = _subcommands(command, path)
-    parameters = [parameter for parameter in command.params if not getattr(parameter, "hidden", False)]
     paragraphs = _paragraphs(command)
     examples = [_EXAMPLE.sub("", paragraph, count=1) for paragraph in paragraphs if _EXAMPLE.match(paragraph)]
     yield f"{'#' * level} {code(path)}"
     yield from (escaped(paragraph) for paragraph in paragraphs if not _EXAMPLE.match(paragraph))
     if not subcommands:
-        yield fenced(_usage(path, parameters))
-    declared = inspect.signature(command.callback, eval_str=True).parameters if parameters else {}
-    rows = [_parameter_row(parameter, declared[parameter.name].annotation) for parameter in parameters]
-    yield table(("argument or option", "description", "default"), rows)
+        yield fenced(_usage(path, _visible_parameters(command)))
+    rows = _parameter_rows(command)
+    yield table(_PARAMETER_COLUMNS, [row for row in rows if row not in shared])
+    if flags := [_first_flag(row) for row in rows if row in shared]:
+        yield f"{link('Shared options', 'Shared options')}: {', '.join(flags)}."
     if examples:
         yield "Example:"
         yield fenced("\n".join(examples), "sh")
     yield _summaries(subcommands)
     for subpath, subcommand in subcommands.items():
-        yield from _described(subpath, subcommand, level + 1)
+        yield from _described(subpath, subcommand, shared, level + 1)
+
+
+def _visible_parameters(command: Any) -> list[Any]:
+    return [parameter for parameter in command.params if not getattr(parameter, "hidden", False)]
+
+
+def _parameter_rows(command: Any) -> list[Row]:
+    parameters = _visible_parameters(command)
+    declared = inspect.signature(command.callback, eval_str=True).parameters if parameters else {}
+    return [_parameter_row(parameter, declared[parameter.name].annotation) for parameter in parameters]
+
+
+def _first_flag(row: Row) -> str:
+    return code(re.split("[ ,]", row[0].strip("`"))[0])
 
 
 def _is_argument(parameter: Any) -> bool:
@@ -132,7 +164,7 @@ def _value_text(value: object) -> str:
     return str(value.value if isinstance(value, Enum) else value)
 
 
-def _parameter_row(parameter: Any, annotation: Any) -> tuple[str, ...]:
+def _parameter_row(parameter: Any, annotation: Any) -> Row:
     text = getattr(parameter, "help", None) or ""
     written = _WRITTEN_DEFAULT.search(text)
     sentences = [escaped(_WRITTEN_DEFAULT.sub("", text)).strip().removesuffix(".")]

@@ -1,4 +1,4 @@
-"""Makes the README's picture of the console from a real run: `python -m tests.docs.screenshot`.
+"""Makes the README's picture of the console from a real run: `python -m tools.manual.screenshot`.
 
 It deploys the README's application to three nodes, and visits it meanwhile. It needs PostgreSQL, Chromium and an idle
 machine, or the page shows a lack of CPU.
@@ -13,7 +13,6 @@ from pathlib import Path
 
 import httpx
 from playwright.sync_api import sync_playwright
-
 from tests.docs.terminal import ROOT
 from tests.fleet.notes import steady_load
 from tests.fleet.running import running_fleet
