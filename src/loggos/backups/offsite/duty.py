@@ -22,7 +22,7 @@ from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.fleet.managed.postgres.rules import LEADER_TTL_S
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext, Setting
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("loggos.operations.offsite.duty")
 
 _TICK_S: Final = 3.0
 _TICK_S_MIN: Final = 0.5  # while a task runs, and at any speed of the monitor

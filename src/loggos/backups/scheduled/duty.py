@@ -35,7 +35,7 @@ from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.operations.monitor.context import DutyContext, Setting
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("loggos.operations.scheduled_backups.duty")
 
 _RENEW_S: Final = LEASE_S / 12
 _GIVE_UP_S: Final = LEASE_S * 3 / 4
