@@ -6,7 +6,7 @@ import pytest
 
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import LogCursor, Logs, Output
-from loggos.fleet.history.api import History
+from loggos.fleet.history.endpoints import History
 from loggos.fleet.history.merge import Point, Series
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import ProblemList

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.api.views import Listing, Status
-from loggos.fleet.history.api import CurrentUse
+from loggos.fleet.history.endpoints import CurrentUse
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseList, DatabaseView
 from loggos.fleet.objectives.standing import Standing, Standings

@@ -8,7 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from loggos.capacity.api import forecasts
-from loggos.capacity.api.forecasts import DAY_S, KeptForecast, Peak
+from loggos.capacity.api.endpoints import KeptForecast, Peak
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.usage import HOUR_S, read_usage
 from loggos.fleet.history import recorder
 from loggos.fleet.history.series import Key, Sample

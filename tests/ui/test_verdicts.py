@@ -11,12 +11,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.impact.inputs import Holdings, Member
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ApplicationView, Details, Listing, ReleaseView, Status
-from loggos.fleet.history.api import CurrentUse, History
+from loggos.fleet.history.endpoints import CurrentUse, History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.views import DatabaseList, DatabaseView, QueueView

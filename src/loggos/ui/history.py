@@ -15,7 +15,8 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.fleet.history.api import READ_TIMEOUT_S, CurrentUse, History
+from loggos.fleet.history.api import READ_TIMEOUT_S
+from loggos.fleet.history.endpoints import CurrentUse, History
 from loggos.fleet.history.series import UNITS, Scope
 from loggos.ui.clients import from_fleet
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe

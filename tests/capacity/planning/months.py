@@ -8,7 +8,8 @@ from collections.abc import Collection
 import numpy as np
 from msgspec.structs import replace
 
-from loggos.capacity.api.forecasts import DAY_S, KeptForecast, PlanInputs
+from loggos.capacity.api.endpoints import KeptForecast, PlanInputs
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.usage import Usage
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key

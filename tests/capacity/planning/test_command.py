@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from loggos.capacity.api.forecasts import FILE, KeptForecast, Peak
+from loggos.capacity.api.endpoints import KeptForecast, Peak
+from loggos.capacity.api.forecasts import FILE
 from loggos.capacity.planning.usage import read_usage
 from loggos.fleet.history.series import Key
 from tests.capacity.planning.test_summary import WORDS_MAX

@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.capacity.api.forecasts import DAY_S, PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.filling import OUTSIDE, Filling, node_fillings, volume_fillings, what_grows
 from loggos.capacity.planning.plan import make_plan
 from loggos.capacity.planning.report import answer

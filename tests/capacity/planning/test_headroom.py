@@ -7,17 +7,17 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from loggos.capacity.measure.estimate_api import HeadroomApi, OfService
+from loggos.capacity.measure.endpoints import OfService
+from loggos.capacity.measure.estimate_api import HeadroomApi
 from loggos.capacity.planning.growth import Growth
 from loggos.capacity.planning.headroom import headrooms
 from loggos.capacity.planning.needs import FutureNeeds, need_of
-from loggos.fleet.history.api import History
+from loggos.fleet.history.endpoints import History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.specs.workloads import Autoscale, Signal
-from loggos.fleet.state.headroom import ROUTE, Headroom
+from loggos.fleet.state.headroom import Headroom
 from loggos.fleet.state.measurements import Measurement
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.rights import FleetRight
+from loggos.node.api import ApiError, Call
 from loggos.security.access import Client
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
 from tests.capacity.planning.months import tables, usage
@@ -67,9 +67,9 @@ def test_the_route_keeps_the_history_over_a_change_of_the_count_but_not_of_the_c
     async def send_request(name):
         env = SimpleNamespace(loop=asyncio.get_running_loop())
         agent = SimpleNamespace(machine=world.machine, section=SimpleNamespace(sample_s=10), env=env)
-        api = HeadroomApi(agent, SimpleNamespace(routes={"history.query": Route(FleetRight.VIEW, object, query)}))
+        api = HeadroomApi(agent, SimpleNamespace(query=query))
         user = Principal("ann", grants=(Grant("user:ann", ResourceType.FLEET, name, Operation.DESCRIBE),))
-        return await api.routes[ROUTE].handler(Call(user, Client("fleet", "::1")), OfService(name))
+        return await api.routes["service.headroom"].handler(Call(user, Client("fleet", "::1")), OfService(name))
 
     world.apply(service(count=2, routes=("api.test",)), ticks=5)
     found = asyncio.run(send_request("api"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.impact.engine import what_if
 from loggos.capacity.impact.inputs import Scenario, Use
 from loggos.capacity.planning.outside_use import taken_from_offers

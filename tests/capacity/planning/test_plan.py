@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from loggos.capacity.api.forecasts import DAY_S, FORECASTS_MAX, PEAKS_MAX, Keep, KeptForecast, Peak, add_to_file, thinned
+from loggos.capacity.api.endpoints import PEAKS_MAX, Keep, KeptForecast, Peak
+from loggos.capacity.api.forecasts import DAY_S, FORECASTS_MAX, add_to_file, thinned
 from loggos.capacity.impact.inputs import Holdings, Member
 from loggos.capacity.planning.costs import request_cost
 from loggos.capacity.planning.needs import Need, need_of

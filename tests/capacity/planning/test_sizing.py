@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from loggos.capacity.planning.sizing import sizing_of
 from loggos.capacity.planning.usage import read_sizing
-from loggos.fleet.history.api import CurrentUse
+from loggos.fleet.history.endpoints import CurrentUse
 from loggos.fleet.history.merge import MergedHistory, Point
 from loggos.fleet.history.series import Key, NearLimit, Page, Row, Step
 from loggos.fleet.specs.workloads import Kind

@@ -9,8 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.agent.messages import MESSAGE_BYTES_MAX
-from loggos.fleet.history.api import Query, select
+from loggos.fleet.history.api import select
 from loggos.fleet.history.archive import next_file
+from loggos.fleet.history.endpoints import Query
 from loggos.fleet.history.merge import MergedHistory
 from loggos.fleet.history.series import UNITS, Key, Sample
 from loggos.fleet.history.store import DAY_S, SERIES_MAX, HistoryError, HistoryStore

@@ -8,7 +8,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from loggos.base.errors import InputError
-from loggos.deployment.artifacts.image_api import ImageHost, ImageTargets
+from loggos.deployment.artifacts.endpoints import ImageHost, ImageTargets
 from loggos.deployment.artifacts.image_sources import check_hosts
 from loggos.deployment.artifacts.uploads import upload_sources
 from loggos.fleet.fleet_file.reader import read_fleet_file

@@ -8,7 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from loggos.capacity.api.forecasts import DAY_S, PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.usage import Usage
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key

@@ -4,35 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from loggos.capacity.api.endpoints import PLAN_RELEASE, Proposal
 from loggos.capacity.impact.inputs import ClusterState, Member
+from loggos.capacity.impact.results import ReleaseFit
 from loggos.fleet.agent.calls import Routes, allows, require
 from loggos.fleet.managed.registry import BUILT_IN, built_in, proxy_among
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.rules.releases import declared_replicas
 from loggos.fleet.rules.validation import queue_problem, spec_problem
-from loggos.fleet.specs.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
-from loggos.node.api import ApiError, Call, Route
+from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.membership.nodes import current_nodes
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
-    from loggos.capacity.impact.release import ReleaseFit
     from loggos.fleet.agent.agent import Agent
-
-
-class Proposal(Arguments, frozen=True):
-    """The arguments of "plan.release". `changed` names the workloads that would get fresh tasks."""
-
-    specs: Annotated[tuple[WorkloadSpec, ...], msgspec.Meta(max_length=APPLY_SPECS_MAX)]
-    queues: tuple[QueueSpec, ...] = ()
-    changed: frozenset[str] = frozenset()
 
 
 class FitApi:
@@ -41,7 +33,7 @@ class FitApi:
     def __init__(self, context: Agent) -> None:
         self._context = context
         self._scheduling = asyncio.Lock()
-        self.routes: Routes = {"plan.release": Route(FleetRight.DEPLOY, Proposal, self._fit)}
+        self.routes: Routes = route_table(serve(PLAN_RELEASE, self._fit))
 
     async def _fit(self, call: Call, proposal: Proposal) -> ReleaseFit:
         from loggos.capacity.impact.release import masked, release_fit

@@ -10,19 +10,17 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from loggos.capacity.api.endpoints import HISTORY_DAYS, PLAN_INPUTS, PLAN_KEEP, Keep, KeptForecast, PlanInputs
 from loggos.capacity.api.fit import known_members
-from loggos.capacity.impact.inputs import Member
 from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.fleet.state.measurements import Measurement
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
@@ -34,48 +32,7 @@ logger = logging.getLogger("loggos.fleet.api.forecasts")
 FILE: Final = "forecasts.msgpack"
 EXCHANGE: Final = "forecasts.exchange"  # the name of the request between agents
 DAY_S: Final = 86_400
-HISTORY_DAYS: Final = 400  # the hourly history's length; an older forecast could be compared with nothing
 FORECASTS_MAX: Final = 100  # of at most 1.3 KiB each, so that all fit into one message between agents
-PEAKS_MAX: Final = 12  # of one resource in one forecast
-
-Resource = Literal["cpu", "memory", "disk"]
-
-
-class Peak(msgspec.Struct, frozen=True, array_like=True):
-    """The highest use that is expected within the first `days` of a forecast, with its interval."""
-
-    days: Annotated[int, msgspec.Meta(ge=1, le=2 * HISTORY_DAYS)]
-    value: float
-    low: float
-    high: float
-
-
-Peaks = dict[Resource, Annotated[tuple[Peak, ...], msgspec.Meta(max_length=PEAKS_MAX)]]
-
-
-class KeptForecast(msgspec.Struct, frozen=True):
-    """The forecast of a plan that was made at `made_s`. Its first day is the UTC day of that time."""
-
-    made_s: int
-    peaks: Peaks
-
-
-class Keep(Arguments, frozen=True):
-    """The arguments of "plan.keep"."""
-
-    peaks: Peaks
-
-
-class PlanInputs(msgspec.Struct, frozen=True):
-    """The result of "plan.inputs". The tables may be outdated unless `is_current`."""
-
-    now_s: int
-    tables: Tables
-    forecasts: list[KeptForecast]
-    is_current: bool = True
-    specs: list[WorkloadSpec] = []  # of the workloads that are neither stopped nor temporary
-    measurements: list[Measurement] = []  # the latest of each service
-    members: tuple[Member, ...] = ()  # none from an older agent
 
 
 def thinned(forecasts: Iterable[KeptForecast], now_s: int) -> list[KeptForecast]:
@@ -114,10 +71,10 @@ class PlanApi:
         self._context = context
         self._path = directory / FILE
         self._using_file = asyncio.Lock()
-        self.routes: Routes = {
-            "plan.inputs": Route(FleetRight.VIEW, Arguments, self._inputs),
-            "plan.keep": Route(FleetRight.SUBMIT, Keep, self._keep),
-        }
+        self.routes: Routes = route_table(
+            serve(PLAN_INPUTS, self._inputs),
+            serve(PLAN_KEEP, self._keep),
+        )
         context.answer(EXCHANGE, list[KeptForecast], self._answer_exchange)
 
     def _now_s(self) -> int:

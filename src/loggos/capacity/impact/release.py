@@ -5,35 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.capacity.impact.engine import each_loss, released, what_if
 from loggos.capacity.impact.inputs import ClusterState, Scenario
-from loggos.capacity.impact.results import FAILURES, Effect, Impact
+from loggos.capacity.impact.results import FAILURES, Effect, Impact, ReleaseFit
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.placement.release import place_release
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 
 OTHERS: Final = "(other workloads)"  # stands for those that the user may not view
 Outcome = TypeVar("Outcome", bound=NodeLoss)
-
-
-class ReleaseFit(msgspec.Struct, frozen=True):
-    """The outcome of each step, as in `ReleaseSteps`. `fits` does not depend on `rollout`, since an old replica can stop first.
-
-    `impact` is that of the release itself. An older agent sends none.
-    """
-
-    fits: bool
-    survives_node_loss: bool
-    command: NodeLoss | None
-    rollout: NodeLoss | None
-    services: NodeLoss
-    tasks: list[NodeLoss]
-    losses: list[Impact]
-    impact: Impact | None = None
-    may_view_all: bool = False  # whether the user may read the use of all workloads
 
 
 def release_fit(

@@ -108,3 +108,20 @@ class Answer(msgspec.Struct, frozen=True):
     losses: list[Impact] = []
     needs: list[Need] = []
     more_nodes: int | None = 0
+
+
+class ReleaseFit(msgspec.Struct, frozen=True):
+    """The outcome of each step, as in `ReleaseSteps`. `fits` does not depend on `rollout`, since an old replica can stop first.
+
+    `impact` is that of the release itself. An older agent sends none.
+    """
+
+    fits: bool
+    survives_node_loss: bool
+    command: NodeLoss | None
+    rollout: NodeLoss | None
+    services: NodeLoss
+    tasks: list[NodeLoss]
+    losses: list[Impact]
+    impact: Impact | None = None
+    may_view_all: bool = False  # whether the user may read the use of all workloads

@@ -12,13 +12,11 @@ What a measurement has set up ends without it:
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Annotated, Final
-
-import msgspec
-from msgspec import Meta
+from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.state_machine import CommandRejectedError
+from loggos.capacity.measure.endpoints import MEASURE_FOLLOW, MEASURE_START, MEASURE_STOP, Measure, OfMeasurement, Progress
 from loggos.capacity.measure.gauges import MeasurementError, answer_gauges
 from loggos.capacity.measure.generated import GeneratedMeasurement
 from loggos.capacity.measure.live import LiveMeasurement, NotLiveError, why_not_live
@@ -32,10 +30,8 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.commands import BeginMeasurement, EndMeasurement
 from loggos.fleet.state.headroom import rate
 from loggos.fleet.state.measurements import Measurement, Measuring
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
@@ -43,36 +39,10 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.agent.endpoints import Endpoints
 
-DURATION_S: Final = 150
 CLIENT_SILENCE_S: Final = 6.0
 CHECK_S: Final = 0.5  # between checks whether a measurement must end, and the length of a client's poll
 GENERATED_S_MIN: Final = 45.0  # that must be left after a live lower bound, for generated requests to be worth trying
-PATHS_MAX: Final = 20
 _EXPECTED: Final = (LoggosError, ApiError, CommandRejectedError)
-
-
-class OfMeasurement(Arguments, frozen=True):
-    """Names a measurement by its service, and by a random `id` that the client has chosen. `lines` are those that it has seen."""
-
-    name: str
-    id: Annotated[str, Meta(pattern=r"^[0-9a-f]{8}\Z")]
-    lines: Annotated[int, Meta(ge=0)] = 0
-
-
-class Measure(OfMeasurement, frozen=True):
-    """Starts a measurement."""
-
-    paths: Annotated[tuple[Annotated[str, Meta(pattern=r"^/[!-~]{0,499}\Z")], ...], Meta(max_length=PATHS_MAX)] = ()
-    duration_s: Annotated[float, Meta(ge=30, le=3_600)] = DURATION_S
-
-
-class Progress(msgspec.Struct, frozen=True):
-    """Further lines of a measurement's progress. One that has ended has a `result` or a `failure`."""
-
-    lines: list[str]
-    result: Measurement | None = None
-    notes: list[str] = []
-    failure: str = ""
 
 
 class _Running:
@@ -92,11 +62,11 @@ class MeasureApi:
         self._context = context
         self._host = host
         self._running: dict[str, _Running] = {}  # by id
-        self.routes: Routes = {
-            "measure.start": Route(FleetRight.SUBMIT, Measure, self._start),
-            "measure.follow": Route(FleetRight.SUBMIT, OfMeasurement, self._follow),
-            "measure.stop": Route(FleetRight.SUBMIT, OfMeasurement, self._stop),
-        }
+        self.routes: Routes = route_table(
+            serve(MEASURE_START, self._start),
+            serve(MEASURE_FOLLOW, self._follow),
+            serve(MEASURE_STOP, self._stop),
+        )
         answer_gauges(context, endpoints, host)
         answer_reads(context, host)
         self._is_ending = False

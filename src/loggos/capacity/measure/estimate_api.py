@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.capacity.measure.endpoints import SERVICE_HEADROOM, OfService
 from loggos.capacity.measure.estimate import behaviour_of, headroom_of
 from loggos.capacity.measure.estimate_steps import METRICS, Step, steps_of
 from loggos.capacity.measure.limits import used_services
 from loggos.fleet.agent.calls import Routes
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.history.api import History, HistoryApi, Query
-from loggos.fleet.state.headroom import ROUTE, Headroom
+from loggos.fleet.history.api import HistoryApi
+from loggos.fleet.history.endpoints import History, Query
+from loggos.fleet.state.headroom import Headroom
 from loggos.fleet.state.table_rows import Revision
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
+from loggos.node.api import ApiError, Call, route_table, serve
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -26,19 +26,13 @@ WEEK_S: Final = 7 * 86_400 - 3_600  # within what is kept in steps of 5 minutes
 WEEK_STEP_S: Final = 900
 
 
-class OfService(Arguments, frozen=True):
-    """The arguments of ROUTE."""
-
-    name: str
-
-
 class HeadroomApi:
     """Serves `routes`."""
 
     def __init__(self, context: Agent, history: HistoryApi) -> None:
         self._context = context
-        self._query = history.routes["history.query"].handler
-        self.routes: Routes = {ROUTE: Route(FleetRight.VIEW, OfService, self._headroom)}
+        self._history = history
+        self.routes: Routes = route_table(serve(SERVICE_HEADROOM, self._headroom))
 
     async def _headroom(self, call: Call, arguments: OfService) -> Headroom:
         context = self._context
@@ -47,9 +41,8 @@ class HeadroomApi:
             raise ApiError(f"{rows.name} has no route, so the proxy counts no requests for it: name a service with a route")
         replicas = sum(task.is_published for task in rows.live_tasks) if rows.spec.is_on_every_node else rows.workload.replicas
         query = Query("service", (rows.name,), METRICS, since_s=RECENT_SAMPLES * context.section.sample_s)
-        recent = await self._query(call, query)
-        week = await self._query(call, replace(query, since_s=WEEK_S, step_s=WEEK_STEP_S))
-        assert isinstance(recent, History) and isinstance(week, History)
+        recent = await self._history.query(call, query)
+        week = await self._history.query(call, replace(query, since_s=WEEK_S, step_s=WEEK_STEP_S))
         steps = [one for one in _steps(week) if one.time_s + one.seconds <= recent.start_s] + _steps(recent)
         measurement = context.machine.measurements.get(rows.name)
         measured = rows.revisions.get(measurement.revision) if measurement else None

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.planning.filling import NODE_METRICS, Filling, node_fillings, volume_fillings, volume_keys, what_grows
 from loggos.capacity.planning.trend import DAY_S, HISTORY_S, HOUR_S, MINUTE_S
 from loggos.capacity.planning.usage import RECENT_SAMPLES, Points, Usage
 from loggos.client.admin_api import AdminError
-from loggos.fleet.history.api import History
+from loggos.fleet.history.endpoints import History
 from loggos.fleet.history.parts import PART
 from loggos.fleet.history.series import Key
 from loggos.fleet.volumes.views import VolumeListing, VolumeView

@@ -14,7 +14,8 @@ import msgspec
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.capacity.api.forecasts import DAY_S, KeptForecast, Peak, Resource
+from loggos.capacity.api.endpoints import KeptForecast, Peak, Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.peaks import DAYS_MIN, Daily, Hourly
 from loggos.planner.forecast.forecast import forecast
 from loggos.planner.forecast.history import MISSING_SHARE_MAX

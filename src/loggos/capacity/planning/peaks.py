@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.api.endpoints import Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.usage import HOUR_S, Points
 from loggos.fleet.history.merge import Point
 

@@ -10,7 +10,8 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.plurals import counted
-from loggos.capacity.api.forecasts import DAY_S, HISTORY_DAYS, Peak, Resource
+from loggos.capacity.api.endpoints import HISTORY_DAYS, Peak, Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.impact.engine import answer, each_loss, what_if
 from loggos.capacity.impact.inputs import ClusterState, Holdings, Scenario, Use
 from loggos.capacity.impact.results import Answer, Impact

@@ -7,7 +7,8 @@ from typing import Final
 
 from loggos.base.plurals import counted
 from loggos.base.sizes import format_size
-from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.api.endpoints import Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.impact.results import Answer, Impact
 from loggos.capacity.impact.wording import (
     HOLDS,

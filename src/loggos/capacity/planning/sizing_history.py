@@ -13,7 +13,7 @@ from loggos.capacity.measure.estimate_api import RECENT_SAMPLES
 from loggos.capacity.planning.sizing import ByMetric, Setting
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import ChangeView, Details, NodeDetails, RevisionDetails
-from loggos.fleet.history.api import History
+from loggos.fleet.history.endpoints import History
 from loggos.fleet.history.series import SIZING_METRICS
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode

@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from loggos.capacity.api.forecasts import DAY_S, HISTORY_DAYS, PlanInputs
+from loggos.capacity.api.endpoints import HISTORY_DAYS, PlanInputs
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
 from loggos.capacity.planning.headroom_client import RETRY_S, ask_headroom
 from loggos.capacity.planning.resources_client import ask_resources
 from loggos.capacity.planning.sizing import Sizing, sizing_of
 from loggos.capacity.planning.sizing_history import read_history
 from loggos.client.admin_api import AdminError
-from loggos.fleet.history.api import History
+from loggos.fleet.history.endpoints import History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.history.series import REPLICA_CONNECTIONS, Key
 from loggos.fleet.managed.registry import managed_of

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from loggos.capacity.api.fit import with_proxy
 from loggos.capacity.impact.connections import UNIT, connection_warnings
-from loggos.capacity.impact.release import ReleaseFit, release_fit
-from loggos.capacity.impact.results import Impact
+from loggos.capacity.impact.release import release_fit
+from loggos.capacity.impact.results import Impact, ReleaseFit
 from loggos.capacity.impact.wording import ONE_NODE, summary
 from loggos.capacity.planning.changes import WorkloadChange, read_changes, with_peaks
 from loggos.capacity.planning.state import read_state

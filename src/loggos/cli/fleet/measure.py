@@ -22,7 +22,7 @@ from loggos.cli.options import WHOLE_SECONDS, as_typed
 from loggos.host.signals import stop_signals
 
 if TYPE_CHECKING:
-    from loggos.capacity.measure.api import Progress
+    from loggos.capacity.measure.endpoints import Progress
     from loggos.client.fleet.api import FleetClient
     from loggos.fleet.state.headroom import Headroom
     from loggos.fleet.state.measurements import Measurement
@@ -63,7 +63,7 @@ def measure(
 
 def _run(api: FleetClient, service: str, paths: list[str], duration_s: int, as_json: bool) -> Progress:
     """Print a measurement's progress, and return its end. Raises CommandError if it has no result."""
-    from loggos.capacity.measure.api import Progress
+    from loggos.capacity.measure.endpoints import Progress
 
     names: dict[str, Any] = {"name": service, "id": os.urandom(4).hex()}
     lines = 0

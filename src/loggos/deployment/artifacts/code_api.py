@@ -12,31 +12,19 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Annotated, Any, Final
-
-import msgspec
+from typing import IO, Final
 
 from loggos.base.errors import InputError, LoggosError, OverloadedError
 from loggos.deployment.artifacts.archive_rights import ArchiveRights
+from loggos.deployment.artifacts.endpoints import CODE_TARGET, CODE_UPLOAD, Chunk, CodeTarget, UploadProgress
 from loggos.fleet.agent.calls import Routes
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.operations.code_store import FOLDER, CodeStore
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
 
-ARCHIVE_BYTES_MAX: Final = 8 << 30  # the largest images with GPU libraries have about as much
 UPLOADS_MAX: Final = 16  # in progress on one agent
 IDLE_S: Final = 60.0  # after which an upload counts as abandoned
 STORE_WAIT_S: Final = 10.0  # for Loggos files, before the client is asked to call again
-
-
-class Chunk(Arguments, frozen=True):
-    """A part of an archive. Without `data`, the call only asks how far the upload is."""
-
-    sha256: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
-    size_bytes: Annotated[int, msgspec.Meta(gt=0, le=ARCHIVE_BYTES_MAX)]
-    offset: int = 0
-    data: bytes = b""
 
 
 @dataclass(slots=True)
@@ -61,17 +49,18 @@ class CodeApi:
         self._rights = rights
         self._directory = directory
         self._uploads: dict[tuple[str, str, int], _Upload] = {}
-        self.routes: Routes = {
-            "code.target": Route(FleetRight.DEPLOY, Arguments, self._target),
-            "code.upload": Route(FleetRight.DEPLOY, Chunk, self._upload),
-        }
+        self.routes: Routes = route_table(
+            serve(CODE_TARGET, self._target),
+            serve(CODE_UPLOAD, self._upload),
+        )
 
-    async def _target(self, call: Call, _: Arguments) -> dict[str, str]:
+    async def _target(self, call: Call, _: Arguments) -> CodeTarget:
         from loggos.fleet.code.lock import Target
 
-        return Target.local()._asdict()
+        target = Target.local()
+        return CodeTarget(python=target.python, machine=target.machine, glibc=target.glibc)
 
-    async def _upload(self, call: Call, chunk: Chunk) -> dict[str, Any]:
+    async def _upload(self, call: Call, chunk: Chunk) -> UploadProgress:
         key = (call.principal.name, chunk.sha256, chunk.size_bytes)
         try:
             is_stored = await self._advance(call, key, chunk)

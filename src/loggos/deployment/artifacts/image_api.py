@@ -12,9 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from loggos.base.errors import LoggosError
+from loggos.deployment.artifacts.endpoints import IMAGE_TARGETS, ForWorkload, ImageHost, ImageTargets
 from loggos.fleet.agent.calls import Routes, require
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.rules.constraints import admits, constraint_problem
@@ -23,9 +22,8 @@ from loggos.fleet.runner.interface import ContainerSupport, Launch, RunnerUnavai
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.specs.workloads import Image, WorkloadSpec
 from loggos.fleet.state.table_rows import Task
-from loggos.node.api import Call, Route
+from loggos.node.api import Call, route_table, serve
 from loggos.operations.code_store import CodeStore
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -37,35 +35,13 @@ _OF_THE_HOST: Final = ("PATH", "LANG")  # a container has the image's, unless th
 _OF_PYTHON: Final = ("PYTHONPATH", "PYTHONHOME")  # `prepare` needs the node's, even if the workload sets them
 
 
-class ForWorkload(Arguments, frozen=True):
-    """The arguments of "image.targets"."""
-
-    spec: WorkloadSpec
-
-
-class ImageHost(msgspec.Struct, frozen=True):
-    """A node's platform, such as "linux/amd64", and what its containers can do."""
-
-    platform: str
-    support: ContainerSupport
-
-
-class ImageTargets(msgspec.Struct, frozen=True):
-    """The result of "image.targets". `hosts` are the nodes that admit the workload; all have answered if it `is_complete`."""
-
-    platform: str  # of the node that responded
-    hosts: dict[int, ImageHost] = {}
-    is_complete: bool = False
-    pulled: list[Image] = []  # only of the workload's own revisions, since a submitter can give any archive any reference
-
-
 class ImageApi:
     """Serves `routes`."""
 
     def __init__(self, context: Agent, store: CodeStore) -> None:
         self._context = context
         self._store = store
-        self.routes: Routes = {"image.targets": Route(FleetRight.DEPLOY, ForWorkload, self._targets)}
+        self.routes: Routes = route_table(serve(IMAGE_TARGETS, self._targets))
         context.answer(HOST, bool, self._answer_host)
 
     async def _answer_host(self, _: bool) -> ImageHost:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
-from loggos.deployment.artifacts.image_api import ImageHost, ImageTargets
+from loggos.deployment.artifacts.endpoints import ImageHost, ImageTargets
 from loggos.fleet.code.archive import Member, pack
 from loggos.fleet.images import registry
 from loggos.fleet.images.archive import MALFORMED, ImageArchive, ImageError, exposed_ports, platform_of

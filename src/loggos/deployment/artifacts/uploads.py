@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
-from loggos.deployment.artifacts.code_api import ARCHIVE_BYTES_MAX
+from loggos.deployment.artifacts.endpoints import ARCHIVE_BYTES_MAX
 from loggos.deployment.artifacts.image_sources import ImageSources
 from loggos.fleet.code.archive import Member, digest_of, pack
 from loggos.fleet.code.bundle import Bundler

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.deployment.workloads.endpoints import APP_DESTROY, APP_INVENTORY, Destroy, Removal
 from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_bucket
-from loggos.fleet.api.choices import OfApplication
 from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.managed.postgres.names import archive_bucket
 from loggos.fleet.managed.registry import is_database, managed_of
@@ -18,9 +18,8 @@ from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.removal_commands import DestroyApplication, hosts_of, seeded_databases
 from loggos.fleet.volumes.api import ListVolumes
-from loggos.node.api import Call, Route
+from loggos.node.api import Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import ResourceType
 from loggos.security.log_topics import log_topic
@@ -35,19 +34,6 @@ _BACKUPS: Final = Item("backups", "", note="those that exist keep its data until
 _CODE: Final = Item("uploaded code and builds", "", note="within 3 hours, the cluster deletes those that nothing else runs")
 
 
-class Removal(Arguments, frozen=True):
-    """Names a workload, or with "APP." an application. `is_destroyed` stands for `fleet destroy`, and else for `--remove`."""
-
-    name: str
-    is_destroyed: bool = False
-
-
-class Destroy(OfApplication, frozen=True):
-    """Destroys an application. A dry run only checks the call."""
-
-    is_dry_run: bool = False
-
-
 class RemovalApi:
     """Serves `app.inventory` and `app.destroy`. It lists only the names that the caller may view."""
 
@@ -55,10 +41,10 @@ class RemovalApi:
         self._agent = agent
         self._destroyer = destroyer
         self._list_volumes = volumes.routes["volume.list"].handler
-        self.routes: Routes = {
-            "app.inventory": Route(FleetRight.VIEW, Removal, self._inventory),
-            "app.destroy": Route(FleetRight.REMOVE, Destroy, self._destroy),
-        }
+        self.routes: Routes = route_table(
+            serve(APP_INVENTORY, self._inventory),
+            serve(APP_DESTROY, self._destroy),
+        )
 
     async def _destroy(self, call: Call, arguments: Destroy) -> None:
         agent, name = self._agent, arguments.application

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from math import ceil
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.fleet.agent.calls import Routes, allows
-from loggos.fleet.history.merge import MergedHistory, Series, merge_backlogs, merge_samples, stored_metric
+from loggos.fleet.history.endpoints import HISTORY_CURRENT, HISTORY_QUERY, CurrentUse, History, Query
+from loggos.fleet.history.merge import MergedHistory, merge_backlogs, merge_samples, stored_metric
 from loggos.fleet.history.recorder import READ, ask_all, latest_samples
-from loggos.fleet.history.series import NAMED_ONLY, UNITS, Backlogs, NearLimit, Page, Scope, Selection, resolutions
-from loggos.node.api import ApiError, Call, Route
+from loggos.fleet.history.series import NAMED_ONLY, UNITS, Page, Scope, Selection, resolutions
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.api.rights import FleetRight
@@ -24,46 +24,6 @@ if TYPE_CHECKING:
 
 POINTS_MAX: Final = 100_000  # of one node in one query: about 20 MiB while it is merged
 READ_TIMEOUT_S: Final = 10.0  # for one page
-Seconds = Annotated[int, msgspec.Meta(ge=0, le=2**40)]
-
-
-class Query(Arguments, frozen=True):
-    """The arguments of "history.query". The range is from `start_s` to `end_s` in Unix time, or else the last `since_s` seconds.
-
-    Empty `names` and `metrics` select all. `step_s` is rounded up to a multiple of the finest step that is kept for the range.
-    """
-
-    scope: Scope
-    names: Annotated[tuple[str, ...], msgspec.Meta(max_length=200)] = ()
-    metrics: tuple[str, ...] = ()
-    since_s: Seconds = 3_600
-    start_s: Seconds = 0
-    end_s: Seconds = 0
-    step_s: Seconds = 0
-
-
-class History(msgspec.Struct, frozen=True):
-    """The result of "history.query": the sum over `nodes`. `missing` says for each other node why it is not included."""
-
-    start_s: int
-    end_s: int
-    step_s: int
-    sample_s: int
-    nodes: list[int]
-    missing: dict[int, str]
-    series: list[Series]
-
-
-class CurrentUse(msgspec.Struct, frozen=True):
-    """The result of "history.current": the sum of the latest samples of `nodes`, by scope, name and metric."""
-
-    time_s: int
-    sample_s: int
-    nodes: list[int]
-    missing: dict[int, str]
-    values: dict[Scope, dict[str, dict[str, float]]]
-    near_limits: list[NearLimit] = []
-    backlogs: Backlogs = {}
 
 
 class HistoryApi:
@@ -72,10 +32,10 @@ class HistoryApi:
     def __init__(self, context: Agent) -> None:
         self._context = context
         self._querying = asyncio.Lock()  # one at a time, which bounds the agent's memory
-        self.routes: Routes = {
-            "history.current": Route(FleetRight.VIEW, Arguments, self._current),
-            "history.query": Route(FleetRight.VIEW, Query, self._query),
-        }
+        self.routes: Routes = route_table(
+            serve(HISTORY_CURRENT, self._current),
+            serve(HISTORY_QUERY, self.query),
+        )
 
     def _now_s(self) -> int:
         return self._context.env.clock.wall_ms() // 1000
@@ -92,7 +52,8 @@ class HistoryApi:
         backlogs = {redis: queues for redis, queues in backlogs.items() if is_visible(call.principal, "service", redis)}
         return CurrentUse(self._now_s(), self._context.section.sample_s, list(samples), missing, values, near, backlogs)
 
-    async def _query(self, call: Call, query: Query) -> History:
+    async def query(self, call: Call, query: Query) -> History:
+        """Return the series that the caller may see, summed over all nodes. Raises ApiError."""
         sample_s = self._context.section.sample_s
         selection = select(query, self._now_s(), sample_s)
         async with self._querying:

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from loggos.fleet.agent.calls import Routes, allows
+from loggos.fleet.history.endpoints import RESOURCES_CURRENT
 from loggos.fleet.history.recent import Recent, resources_of
 from loggos.fleet.history.recorder import RECENT, ask_all
 from loggos.fleet.resources.consumers import consumer_of
 from loggos.fleet.resources.kinds import KINDS
-from loggos.fleet.resources.records import ROUTE, Needs, Resource, Resources
-from loggos.node.api import Call, Route
+from loggos.fleet.resources.records import Needs, Resource, Resources
+from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 from loggos.security.grants import Principal
@@ -27,7 +28,7 @@ class ResourcesApi:
 
     def __init__(self, context: Agent) -> None:
         self._context = context
-        self.routes: Routes = {ROUTE: Route(FleetRight.VIEW, Arguments, self._current)}
+        self.routes: Routes = route_table(serve(RESOURCES_CURRENT, self._current))
 
     async def _current(self, call: Call, _: Arguments) -> Resources:
         return visible_to(call.principal, await read_resources(self._context))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -14,15 +14,14 @@ from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.recorder import READ, ask_all
 from loggos.fleet.history.series import HOURLY, MISS_METRICS, STATUS_METRICS, Page, Selection, resolutions
 from loggos.fleet.objectives.burn import HISTORY_S, HOUR_S, Step
+from loggos.fleet.objectives.endpoints import OBJECTIVES_STANDING, OfServices
 from loggos.fleet.objectives.evidence import Evidence, Probed, standing_of
 from loggos.fleet.objectives.probes import PROBES, Prober, served_specs
 from loggos.fleet.objectives.standing import Counts, Standings
 from loggos.fleet.objectives.unanswered import USUAL_S
-from loggos.fleet.specs.bounds import WORKLOADS_MAX
 from loggos.fleet.specs.goal import goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.node.api import Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.routes import split_route
 
@@ -35,19 +34,13 @@ _METRICS: Final = ("requests", "errors", "refused", "delayed", *MISS_METRICS)
 _USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")
 
 
-class OfServices(Arguments, frozen=True):
-    """Names some services, or none for all. A name without an objective is left out of the result."""
-
-    names: Annotated[tuple[str, ...], msgspec.Meta(max_length=WORKLOADS_MAX)] = ()
-
-
 class ObjectivesApi:
     """Serves `routes`, and probes the services."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
         self._prober = Prober(context)
-        self.routes: Routes = {"objectives.standing": Route(FleetRight.VIEW, OfServices, self._standing)}
+        self.routes: Routes = route_table(serve(OBJECTIVES_STANDING, self._standing))
 
     async def _standing(self, call: Call, arguments: OfServices) -> Standings:
         names = arguments.names or self._context.machine.workloads.keys()

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.impact.inputs import Entrance
 from loggos.capacity.impact.visitors import dead_share, misdirected, why_unknown
 from loggos.capacity.planning.entrances import read_entrances

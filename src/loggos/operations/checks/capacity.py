@@ -9,7 +9,8 @@ from typing import Final
 
 import msgspec
 
-from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.api.endpoints import Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.filling import FULL, REMEDIES, Filling, node_fillings, span
 from loggos.capacity.planning.filling_reader import TrendHistory, explained
 from loggos.capacity.planning.peaks import Daily, cluster_use, daily_peaks

@@ -7,11 +7,11 @@ from typing import Final
 
 import msgspec
 
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.planning.leaks import Leak
 from loggos.capacity.planning.sizing import leak_of
 from loggos.capacity.planning.sizing_history import read_history
-from loggos.fleet.history.api import CurrentUse
+from loggos.fleet.history.endpoints import CurrentUse
 from loggos.fleet.history.series import NearLimit
 from loggos.fleet.specs.workloads import Kind
 from loggos.operations.checks.target import Target

@@ -5,7 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from loggos.capacity.api.forecasts import DAY_S, Resource
+from loggos.capacity.api.endpoints import Resource
+from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.planning.plan import ClusterPlan, Deadline, ResourcePlan, make_plan
 from loggos.capacity.planning.report import forecast_sections, forecast_sentences
 from loggos.capacity.planning.usage import Usage

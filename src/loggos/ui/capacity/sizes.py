@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.planning.sizing import METHOD, Sizing
 from loggos.capacity.planning.usage import read_sizing
 from loggos.fleet.specs.workloads import WorkloadSpec

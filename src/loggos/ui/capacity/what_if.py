@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.capacity.api.forecasts import PlanInputs
+from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.impact.engine import each_loss, what_if
 from loggos.capacity.impact.inputs import ClusterState, Holdings, Scenario
 from loggos.capacity.impact.results import Impact

@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from loggos.base.engine_names import PAXOS
 from loggos.fleet.api.views import Status
-from loggos.fleet.history.api import CurrentUse
+from loggos.fleet.history.endpoints import CurrentUse
 from loggos.fleet.history.series import Scope
 from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.objectives.standing import Standing

@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.capacity.measure.api import CLIENT_SILENCE_S, Measure, OfMeasurement, Progress
+from loggos.capacity.measure.api import CLIENT_SILENCE_S
+from loggos.capacity.measure.endpoints import Measure, OfMeasurement, Progress
 from loggos.capacity.measure.live import LEASE_MS
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
 from loggos.fleet.specs.workloads import Objective

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 from msgspec.structs import replace
 
-from loggos.capacity.measure.api import Progress
+from loggos.capacity.measure.endpoints import Progress
 from loggos.fleet.specs.workloads import WorkloadSpec
 from tests.fleet.simulation.measure.node import SHARED
 from tests.fleet.simulation.measure.run import SPEC, MeasureRun
