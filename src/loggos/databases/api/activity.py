@@ -11,14 +11,14 @@ import msgspec
 from msgspec.structs import astuple
 
 from loggos.base.errors import LoggosError
+from loggos.databases.api.endpoints import DB_STATEMENTS, OfDatabase
 from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.databases import DATABASE_VIEWS
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.series import DATABASE_METRICS, REPLICA_CONNECTIONS, Backlogs, Key
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, LockSession, QueueView, Statements
-from loggos.node.api import Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -29,12 +29,6 @@ READ_S: Final = 10.0
 TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos fleet why` soon shows its end
 
 
-class Named(Arguments, frozen=True):
-    """Names a database."""
-
-    name: str
-
-
 class StatementsApi:
     """Serves `routes`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
 
@@ -42,9 +36,9 @@ class StatementsApi:
         self._agent = agent
         self._databases = databases
         self._reading = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
-        self.routes: Routes = {"db.statements": Route(FleetRight.VIEW, Named, self._statements)}
+        self.routes: Routes = route_table(serve(DB_STATEMENTS, self._statements))
 
-    async def _statements(self, call: Call, arguments: Named) -> Statements:
+    async def _statements(self, call: Call, arguments: OfDatabase) -> Statements:
         from loggos.databases.postgres.locks import read_lock_sessions
         from loggos.databases.postgres.statements import slowest_statements
 

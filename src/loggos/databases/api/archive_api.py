@@ -7,12 +7,22 @@ import dataclasses
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError, LoggosError, NotReadyError
+from loggos.databases.api.endpoints import (
+    DB_ARCHIVE,
+    DB_DELETE_ARCHIVE,
+    DB_FLUSH,
+    DB_PLAN_RESTORE,
+    DB_POSITION,
+    OfDatabase,
+    RestorePlan,
+    Restoring,
+)
 from loggos.databases.api.znodes import data_version, publish, published, with_znodes
 from loggos.databases.postgres.archive import Contents
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
@@ -26,8 +36,7 @@ from loggos.fleet.managed.postgres.rules import version_change_problem
 from loggos.fleet.rules.validation import NAME_RULE, is_name
 from loggos.fleet.specs.workloads import WorkloadSpec, scoped
 from loggos.fleet.state.table_rows import VolumeState
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -66,27 +75,6 @@ class _LateError(ApiError):
     """The primary has commits that have not reached the archive."""
 
 
-class Named(Arguments, frozen=True):
-    """A database's full name."""
-
-    name: str
-
-
-class Restoring(Arguments, frozen=True):
-    """Asks for a copy of the database `name` as it was at `time_ms`, or with all archived commits for 0."""
-
-    name: str
-    copy: str
-    time_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)] = 0
-
-
-class RestorePlan(msgspec.Struct, frozen=True):
-    """The specification that creates a copy when it is applied."""
-
-    spec: WorkloadSpec
-    warning: str = ""
-
-
 class ArchiveApi:
     """The agent's component for these routes. It acts as the node, so users need no right on an archive."""
 
@@ -95,13 +83,13 @@ class ArchiveApi:
         self._databases = databases
         self._store = store
         self._verified: dict[str, set[tuple[str, int]]] = {}  # by database; see Contents
-        self.routes: Routes = {
-            "db.archive": Route(FleetRight.VIEW, Named, lambda _, named: self.status(named.name)),
-            "db.flush": Route(FleetRight.SUBMIT, Named, lambda _, named: self._complete(named.name)),
-            "db.position": Route(FleetRight.VIEW, Named, lambda _, named: self._position(named.name)),
-            "db.plan_restore": Route(FleetRight.SUBMIT, Restoring, self._plan_restore),
-            "db.delete_archive": Route(FleetRight.SUBMIT, Named, self._delete),
-        }
+        self.routes: Routes = route_table(
+            serve(DB_ARCHIVE, lambda _, named: self.status(named.name)),
+            serve(DB_FLUSH, lambda _, named: self._complete(named.name)),
+            serve(DB_POSITION, lambda _, named: self._position(named.name)),
+            serve(DB_PLAN_RESTORE, self._plan_restore),
+            serve(DB_DELETE_ARCHIVE, self._delete),
+        )
 
     def guarded(self, routes: Routes) -> Routes:
         """Return the routes, with a check of major versions before `fleet.apply`. The log has only those that a file named."""
@@ -243,7 +231,7 @@ class ArchiveApi:
         postgres = replace(source.postgres, version=0, is_upgraded=False, restore_from=source.name, restore_ms=asked.time_ms)
         return RestorePlan(replace(source, name=name, postgres=postgres, count=max(source.count, 1)), warning)
 
-    async def _delete(self, call: Call, named: Named) -> None:
+    async def _delete(self, call: Call, named: OfDatabase) -> None:
         name = named.name
         if not is_name(name) or not await self._has_archive(name):
             raise ApiError(f"there is no archive of {name[:80]}: `loggos fs ls /` lists each as /postgres.NAME", 404)

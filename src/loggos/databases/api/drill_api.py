@@ -10,23 +10,22 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
-from loggos.databases.api.archive_api import Named
+from loggos.databases.api.endpoints import DB_BASE_BACKUP, DB_DRILL, OfDatabase, OpenDrill
 from loggos.databases.api.znodes import publish
 from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.api.admission import impossible_resources
-from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX, OfSession
+from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.fleet_file.keys import PRIORITY_MAX
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.managed.archive_status import WANTED_ZNODE
 from loggos.fleet.managed.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB, SMALL_MEMORY_MIB
-from loggos.fleet.specs.workloads import Kind, LabelConstraint, Session, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, Session, WorkloadSpec
 from loggos.fleet.state.applications import scope_of
 from loggos.fleet.state.commands import Apply
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.code_store import CodeStore, StoredArchives
-from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -35,13 +34,6 @@ if TYPE_CHECKING:
 DRILL_LEVEL: Final = 7
 RUN_MS_MAX: Final = 12 * 3_600_000  # a database's default start_timeout, which a recovery has too
 SWEEP_S: Final = 5  # well below the time for which the rows of a session outlast it
-
-
-class OpenDrill(OfSession, frozen=True):
-    """Starts a drill on the nodes that its database may use. The routes `exec.*` reach it under the same `name` and `id`."""
-
-    constraints: tuple[LabelConstraint, ...] = ()
-    tolerates: tuple[str, ...] = ()
 
 
 def drill_memory_mib(fleet: FleetTables) -> int:
@@ -79,10 +71,10 @@ class DrillApi:
     def __init__(self, agent: Agent, store: CodeStore) -> None:
         self._agent = agent
         self._store = store
-        self.routes: Routes = {
-            "db.drill": Route(FleetRight.EXEC, OpenDrill, self._open),
-            "db.base_backup": Route(FleetRight.SUBMIT, Named, self._request_base_backup),
-        }
+        self.routes: Routes = route_table(
+            serve(DB_DRILL, self._open),
+            serve(DB_BASE_BACKUP, self._request_base_backup),
+        )
         agent.env.spawner.spawn(self._keep_sweeping(), "drill sweeper")
 
     async def _open(self, call: Call, asked: OpenDrill) -> str:
@@ -99,7 +91,7 @@ class DrillApi:
             await commit(agent, Apply((spec,), user=call.principal.name))
         return DRILL.archive(spec.name)
 
-    async def _request_base_backup(self, call: Call, named: Named) -> int:
+    async def _request_base_backup(self, call: Call, named: OfDatabase) -> int:
         """Return the time of the request, which the primary reads within seconds."""
         agent = self._agent
         rows = find_rows(agent.machine, call, named.name)

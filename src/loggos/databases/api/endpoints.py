@@ -1,12 +1,28 @@
-"""The endpoints of `loggos db`."""
+"""The endpoints `db.*`, which `loggos db`, backups and the console call. `db.session` is declared with the other sessions."""
 
 from __future__ import annotations
 
 from types import NoneType
-from typing import Final
+from typing import Annotated, Final
 
+import msgspec
+
+from loggos.databases.postgres.upgrade_record import Upgrade
+from loggos.fleet.api.sessions import OfSession
+from loggos.fleet.managed.archive_status import ArchiveStatus
+from loggos.fleet.managed.views import RotationView, Statements
+from loggos.fleet.specs.workloads import LabelConstraint, WorkloadSpec
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
+
+
+class OfDatabase(Arguments, frozen=True):
+    """Names a database by its full name, such as "shop.db"."""
+
+    name: str
+
+
+# --- the running instances ------------------------------------------------------------------------------------------------------
 
 
 class Switchover(Arguments, frozen=True):
@@ -17,3 +33,71 @@ class Switchover(Arguments, frozen=True):
 
 
 DB_SWITCHOVER: Final = Endpoint("db.switchover", FleetRight.SUBMIT, Switchover, NoneType, level=6)
+DB_STATEMENTS: Final = Endpoint("db.statements", FleetRight.VIEW, OfDatabase, Statements, level=7)
+# The reply is the position in the WAL (the LSN) up to which the primary has written, or 0 if no primary responds.
+DB_POSITION: Final = Endpoint("db.position", FleetRight.VIEW, OfDatabase, int, level=8)
+
+
+# --- the archive of base backups and WAL ----------------------------------------------------------------------------------------
+
+
+class Restoring(Arguments, frozen=True):
+    """Asks for a copy of the database `name` as it was at `time_ms`, or with all archived commits for 0."""
+
+    name: str
+    copy: str
+    time_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)] = 0
+
+
+class RestorePlan(msgspec.Struct, frozen=True):
+    """The specification that creates a copy when it is applied."""
+
+    spec: WorkloadSpec
+    warning: str = ""
+
+
+class OpenDrill(OfSession, frozen=True):
+    """Starts a drill on the nodes that its database may use. The routes `exec.*` reach it under the same `name` and `id`."""
+
+    constraints: tuple[LabelConstraint, ...] = ()
+    tolerates: tuple[str, ...] = ()
+
+
+DB_ARCHIVE: Final = Endpoint("db.archive", FleetRight.VIEW, OfDatabase, ArchiveStatus, level=6)
+# The call returns once the archive has every commit that was acknowledged before the call.
+DB_FLUSH: Final = Endpoint("db.flush", FleetRight.SUBMIT, OfDatabase, NoneType, level=6)
+DB_PLAN_RESTORE: Final = Endpoint("db.plan_restore", FleetRight.SUBMIT, Restoring, RestorePlan, level=6)
+DB_DELETE_ARCHIVE: Final = Endpoint("db.delete_archive", FleetRight.SUBMIT, OfDatabase, NoneType, level=6)
+# The call only asks for a base backup. The reply is the time of that request, in ms on the wall clock.
+DB_BASE_BACKUP: Final = Endpoint("db.base_backup", FleetRight.SUBMIT, OfDatabase, int, level=7)
+# A drill tests a backup by recovering a copy of the database. The reply is the bucket from which the drill's task recovers.
+DB_DRILL: Final = Endpoint("db.drill", FleetRight.EXEC, OpenDrill, str, level=7)
+
+
+# --- rotation of the credentials ------------------------------------------------------------------------------------------------
+
+
+class Rotate(OfDatabase, frozen=True):
+    """With `now`, the former credentials are retired although tasks still have them."""
+
+    now: bool = False
+
+
+DB_ROTATE: Final = Endpoint("db.rotate", FleetRight.SUBMIT, Rotate, int, level=7)  # the reply is the rotation's `round`
+DB_ROTATION: Final = Endpoint("db.rotation", FleetRight.VIEW, OfDatabase, RotationView, level=7)
+
+
+# --- upgrades to a later major version ------------------------------------------------------------------------------------------
+
+
+class Upgrading(Arguments, frozen=True):
+    """Asks for a later major version."""
+
+    name: str
+    version: Annotated[int, msgspec.Meta(ge=1, le=99)]
+
+
+DB_UPGRADE_STATUS: Final = Endpoint("db.upgrade_status", FleetRight.VIEW, OfDatabase, Upgrade, level=7)
+DB_UPGRADE: Final = Endpoint("db.upgrade", FleetRight.SUBMIT, Upgrading, Upgrade, level=7)
+DB_REVERT_UPGRADE: Final = Endpoint("db.revert_upgrade", FleetRight.SUBMIT, OfDatabase, Upgrade, level=7)
+DB_CONFIRM_UPGRADE: Final = Endpoint("db.confirm_upgrade", FleetRight.SUBMIT, OfDatabase, Upgrade, level=7)

@@ -14,6 +14,7 @@ import msgspec
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.polling import seconds_until_tick
+from loggos.databases.api.endpoints import DB_ROTATE, DB_ROTATION, OfDatabase, Rotate
 from loggos.fleet.agent.calls import Routes, commit
 from loggos.fleet.agent.managed_parts import rotation_part
 from loggos.fleet.api.workload_rows import find_rows
@@ -23,10 +24,8 @@ from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.managed.views import RotationView
 from loggos.fleet.state.commands import ROTATION_LEVEL, AdvanceRotation, BeginRotation
 from loggos.fleet.state.table_rows import Rotation, RotationStage, Task, TaskState
-from loggos.node.api import Call, Route
+from loggos.node.api import Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
@@ -41,18 +40,6 @@ _STEPS: Final = ("done", "adding", "restarting", "retiring")  # by stage
 logger = logging.getLogger("loggos.fleet")
 
 
-class Named(Arguments, frozen=True):
-    """A database's full name."""
-
-    name: str
-
-
-class Rotate(Named, frozen=True):
-    """With `now`, the former credentials are retired although tasks still have them."""
-
-    now: bool = False
-
-
 class Rotations:
     """Serves `routes`."""
 
@@ -62,10 +49,10 @@ class Rotations:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by database
         self._kept: set[int] = set()  # this node's instances
         self._advanced: dict[str, str] = {}  # the rotations that this agent advances, each with what its step waits for
-        self.routes: Routes = {
-            "db.rotate": Route(FleetRight.SUBMIT, Rotate, self._begin),
-            "db.rotation": Route(FleetRight.VIEW, Named, self._show),
-        }
+        self.routes: Routes = route_table(
+            serve(DB_ROTATE, self._begin),
+            serve(DB_ROTATION, self._show),
+        )
         agent.answer(ENFORCE, int, self._enforce)
         agent.answer("credentials.obstacle", str, self._obstacle)
         agent.env.spawner.spawn(self._run(), "rotations")
@@ -81,7 +68,7 @@ class Rotations:
         )
         return number
 
-    async def _show(self, call: Call, arguments: Named) -> RotationView:
+    async def _show(self, call: Call, arguments: OfDatabase) -> RotationView:
         agent = self._agent
         machine = agent.machine
         rotation = machine.rotation_of(find_rows(machine, call, arguments.name).name)

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
-from loggos.databases.api.archive_api import Named
+from loggos.databases.api.endpoints import (
+    DB_CONFIRM_UPGRADE,
+    DB_REVERT_UPGRADE,
+    DB_UPGRADE,
+    DB_UPGRADE_STATUS,
+    OfDatabase,
+    Upgrading,
+)
 from loggos.databases.api.znodes import data_version, published, with_znodes
 from loggos.databases.postgres.generation_record import Generation
 from loggos.databases.postgres.upgrade_record import CHECKING, DONE, UPGRADE_ZNODE, Upgrade
@@ -15,10 +22,8 @@ from loggos.fleet.agent.calls import Routes
 from loggos.fleet.managed.postgres.names import namespace_of
 from loggos.fleet.managed.postgres.rules import UPGRADE_LEVEL
 from loggos.fleet.state.table_rows import RolloutState, VolumeState
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
@@ -27,27 +32,20 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 
-class Upgrading(Arguments, frozen=True):
-    """Asks for a later major version."""
-
-    name: str
-    version: Annotated[int, msgspec.Meta(ge=1, le=99)]
-
-
 class UpgradeApi:
     """Serves `routes`, each of which returns the database's record."""
 
     def __init__(self, agent: Agent, archives: ArchiveApi) -> None:
         self._agent = agent
         self._archives = archives
-        self.routes: Routes = {
-            "db.upgrade_status": Route(FleetRight.VIEW, Named, self._status),
-            "db.upgrade": Route(FleetRight.SUBMIT, Upgrading, self._upgrade),
-            "db.revert_upgrade": Route(FleetRight.SUBMIT, Named, self._revert),
-            "db.confirm_upgrade": Route(FleetRight.SUBMIT, Named, self._confirm),
-        }
+        self.routes: Routes = route_table(
+            serve(DB_UPGRADE_STATUS, self._status),
+            serve(DB_UPGRADE, self._upgrade),
+            serve(DB_REVERT_UPGRADE, self._revert),
+            serve(DB_CONFIRM_UPGRADE, self._confirm),
+        )
 
-    async def _status(self, call: Call, named: Named) -> Upgrade:
+    async def _status(self, call: Call, named: OfDatabase) -> Upgrade:
         _, record = await self._read(named.name)
         present = await data_version(self._agent, named.name)
         # A cluster that is restored may recover a generation from after its record.
@@ -79,7 +77,7 @@ class UpgradeApi:
             raise ApiError(f"{name} cannot be upgraded while {error}", 409) from None
         return await self._begin(call, name, stored, replace(record, source=present, target=asked.version))
 
-    async def _revert(self, call: Call, named: Named) -> Upgrade:
+    async def _revert(self, call: Call, named: OfDatabase) -> Upgrade:
         stored, record = await self._read(named.name)
         if record.is_active and record.is_revert:
             return record
@@ -88,7 +86,7 @@ class UpgradeApi:
         wanted = replace(record, source=await data_version(self._agent, named.name), target=record.way_back.version)
         return await self._begin(call, named.name, stored, wanted)
 
-    async def _confirm(self, call: Call, named: Named) -> Upgrade:
+    async def _confirm(self, call: Call, named: OfDatabase) -> Upgrade:
         stored, record = await self._read(named.name)
         self._require_way_back(named.name, record)
         self._agent.access.record_administration(call.principal, "db upgrade confirm", call.client, database=named.name)

@@ -28,8 +28,8 @@ from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.state.commands import DeleteVolumes
 from loggos.fleet.state.table_rows import Task, Volume, VolumeState
 from loggos.fleet.volumes.archive import CHANGED
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.fleet.volumes.endpoints import VOLUME_COPY, VOLUME_RESTORE, OfService, RestoreVolumes
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -45,19 +45,6 @@ ARCHIVE_MS_MAX: Final = 6 * 3_600_000  # to pack or unpack one volume
 STOP_MS: Final = 1_000
 
 
-class OfService(Arguments, frozen=True):
-    """Names a service."""
-
-    name: str
-
-
-class RestoreVolumes(Arguments, frozen=True):
-    """Names volumes by id, so that a repeated call cannot replace their successors. A dry run only checks the call."""
-
-    ids: tuple[int, ...]
-    is_dry_run: bool = False
-
-
 class VolumeCopies:
     """Serves `volume.copy`, which a backup calls, and `volume.restore`. `fill` is the launch step before volumes are created."""
 
@@ -69,10 +56,10 @@ class VolumeCopies:
         self._copying: dict[tuple[int, int], asyncio.Future[str]] = {}  # by volume and request
         self._filling: dict[int, asyncio.Task[None]] = {}
         self._failures: dict[int, LaunchError] = {}
-        self.routes: Routes = {
-            "volume.copy": Route(FleetRight.SUBMIT, OfService, self._copy_service),
-            "volume.restore": Route(FleetRight.SUBMIT, RestoreVolumes, self._restore),
-        }
+        self.routes: Routes = route_table(
+            serve(VOLUME_COPY, self._copy_service),
+            serve(VOLUME_RESTORE, self._restore),
+        )
         agent.answer(COPY, tuple[int, int], self._answer)
 
     async def _copy_service(self, call: Call, arguments: OfService) -> None:

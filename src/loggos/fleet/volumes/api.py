@@ -13,9 +13,9 @@ from loggos.fleet.runner.interface import VolumeUsage
 from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.state.commands import CONDITIONS_LEVEL, DeleteVolumes
 from loggos.fleet.state.table_rows import Volume, VolumeState
+from loggos.fleet.volumes.endpoints import VOLUME_LIST, VOLUME_REMOVE, ListVolumes, RemoveVolumes
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
-from loggos.node.api import Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -25,33 +25,19 @@ _USAGE: Final = "volume-usage"
 _STATES: Final = {VolumeState.NEW: "creating", VolumeState.LOST: "lost", VolumeState.DELETING: "deleting"}
 
 
-class ListVolumes(Arguments, frozen=True):
-    """Asks for the volumes of an application, or of SERVICE[/REPLICA[/VOLUME]], and of one node. Both default to all."""
-
-    target: str = ""
-    node: int = 0
-
-
-class RemoveVolumes(Arguments, frozen=True):
-    """Names volumes by id, so that a repeated call cannot delete their successors. A dry run only checks the call."""
-
-    ids: tuple[int, ...]
-    starts_empty: bool = False
-    is_dry_run: bool = False
-
-
 class VolumeApi:
     """Serves `volume.list` and `volume.remove`. Every deletion is written to the audit log."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self.routes: Routes = {
-            "volume.list": Route(FleetRight.VIEW, ListVolumes, self._list),
-            "volume.remove": Route(FleetRight.SUBMIT, RemoveVolumes, self._remove),
-        }
+        self.routes: Routes = route_table(
+            serve(VOLUME_LIST, self.list_volumes),
+            serve(VOLUME_REMOVE, self._remove),
+        )
         agent.answer(_USAGE, int, self._own_usage)
 
-    async def _list(self, call: Call, arguments: ListVolumes) -> VolumeListing:
+    async def list_volumes(self, call: Call, arguments: ListVolumes) -> VolumeListing:
+        """Return those of the selected volumes that the caller may view."""
         machine, target = self._agent.machine, arguments.target
         is_service = "/" in target or target in machine.workloads or machine.volumes_by_workload.count(target)
         prefix = target and (f"{target.removesuffix('/')}/" if is_service else f"{target.removesuffix('.')}.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -15,20 +15,28 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.calls import allows, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.managed.names import PROXY
-from loggos.fleet.specs.bounds import WORKLOADS_MAX
-from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.certificates import hosts
 from loggos.operations.certificates.delivery import SERVES_CERTIFICATE, SERVES_CHALLENGE, CertificateDelivery
+from loggos.operations.certificates.endpoints import (
+    CERTIFICATE_LIST,
+    CERTIFICATE_READINESS,
+    CERTIFICATE_REPLACE,
+    CERTIFICATE_REPLACE_ACCOUNT_KEY,
+    CERTIFICATE_RETRY,
+    Challenge,
+    Host,
+    Replacement,
+    Retried,
+    Selection,
+)
 from loggos.operations.certificates.state import (
     ACCOUNT,
     ALL_HOSTS,
     CERTIFICATE,
-    READINESS_ROUTE,
     HostState,
     Readiness,
-    Reason,
     Withdrawal,
     account_name,
     account_state,
@@ -48,46 +56,19 @@ WITHDRAWAL_LEVEL: Final = 7  # a leader of an earlier release would drop the req
 CONFLICTS_MAX: Final = 5  # with the monitor's writes to one row
 
 
-class Selection(Arguments, frozen=True):
-    """Selects the hosts of `routes` instead of all. With `proxy`, they are shown as they would be under that specification."""
-
-    routes: Annotated[tuple[str, ...], msgspec.Meta(max_length=WORKLOADS_MAX)] = ()
-    proxy: WorkloadSpec | None = None
-
-
-class Host(Arguments, frozen=True):
-    """A host name."""
-
-    host: Annotated[str, msgspec.Meta(max_length=254)]
-
-
-class Challenge(Host, frozen=True):
-    """A host with the key authorization that the CA will ask for, or with the `serial` of its certificate."""
-
-    challenge: Annotated[str, msgspec.Meta(max_length=1024)]
-    serial: Annotated[str, msgspec.Meta(max_length=128)] = ""
-
-
-class Replacement(Host, frozen=True):
-    """A host or ALL_HOSTS. With a `reason`, the certificates are also revoked: after their replacement, or `at_once`."""
-
-    reason: Reason | None = None
-    at_once: bool = False
-
-
 class CertificateApi:
     """The agent's component that lists the certificates, records users' requests, and checks the proxies for the monitor."""
 
     def __init__(self, context: Agent, delivery: CertificateDelivery) -> None:
         self._context = context
         self._delivery = delivery
-        self.routes = {
-            "certificate.list": Route(FleetRight.VIEW, Selection, self._list),
-            "certificate.retry": Route(FleetRight.SUBMIT, Host, self._retry),
-            "certificate.replace": Route(FleetRight.SUBMIT, Replacement, self._replace),
-            "certificate.replace_account_key": Route(FleetRight.SUBMIT, Arguments, self._replace_account_key),
-            READINESS_ROUTE: Route(FleetRight.VIEW, Challenge, self._readiness),
-        }
+        self.routes = route_table(
+            serve(CERTIFICATE_LIST, self._list),
+            serve(CERTIFICATE_RETRY, self._retry),
+            serve(CERTIFICATE_REPLACE, self._replace),
+            serve(CERTIFICATE_REPLACE_ACCOUNT_KEY, self._replace_account_key),
+            serve(CERTIFICATE_READINESS, self._readiness),
+        )
 
     async def _states(self) -> dict[str, HostState]:
         await self._delivery.follow()
@@ -208,7 +189,7 @@ class CertificateApi:
         self._context.access.record_administration(call.principal, "replace ACME key", call.client, name=plan.acme.directory)
         return Accepted((), self._version())
 
-    async def _retry(self, call: Call, arguments: Host) -> dict[str, str]:
+    async def _retry(self, call: Call, arguments: Host) -> Retried:
         context = self._context
         host = arguments.host.lower().removesuffix(".")
         plan = await self._plan()
