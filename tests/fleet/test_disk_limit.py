@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from loggos.fleet.api.workloads import Submit, WorkloadApi
+from loggos.fleet.api.endpoints.workloads import Submit
+from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.specs.workloads import Resources
 from loggos.node.api import Call
 from loggos.security.grants import Principal

@@ -12,7 +12,9 @@ from typing import Annotated, Final
 
 import msgspec
 
-WATCH_ROUTE: Final = "service.watch"
+from loggos.protocols.api.endpoint import Arguments, Endpoint
+from loggos.protocols.api.rights import FleetRight
+
 WAIT_MS_MAX: Final = 5_000  # the longest poll
 BUCKETS_PER_DOUBLING: Final = 8  # latency buckets are 9 % wide, which is fine enough for a p99
 UNANSWERED_S: Final = 5.0  # without the head of a response, after which a request counts as unanswered
@@ -22,6 +24,8 @@ DELAYED_S: Final = 0.1  # in a proxy's queue, from which a request counts as del
 NO_CONCURRENCY_LIMIT: Final = -1  # as a service's `concurrency`
 NAMED_STATUSES: Final = range(500, 512)  # the registered 5xx codes, which are counted one by one
 SHIFTED_MAX: Final = 4_000  # requests in one report; those of a node must fit into a message between agents
+HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
+REPORTED_SERVICES_MAX: Final = 2_000  # in one report: twice a fleet's WORKLOADS_MAX, since some may have been removed
 PROBE_FIELD: Final = "loggos-probe"  # a request with this field is no visitor's, and a proxy counts it nowhere
 MAINTENANCE_FIELD: Final = b"Loggos-Maintenance: on"  # in a proxy's response for an application in maintenance
 
@@ -244,3 +248,19 @@ def _sum(counts: dict[int, int], more: dict[int, int]) -> dict[int, int]:
 
 def _added(counts: dict[int, int], earlier: dict[int, int]) -> dict[int, int]:
     return {key: added for key, count in counts.items() if (added := count - earlier.get(key, 0)) > 0}
+
+
+class Watch(Arguments, frozen=True):
+    """One call of a watcher. `sequence` counts its calls to all agents, and `service` is "" for all services."""
+
+    watcher: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+    sequence: int = 0
+    service: Annotated[str, msgspec.Meta(max_length=256)] = ""
+    index: int = 0
+    holding: Annotated[tuple[int, ...], msgspec.Meta(max_length=HOLDING_MAX)] = ()
+    traffic: Annotated[dict[str, Traffic], msgspec.Meta(max_length=REPORTED_SERVICES_MAX)] = {}
+    wait_ms: Annotated[int, msgspec.Meta(ge=0)] = 0
+    is_leaving: bool = False
+
+
+SERVICE_WATCH: Final = Endpoint("service.watch", FleetRight.USER, Watch, Listing, level=5)

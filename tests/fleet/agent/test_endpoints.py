@@ -8,14 +8,14 @@ import pytest
 
 from loggos.client.errors import ConnectError
 from loggos.client.fleet.service import Watcher, _PoolFollower
-from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
+from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints
 from loggos.fleet.history.sampler import Readings, Sampler
 from loggos.fleet.history.series import Key
 from loggos.fleet.state.commands import Release, ReportTask, Scale
 from loggos.fleet.state.table_rows import TaskState
 from loggos.local.proxy_process import RouterFollower
 from loggos.node.api import Call
-from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+from loggos.protocols.service_watch import SERVICE_WATCH, WAIT_MS_MAX, Listing, Replica, ServiceListing, Traffic, Watch
 from loggos.security.grants import ANONYMOUS, Principal
 from tests.capacity.planning.recorded_shop import ANSWERED
 from tests.fleet.machine.world import World, service
@@ -67,7 +67,7 @@ class Agent:
     async def watch(self, watcher="a", caller=ANONYMOUS, **arguments):
         self._sequence += 1
         call = Watch(watcher, **{"sequence": self._sequence, **arguments})
-        listing = await self.endpoints.routes[WATCH_ROUTE].handler(Call(caller, None), call)
+        listing = await self.endpoints.routes[SERVICE_WATCH.name].handler(Call(caller, None), call)
         await self.settle()
         return listing
 

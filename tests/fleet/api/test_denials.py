@@ -8,7 +8,7 @@ import pytest
 
 from loggos.client.grants import make_grants
 from loggos.fleet.api.admission import require_rights
-from loggos.fleet.api.log_search import SearchLogs
+from loggos.fleet.api.endpoints.log_search import SearchLogs
 from loggos.fleet.state.applications import Deploy
 from loggos.node.api import ApiError, Route
 from loggos.protocols.api.rights import FleetRight

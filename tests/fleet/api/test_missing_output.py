@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.api.logs import STREAMS, LogApi, ReadLogs
+from loggos.fleet.api.endpoints.logs import ReadLogs
+from loggos.fleet.api.logs import STREAMS, LogApi
 from loggos.fleet.api.views import LogCursor
 from loggos.fleet.runner.logs import LogWriter, read_log
 from loggos.fleet.state.table_rows import Cause, Run, RunState, Task, TaskState

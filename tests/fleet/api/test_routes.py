@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.fleet.agent.messages import AgentMessages, AgentUnreachableError
-from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi, ReadLogs
+from loggos.fleet.api.endpoints.logs import ReadLogs
+from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi
 from loggos.fleet.specs.workloads import SecretRef
 from loggos.fleet.state.table_rows import Cause, Run, RunState
 from loggos.node.api import Call

@@ -6,8 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from loggos.fleet.api.endpoints.sessions import OpenSession
 from loggos.fleet.api.older_clients import for_older_client
-from loggos.fleet.api.sessions import OpenSession, session_spec
+from loggos.fleet.api.sessions import session_spec
 from loggos.fleet.api.settings import minor_settings_of, settings_of
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, inherited

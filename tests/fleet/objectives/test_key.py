@@ -8,8 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.fleet.api.endpoints.workloads import Submit
 from loggos.fleet.api.settings import differences, settings_of
-from loggos.fleet.api.workloads import Submit, WorkloadApi
+from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.export import differences as export
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.rules.validation import spec_problem

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.agent.agent import Agent
-from loggos.fleet.agent.endpoints import Endpoints, Watch
+from loggos.fleet.agent.endpoints import Endpoints
 from loggos.fleet.agent.leases import TaskLeases
 from loggos.fleet.agent.offer import Capacity
 from loggos.fleet.agent.placer import Placer
@@ -21,6 +21,7 @@ from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.runner.interface import TaskStatus
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task
+from loggos.protocols.service_watch import Watch
 from tests.fleet.simulation.node import CAPACITY, SimAgent, SimFleet
 
 

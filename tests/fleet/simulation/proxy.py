@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import split_address
 from loggos.client.fleet.service import HOLDING_WAIT_MS, REPLY_S, RETRY_S, TRAFFIC_WAIT_MS
-from loggos.fleet.agent.endpoints import MOVE_S, Watch
+from loggos.fleet.agent.endpoints import MOVE_S
 from loggos.node.api import Call
-from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Outcomes, Traffic, usable_addresses
+from loggos.protocols.service_watch import SERVICE_WATCH, WAIT_MS_MAX, Listing, Outcomes, Traffic, Watch, usable_addresses
 from loggos.security.access import Client
 from loggos.security.grants import ANONYMOUS
 from tests.fleet.simulation.node import SimMachine
@@ -143,7 +143,7 @@ class Proxy:
         self._agents.sort(key=lambda each: each is not site)
         timeout_s = watch.wait_ms / 1000 + REPLY_S
         deadline_s = self._env.loop.time() + timeout_s
-        listing: Listing | None = await api.call(lambda: api.routes[WATCH_ROUTE].handler(CALLER, watch), timeout_s)
+        listing: Listing | None = await api.call(lambda: api.routes[SERVICE_WATCH.name].handler(CALLER, watch), timeout_s)
         if self._reaches(site):
             return listing
         if not self._env.network.is_up(site.host.name):

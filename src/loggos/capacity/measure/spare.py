@@ -21,7 +21,8 @@ from loggos.base.addresses import join_address
 from loggos.capacity.measure.gauges import MeasurementError
 from loggos.capacity.measure.queue_model import Request
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.sessions import OpenSession, session_spec
+from loggos.fleet.api.endpoints.sessions import OpenSession
+from loggos.fleet.api.sessions import session_spec
 from loggos.fleet.controller.step import describe_exit
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import inherited

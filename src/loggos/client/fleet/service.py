@@ -19,7 +19,7 @@ import msgspec
 from loggos.base.addresses import join_address, split_address
 from loggos.base.errors import LoggosError
 from loggos.base.task_identity import own_task, task_hosts
-from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic, usable_addresses
+from loggos.protocols.service_watch import SERVICE_WATCH, WAIT_MS_MAX, Listing, Replica, ServiceListing, Traffic, usable_addresses
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -83,7 +83,7 @@ class Watcher:
     def _send_leave(self) -> None:
         with suppress(LoggosError), self._client.copy() as client:
             client.agents = self._agents
-            client.call(WATCH_ROUTE, watcher=self._id, sequence=self._sequence + 2, is_leaving=True)
+            client.call(SERVICE_WATCH.name, watcher=self._id, sequence=self._sequence + 2, is_leaving=True)
 
     def _run(self) -> None:
         with self._client:
@@ -138,7 +138,7 @@ class Watcher:
     def _call(self, wait_ms: int = 0, **arguments: Any) -> Listing:
         self._sequence += 1
         reply = self._client.call(
-            WATCH_ROUTE,
+            SERVICE_WATCH.name,
             timeout_s=wait_ms / 1000 + REPLY_S,
             watcher=self._id,
             sequence=self._sequence,
@@ -188,7 +188,7 @@ class Service:
     def addresses(self) -> list[str]:
         """Return the "host:port" of each ready replica. This blocks, and raises `ConnectError` if no agent can be reached."""
         with self._connect() as client:
-            reply = client.call(WATCH_ROUTE, watcher=secrets.token_hex(16), service=self.name, is_leaving=True)
+            reply = client.call(SERVICE_WATCH.name, watcher=secrets.token_hex(16), service=self.name, is_leaving=True)
         return [address for service in _decode_listing(reply, client).services for address in usable_addresses(service.replicas)]
 
     def subscribe(

@@ -42,7 +42,7 @@ from loggos.protocols.api.rights import FleetRight
 if TYPE_CHECKING:
     from loggos.databases.postgres.launch import DatabaseStep
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.api.workloads import Submit
+    from loggos.fleet.api.endpoints.workloads import Submit
     from loggos.operations.code_store import CodeStore, StoredArchives
 
 T = TypeVar("T")

@@ -20,7 +20,7 @@ from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.api.workloads import Submit
+    from loggos.fleet.api.endpoints.workloads import Submit
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.operations.code_store import CodeStore
     from loggos.security.grants import Principal

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import NoneType
 from typing import Final
 
-from loggos.fleet.api.choices import OfApplication
+from loggos.fleet.api.endpoints.applications import OfApplication
 from loggos.fleet.removal.views import Inventory
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight

@@ -7,9 +7,7 @@ least one name, and on the argument `name` if it has one. A handler checks any f
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Annotated, Final
-
-import msgspec
+from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import Command, CommandRejectedError
@@ -22,9 +20,6 @@ from loggos.security.grants import Operation, Principal, ResourceType
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-
-WAIT_MS_MAX: Final = 20_000  # of a long poll, so that a client can tell an agent that hangs from one that waits
-WaitMs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX)]
 
 
 FleetRoute = Route[FleetRight, Call]

@@ -16,9 +16,8 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
-from msgspec import Meta
 from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
@@ -36,19 +35,20 @@ from loggos.fleet.specs.route_options import redirect_target
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.commands import Release
 from loggos.fleet.state.table_rows import Task, TaskState, Workload
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.registrations.state_machine import Location
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 from loggos.protocols.service_watch import (
+    REPORTED_SERVICES_MAX,
+    SERVICE_WATCH,
     WAIT_MS_MAX,
-    WATCH_ROUTE,
     Listing,
     Outcomes,
     Replica,
     RequestRate,
     ServiceListing,
     Traffic,
+    Watch,
 )
 from loggos.security.grants import Principal
 from loggos.security.task_logins import WORKLOAD_SUFFIX
@@ -66,24 +66,11 @@ IDLE_S: Final = 60.0
 LISTING_S: Final = 60.0  # for which a listing is reused while the log stands still; its assets expire with the time
 REPORT_S: Final = 0.2  # for the proxies' calls before a sample; less than the autoscaler waits for that sample
 WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
-HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
 BUCKET_MAX: Final = 400  # of latencies; it stands for decades
 ADDED_MAX: Final = 1 << 30  # requests in one bucket between two calls; sums of more could overflow the 64 bits of the history
 APPLICATION_BODY_BYTES_MAX: Final = 256 << 20  # by default; an upload of this size is always buffered
 _LISTED: Final = (TaskState.RUNNING, TaskState.DRAINING, TaskState.STOPPING)
-
-
-class Watch(Arguments, frozen=True):
-    """One call of a watcher. `sequence` counts its calls to all agents, and `service` is "" for all services."""
-
-    watcher: Annotated[str, Meta(min_length=1, max_length=64)]
-    sequence: int = 0
-    service: Annotated[str, Meta(max_length=256)] = ""
-    index: int = 0
-    holding: Annotated[tuple[int, ...], Meta(max_length=HOLDING_MAX)] = ()
-    traffic: Annotated[dict[str, Traffic], Meta(max_length=2 * WORKLOADS_MAX)] = {}  # some may have been removed
-    wait_ms: Annotated[int, Meta(ge=0)] = 0
-    is_leaving: bool = False
+assert REPORTED_SERVICES_MAX == 2 * WORKLOADS_MAX  # The protocol cannot import the fleet's bound.
 
 
 @dataclass(slots=True)
@@ -115,7 +102,7 @@ class Endpoints:
         self._proxy_polls: dict[asyncio.Timeout, None] = {}  # each ends a poll's wait when it is rescheduled
         self._releasing: dict[int, None] = {}  # the tasks whose Release is in flight
         self._releases_from_s = self._now_s() + RETURN_S
-        self.routes: Routes = {WATCH_ROUTE: Route(FleetRight.USER, Watch, self._watch)}
+        self.routes: Routes = route_table(serve(SERVICE_WATCH, self._watch))
         context.answer(OUTCOMES, str, self._outcomes)
         context.answer(CLOSED_PORTS, list[int], self._closed_ports)
         context.env.spawner.spawn(self._keep_releasing(), "endpoints")

@@ -8,10 +8,22 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.fleet.agent.calls import Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
-from loggos.fleet.api.choices import ChoiceApi, OfApplication
+from loggos.fleet.api.choices import ChoiceApi
+from loggos.fleet.api.endpoints.applications import (
+    APP_CHANGES,
+    APP_LIST,
+    APP_PROMOTABLE,
+    APP_REVERT,
+    APP_SHOW,
+    APP_STOP,
+    OfRelease,
+    RevertTo,
+    Show,
+    StopAll,
+)
 from loggos.fleet.api.environments import promotable
 from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.maintenance import MaintenanceCheck
@@ -19,7 +31,7 @@ from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promo
 from loggos.fleet.rules.releases import revert_target
 from loggos.fleet.state.applications import Application, RevertApplication, StopApplication, prefix_of
 from loggos.fleet.state.removal_commands import RevertKeepingSecrets
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
@@ -29,46 +41,21 @@ if TYPE_CHECKING:
 WATCH_PAUSE_S: Final = 0.05  # between two looks of a long poll, so that a busy fleet does not keep the agent computing them
 
 
-class Show(OfApplication, frozen=True):
-    """Asks for an application, once its version differs from `after` or `wait_ms` have passed."""
-
-    after: int = 0
-    wait_ms: WaitMs = 0
-
-
-class OfRelease(OfApplication, frozen=True):
-    """Names one of an application's releases."""
-
-    release: int
-
-
-class RevertTo(OfApplication, frozen=True):
-    """Names one of an application's releases, or 0 for the last good one before the latest."""
-
-    release: int = 0
-
-
-class StopAll(OfApplication, frozen=True):
-    """Stops an application. With `is_removed`, its releases and secrets are dropped too."""
-
-    is_removed: bool = False
-
-
 class ApplicationApi:
     """Serves the routes `app.*`, which need their right on the prefix `APP.`. Every change is written to the audit log."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
         self._maintenance = MaintenanceCheck(context)
-        self.routes: Routes = {
-            **ChoiceApi(context, self._maintenance).routes,
-            "app.list": Route(FleetRight.VIEW, Arguments, self._list),
-            "app.show": Route(FleetRight.VIEW, Show, self._show),
-            "app.changes": Route(FleetRight.VIEW, OfRelease, self._changes),
-            "app.promotable": Route(FleetRight.DEPLOY, OfRelease, self._promotable),
-            "app.revert": Route(FleetRight.DEPLOY, RevertTo, self._revert),
-            "app.stop": Route(FleetRight.REMOVE, StopAll, self._stop),
-        }
+        self.routes: Routes = route_table(
+            serve(APP_LIST, self._list),
+            serve(APP_SHOW, self._show),
+            serve(APP_CHANGES, self._changes),
+            serve(APP_PROMOTABLE, self._promotable),
+            serve(APP_REVERT, self._revert),
+            serve(APP_STOP, self._stop),
+        )
+        self.routes |= ChoiceApi(context, self._maintenance).routes
 
     def _find(self, name: str) -> Application:
         application = self._context.machine.applications.get(name)

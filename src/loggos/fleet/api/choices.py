@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import maintenance_view, release_view
+from loggos.fleet.api.endpoints.applications import APP_MAINTENANCE, APP_START, OfApplication, Switch
+from loggos.fleet.api.endpoints.workloads import FLEET_RESUME, Named
 from loggos.fleet.api.status import choice_view
 from loggos.fleet.api.views import Applied, MaintenanceView, ReleaseView, Submission
 from loggos.fleet.api.workload_rows import find_rows
@@ -17,12 +19,11 @@ from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.rules.releases import declared_replicas
 from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
-from loggos.fleet.state.applications import Deploy, prefix_of
+from loggos.fleet.state.applications import Deploy
 from loggos.fleet.state.choices import Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.state.commands import Apply
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -31,40 +32,17 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 
-class OfWorkload(Arguments, frozen=True):
-    """Names one workload of an application."""
-
-    name: str
-
-
-class OfApplication(Arguments, frozen=True):
-    """Names one application."""
-
-    application: str
-
-    @property
-    def name(self) -> str:
-        """The name on which the server checks the caller's right, also after a long poll."""
-        return prefix_of(self.application)
-
-
-class Switch(OfApplication, frozen=True):
-    """Turns an application's maintenance mode on or off."""
-
-    is_on: bool
-
-
 class ChoiceApi:
     """Serves `routes`. Repeating a call changes nothing. Every change is written to the audit log."""
 
     def __init__(self, context: Agent, check: MaintenanceCheck) -> None:
         self._context = context
         self._check = check
-        self.routes: Routes = {
-            "app.start": Route(FleetRight.DEPLOY, OfApplication, self._start),
-            "app.maintenance": Route(FleetRight.DEPLOY, Switch, self._set_maintenance),
-            "fleet.resume": Route(FleetRight.SUBMIT, OfWorkload, self._resume),
-        }
+        self.routes: Routes = route_table(
+            serve(APP_START, self._start),
+            serve(APP_MAINTENANCE, self._set_maintenance),
+            serve(FLEET_RESUME, self._resume),
+        )
 
     def _require(self, command: str, application: str = "") -> None:
         if application and application not in self._context.machine.applications:
@@ -89,7 +67,7 @@ class ChoiceApi:
         view = release_view(machine, latest)
         return view if latest.starts and not view.has_ended else None
 
-    async def _resume(self, call: Call, arguments: OfWorkload) -> Applied:
+    async def _resume(self, call: Call, arguments: Named) -> Applied:
         machine, access = self._context.machine, self._context.access
         self._require("start")
         workload = find_rows(machine, call, arguments.name).workload

@@ -24,7 +24,7 @@ from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.api.workloads import Submit
+    from loggos.fleet.api.endpoints.workloads import Submit
 
 COPIES_BYTES_MAX: Final = 512 << 10  # they are in one entry of the log, with the specifications
 

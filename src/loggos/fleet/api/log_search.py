@@ -4,51 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import asdict, replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.timeouts import with_timeout
 from loggos.fleet.agent.calls import Routes, allows, require
+from loggos.fleet.api.endpoints.log_search import FLEET_ERASE_LOGS, FLEET_SEARCH_LOGS, ErasedLogs, EraseLogs, SearchLogs
 from loggos.fleet.api.workload_rows import find_rows, name_hint
-from loggos.fleet.logs.entries import Filter, LogArchive, Mode, Page, Position, Query
+from loggos.fleet.logs.entries import LogArchive, Mode, Page, Position, Query
 from loggos.fleet.logs.messages import Pages, Read
 from loggos.fleet.logs.node_logs import SILENT, NodeLogs, ReadPage
 from loggos.fleet.logs.policy import known_tasks, query_of, retention_of
 from loggos.fleet.runner.log_text import STREAM_NAMES
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.table_rows import TaskState
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-READS_MAX: Final = 512  # in one call: two for each node that a cluster can have
 ATTEMPTS: Final = 3  # to reach a node that the cluster counts as live, and that may only be busy
 RECENT_MS: Final = 60_000  # after its end, until which a client that follows may learn of a task without stamps
 ARCHIVE_NODES_S: Final = 3.0  # in case the archive does not keep to its own, shorter limit
-
-
-class SearchLogs(Arguments, frozen=True):
-    """Asks for pages of an application, as "APP.", or of a workload. With `adds_nodes`, also of the nodes not in `reads`."""
-
-    name: str
-    filter: Filter = Filter()
-    mode: Mode = "search"
-    is_backward: bool = False
-    entries_max: Annotated[int, msgspec.Meta(ge=0)] = 0
-    reads: Annotated[tuple[Read, ...], msgspec.Meta(max_length=READS_MAX)] = ()
-    adds_nodes: bool = True
-
-
-class EraseLogs(Arguments, frozen=True):
-    """Asks to delete the output of an application, named as "APP.", on all nodes."""
-
-    name: str
 
 
 class LogSearchApi:
@@ -58,12 +38,12 @@ class LogSearchApi:
         self._agent = agent
         self._logs = logs
         self.archive: LogArchive | None = None
-        self.routes: Routes = {
-            "fleet.search_logs": Route(FleetRight.LOGS, SearchLogs, self._search),
-            "fleet.erase_logs": Route(FleetRight.SUBMIT, EraseLogs, self._erase),
-        }
+        self.routes: Routes = route_table(
+            serve(FLEET_SEARCH_LOGS, self._search),
+            serve(FLEET_ERASE_LOGS, self._erase),
+        )
 
-    async def _erase(self, call: Call, arguments: EraseLogs) -> dict[str, list[int]]:
+    async def _erase(self, call: Call, arguments: EraseLogs) -> ErasedLogs:
         """Return the nodes that still have the output. An application that was removed may have left some."""
         application = scope_of(arguments.name)
         if not application or arguments.name != prefix_of(application):

@@ -7,19 +7,18 @@ client holds a cursor, and can continue at any other agent.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Annotated, Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
-from loggos.fleet.agent.calls import Routes, WaitMs
+from loggos.fleet.agent.calls import Routes
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.endpoints.logs import FLEET_LOGS, ReadLogs
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows
 from loggos.fleet.runner.interface import LogChunk, RunnerUnavailableError
 from loggos.fleet.state.table_rows import Cause, RunState, Task, TaskState
-from loggos.node.api import ApiError, Call, Route
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight
+from loggos.node.api import ApiError, Call, route_table, serve
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -31,21 +30,6 @@ NOTES_MAX: Final = 5  # distinct reasons; more would hide the output
 PAUSE_FIRST_S: Final = 0.05
 PAUSE_MAX_S: Final = 0.5
 ENDED_OUTPUT_WAIT_MS: Final = 20_000  # after a task's exit, for a node that does not respond; longer than a node's restart
-
-
-class ReadLogs(Arguments, frozen=True):
-    """Asks for the output of one `task`, of one `run`, or else of a service's replicas or a batch task's latest run.
-
-    Without a `cursor` it begins `tail_bytes` before each stream's end, or at the beginning if that is 0. If there is nothing to
-    tell, the call waits for up to `wait_ms`.
-    """
-
-    name: str
-    task: int = 0
-    run: int = 0
-    cursor: LogCursor | None = None
-    tail_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
-    wait_ms: WaitMs = 0
 
 
 class ReadChunks(msgspec.Struct, frozen=True):
@@ -62,7 +46,7 @@ class LogApi:
 
     def __init__(self, context: Agent) -> None:
         self._context = context
-        self.routes: Routes = {"fleet.logs": Route(FleetRight.LOGS, ReadLogs, self._logs)}
+        self.routes: Routes = route_table(serve(FLEET_LOGS, self._logs))
         context.answer("logs", ReadChunks, self._read_own)
 
     async def _read_own(self, request: ReadChunks) -> Chunks:

@@ -29,7 +29,7 @@ from loggos.protocols.routes import split_route
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.agent.calls import FleetRoute, Routes
-    from loggos.fleet.api.workloads import Submit
+    from loggos.fleet.api.endpoints.workloads import Submit
     from loggos.fleet.runner.client import RunnerClient
     from loggos.node.api import Call
 

@@ -11,7 +11,7 @@ import asyncio
 import hmac
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from loggos.base.addresses import join_address
 from loggos.base.errors import InputError, NotReadyError, OverloadedError
@@ -27,12 +27,13 @@ from loggos.node.api import (
     STATUSES,
     ApiError,
     Call,
-    Route,
     Statuses,
     decode_arguments,
     error_response,
     require_json_post,
     result_response,
+    route_table,
+    serve,
     sign_in,
 )
 from loggos.node.config import parse_ip
@@ -40,6 +41,7 @@ from loggos.node.http_server import API_PATH, HttpRequest, HttpResponse, HttpSer
 from loggos.node.origin_check import OriginCheck
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.hello import HELLO, Greeting
 from loggos.protocols.api.rights import FleetRight
 from loggos.security.access import SignInError
 from loggos.security.credentials import hash_secret
@@ -65,7 +67,7 @@ class FleetApiServer:
     """The HTTP server of an agent. `directory` is the agent's own, in which it keeps the token of a cluster without users."""
 
     def __init__(self, context: Agent, routes: Routes, directory: Path) -> None:
-        self.routes = {**routes, "hello": Route(FleetRight.USER, Arguments, self._hello)}
+        self.routes = routes | route_table(serve(HELLO, self._hello))
         self.spawner = context.env.spawner
         self._context = context
         self._access = context.access
@@ -125,7 +127,7 @@ class FleetApiServer:
         subject = getattr(arguments, "name", None) or None
         self._require(call, name, subject)
         calls_max = CALLS_MAX - _CALLS_SPARED.get(route.right, 0)
-        if self._calls >= calls_max and name != "hello":  # which precedes a client's other calls
+        if self._calls >= calls_max and name != HELLO.name:  # which precedes a client's other calls
             raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
         admitted()
         self._calls += 1
@@ -180,7 +182,7 @@ class FleetApiServer:
             raise SignInError("the fleet of a secured node requires TLS and a user: name a profile with --profile")
         return await sign_in(access, request)
 
-    async def _hello(self, call: Call, _: Arguments) -> dict[str, Any]:
+    async def _hello(self, call: Call, _: Arguments) -> Greeting:
         """Tell a client which other agents it can turn to, where the token is, and which routes this release has."""
         config = self._context.config
         neighbours = {int(node) for node, (host, _) in config.peer_addresses().items() if host == config.own_address[0]}

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -18,23 +18,36 @@ from msgspec.structs import replace
 from loggos.fleet.agent.calls import Routes, commit, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.admission import impossible_resources
+from loggos.fleet.api.endpoints.sessions import (
+    DB_SESSION,
+    EXEC_CLOSE,
+    EXEC_OPEN,
+    EXEC_READ,
+    EXEC_TARGET,
+    EXEC_WRITE,
+    FindTarget,
+    OfSession,
+    OpenDatabaseSession,
+    OpenSession,
+    ReadSession,
+    SessionNews,
+    WriteSession,
+)
 from loggos.fleet.api.status import details_of
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows, named_application, rows_of
 from loggos.fleet.controller.step import describe_exit
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import inherited
 from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_WAIT_S
-from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.runner.interface import SESSION_WAIT_S
 from loggos.fleet.specs.levels import CAPACITY_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.uses import variable_prefix
 from loggos.fleet.specs.workloads import Kind, Session, WorkloadSpec, scoped
 from loggos.fleet.state.applications import prefix_of
 from loggos.fleet.state.commands import Apply, Stop
 from loggos.fleet.state.table_rows import Cause, Revision, TaskState
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -48,60 +61,7 @@ STOP_MS_MAX: Final = 5_000  # a session is stopped only when no client waits for
 PAUSE_S: Final = 0.1  # before a call returns without having reached the shim
 RELAY_S: Final = SESSION_WAIT_S + 3.0
 
-_Cells = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
-_Offset = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 Exchange = Callable[[int, dict[str, Any]], Awaitable[dict[str, Any] | None]]
-
-
-class OfSession(Arguments, frozen=True):
-    """Names a session by its workload, and by a random `id` that the client has chosen."""
-
-    name: str
-    id: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{8}\Z")]
-
-    @property
-    def task_name(self) -> str:
-        """The name of its temporary task, which the grants on the workload's prefix cover."""
-        suffix = f"-exec-{self.id}"
-        return self.name[: NAME_CHARS_MAX - len(suffix)] + suffix
-
-
-class FindTarget(Arguments, frozen=True):
-    """Asks for the workload that a session uses, given a workload or an application."""
-
-    target: str
-
-
-class OpenSession(OfSession, frozen=True):
-    """Starts a command, or a shell. With a `window` of rows and columns, it gets a terminal."""
-
-    command: tuple[str, ...] = ()
-    window: tuple[_Cells, _Cells] | None = None
-    term: str = ""
-    memory_mib: _Offset = 0  # in place of the workload's
-
-
-class OpenDatabaseSession(OpenSession, frozen=True):
-    """Starts a session on a database as a declared `role` or as the superuser, or else the far end of a tunnel."""
-
-    role: str = ""
-    is_admin: bool = False
-    is_tunnel: bool = False
-
-
-class ReadSession(OfSession, frozen=True):
-    """Acknowledges standard output and error up to `offsets`, and waits a moment for more."""
-
-    offsets: tuple[_Offset, _Offset]
-
-
-class WriteSession(OfSession, frozen=True):
-    """Sends the input that begins at `offset`. The result says whether it was accepted; if not, the client sends it again."""
-
-    offset: _Offset
-    data: Annotated[bytes, msgspec.Meta(max_length=SESSION_CHUNK_BYTES)] = b""
-    is_last: bool = False
-    window: tuple[_Cells, _Cells] | None = None
 
 
 class _Relayed(msgspec.Struct, frozen=True):
@@ -154,14 +114,14 @@ class SessionApi:
     def __init__(self, context: Agent, exchange: Exchange) -> None:
         self._context = context
         self._exchange = exchange
-        self.routes: Routes = {
-            "exec.target": Route(FleetRight.EXEC, FindTarget, self._target),
-            "exec.open": Route(FleetRight.EXEC, OpenSession, self._open),
-            "db.session": Route(FleetRight.EXEC, OpenDatabaseSession, self._open_database),
-            "exec.read": Route(FleetRight.EXEC, ReadSession, self._read),
-            "exec.write": Route(FleetRight.EXEC, WriteSession, self._write),
-            "exec.close": Route(FleetRight.EXEC, OfSession, self._close),
-        }
+        self.routes: Routes = route_table(
+            serve(EXEC_TARGET, self._target),
+            serve(EXEC_OPEN, self._open),
+            serve(DB_SESSION, self._open_database),
+            serve(EXEC_READ, self._read),
+            serve(EXEC_WRITE, self._write),
+            serve(EXEC_CLOSE, self._close),
+        )
         context.answer("session", _Relayed, self._answer)
 
     async def _target(self, call: Call, arguments: FindTarget) -> str:
@@ -227,10 +187,10 @@ class SessionApi:
                 return rows
         raise ApiError(f"the session {arguments.task_name} has ended, or is another user's: start another", 404)
 
-    async def _read(self, call: Call, arguments: ReadSession) -> dict[str, Any]:
+    async def _read(self, call: Call, arguments: ReadSession) -> SessionNews:
         """Return `output` in base64, or `exit_code` once the task has ended. `note` explains a delay or a failure."""
         if answer := await self._relay(self._own_rows(call, arguments), {"read": arguments.offsets}):
-            return answer
+            return cast(SessionNews, answer)  # the shim's `output`
         rows = self._own_rows(call, arguments)
         code = details_of(rows, 0, next_due_wall_ms=0, is_current=True).runs[-1].exit_code if rows.runs else None
         if not rows.tasks:

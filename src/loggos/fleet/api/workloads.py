@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from loggos.fleet.agent.calls import Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.agent.holds import holds_of
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.admission import (
@@ -24,6 +24,28 @@ from loggos.fleet.api.admission import (
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_APPLY,
+    FLEET_LIST,
+    FLEET_NODE,
+    FLEET_RESTART,
+    FLEET_REVERT,
+    FLEET_REVISIONS,
+    FLEET_SCALE,
+    FLEET_SHOW,
+    FLEET_START,
+    FLEET_STOP,
+    ListWorkloads,
+    Named,
+    OfNode,
+    RestartTarget,
+    RevertTo,
+    Scaled,
+    SetReplicas,
+    StartedRun,
+    StopWorkload,
+    Submit,
+)
 from loggos.fleet.api.environments import Variation
 from loggos.fleet.api.live_findings import with_live_findings
 from loggos.fleet.api.settings import differences
@@ -42,87 +64,24 @@ from loggos.fleet.rules.releases import declared_replicas, left_out, needs_comma
 from loggos.fleet.rules.route_owners import site_owners
 from loggos.fleet.specs.bounds import APPLY_SPECS_MAX
 from loggos.fleet.specs.levels import RELEASES_LEVEL
-from loggos.fleet.specs.workloads import Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.applications import (
     APPLICATIONS_LEVEL,
     Deploy,
-    Environment,
-    GitCommit,
     Project,
     is_release_command,
     is_released,
     prefix_of,
     scope_of,
 )
-from loggos.fleet.state.choices import Pages
 from loggos.fleet.state.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.state.table_rows import Workload
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-
-
-class Named(Arguments, frozen=True):
-    """Names one workload."""
-
-    name: str
-
-
-class OfNode(Arguments, frozen=True):
-    """Names one node."""
-
-    node: int
-
-
-class Submit(Arguments, frozen=True):
-    """Creates or updates workloads and queues. Repeating it changes nothing. A dry run only checks them."""
-
-    specs: tuple[WorkloadSpec, ...] = ()
-    queues: tuple[QueueSpec, ...] = ()
-    is_dry_run: bool = False
-    project: Project | None = None  # without one, no owner is checked or changed
-    may_replace: bool = False  # the workloads of another project
-    commit: GitCommit | None = None
-    environment: Environment | None = None
-    promoted: tuple[str, int] | None = None  # the application and the release whose artifacts the specifications have
-    keeps: tuple[str, ...] | None = None  # as in AppRelease
-    pages: Pages | None = None
-
-
-class ListWorkloads(Arguments, frozen=True):
-    """Asks for the workloads with these `names`, or for all, once their version differs from `after` or `wait_ms` have passed."""
-
-    names: tuple[str, ...] = ()
-    after: int = 0
-    wait_ms: WaitMs = 0
-
-
-class SetReplicas(Named, frozen=True):
-    """Sets a service's number of replicas."""
-
-    replicas: Annotated[int, msgspec.Meta(ge=0)]
-
-
-class RevertTo(Named, frozen=True):
-    """Names a workload and one of its revisions, or 0 for the last one before the current that has not failed."""
-
-    revision: int = 0
-
-
-class StopWorkload(Named, frozen=True):
-    """Stops a workload. With `is_removed`, its history is dropped too."""
-
-    is_removed: bool = False
-
-
-class RestartTarget(Arguments, frozen=True):
-    """Names a service or an application."""
-
-    target: str
 
 
 class WorkloadApi:
@@ -130,19 +89,19 @@ class WorkloadApi:
 
     def __init__(self, context: Agent) -> None:
         self._context = context
-        self.routes: Routes = {
-            "fleet.list": Route(FleetRight.VIEW, ListWorkloads, self._list),
-            "fleet.show": Route(FleetRight.VIEW, Named, self._show),
-            "fleet.revisions": Route(FleetRight.VIEW, Named, self._revisions),
-            "fleet.node": Route(FleetRight.VIEW, OfNode, self._node),
-            "fleet.apply": Route(FleetRight.DEPLOY, Submit, self._apply),
-            "fleet.scale": Route(FleetRight.SUBMIT, SetReplicas, self._scale),
-            "fleet.revert": Route(FleetRight.DEPLOY, RevertTo, self._revert),
-            "fleet.stop": Route(FleetRight.REMOVE, StopWorkload, self._stop),
-            "fleet.start": Route(FleetRight.DEPLOY, Named, self._start),
-            "fleet.restart": Route(FleetRight.DEPLOY, RestartTarget, self._restart),
-            **ApplicationApi(context).routes,
-        }
+        self.routes: Routes = route_table(
+            serve(FLEET_LIST, self._list),
+            serve(FLEET_SHOW, self._show),
+            serve(FLEET_REVISIONS, self._revisions),
+            serve(FLEET_NODE, self._node),
+            serve(FLEET_APPLY, self._apply),
+            serve(FLEET_SCALE, self._scale),
+            serve(FLEET_REVERT, self._revert),
+            serve(FLEET_STOP, self._stop),
+            serve(FLEET_START, self._start),
+            serve(FLEET_RESTART, self._restart),
+        )
+        self.routes |= ApplicationApi(context).routes
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 
@@ -326,7 +285,7 @@ class WorkloadApi:
 
     # --- changing ------------------------------------------------------------------------------------------------------------
 
-    async def _scale(self, call: Call, arguments: SetReplicas) -> dict[str, int | bool]:
+    async def _scale(self, call: Call, arguments: SetReplicas) -> Scaled:
         rows = find_rows(self._context.machine, call, arguments.name)
         if arguments.replicas > rows.workload.replicas:
             require_rights_to_run(self._context, call, rows.revisions[rows.workload.revision])
@@ -358,7 +317,7 @@ class WorkloadApi:
         await commit(self._context, Stop(name, arguments.is_removed, call.principal.name))
         self._audit(call, "remove" if arguments.is_removed else "stop", workload=name)
 
-    async def _start(self, call: Call, arguments: Named) -> dict[str, int]:
+    async def _start(self, call: Call, arguments: Named) -> StartedRun:
         rows = find_rows(self._context.machine, call, arguments.name)
         require_rights_to_run(self._context, call, rows.revisions[rows.workload.revision])
         run = await commit(self._context, StartRun(rows.name, user=call.principal.name))

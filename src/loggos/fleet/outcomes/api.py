@@ -10,14 +10,14 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.agent.calls import Routes, allows
 from loggos.fleet.agent.managed_parts import use_part
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.endpoints.workloads import FLEET_CHECK, Check
 from loggos.fleet.api.references import literal_references
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.outcomes.findings import replica_findings, unchecked, unused_database
 from loggos.fleet.outcomes.replicas import INSPECT, INSPECT_S, Inspect, Inspection
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
-from loggos.node.api import Call, Route
-from loggos.protocols.api.endpoint import Arguments
+from loggos.node.api import Call, route_table, serve
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -29,12 +29,6 @@ SERVICES_AT_ONCE: Final = 16
 ASK_S: Final = INSPECT_S + 2
 
 
-class Check(Arguments, frozen=True):
-    """Names workloads. Those that the caller may not view, or that are no running services of a user, get no findings."""
-
-    names: tuple[str, ...]
-
-
 class OutcomeApi:
     """Serves `routes`."""
 
@@ -43,7 +37,7 @@ class OutcomeApi:
         self._agent = host.agent
         self._turns = asyncio.Semaphore(SERVICES_AT_ONCE)
         self._asking_database = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
-        self.routes: Routes = {"fleet.check": Route(FleetRight.VIEW, Check, self._check)}
+        self.routes: Routes = route_table(serve(FLEET_CHECK, self._check))
 
     async def _check(self, call: Call, arguments: Check) -> dict[str, list[Finding]]:
         machine = self._agent.machine

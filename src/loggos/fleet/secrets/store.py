@@ -5,12 +5,25 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.agent.calls import allows, commit, require, require_submit
+from loggos.fleet.agent.calls import Routes, allows, commit, require, require_submit
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.api.admission import require_rights_to_run
+from loggos.fleet.api.endpoints.secrets import (
+    SECRET_CHANGE,
+    SECRET_LIST,
+    SECRET_REMOVE,
+    SECRET_SET,
+    ChangedSecrets,
+    Changes,
+    Name,
+    RemovedSecret,
+    SecretListing,
+    SecretView,
+    Value,
+)
 from loggos.fleet.managed.names import SEED_PREFIX
 from loggos.fleet.rules.secret_variables import as_variable, is_reserved
 from loggos.fleet.rules.validation import NAME_RULE, is_name
@@ -19,7 +32,7 @@ from loggos.fleet.specs.workloads import SecretRef, WorkloadSpec, scoped
 from loggos.fleet.state.applications import APPLICATIONS_LEVEL, INSTALLER_PREFIX, ChangeSecrets, prefix_of, scope_of
 from loggos.fleet.state.commands import RESEAL_LEVEL, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.state.table_rows import Secret, Task
-from loggos.node.api import ApiError, Call, Route
+from loggos.node.api import ApiError, Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
 from loggos.protocols.api.endpoint import Arguments
 from loggos.protocols.api.rights import FleetRight
@@ -29,45 +42,18 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 
-class Name(Arguments, frozen=True):
-    """The name of a secret."""
-
-    name: str
-
-
-class Value(Name, frozen=True):
-    """The name of a secret and its value, which is Base64 in JSON."""
-
-    value: bytes
-    is_temporary: bool = False
-
-    def __repr__(self) -> str:
-        return f"Value({self.name!r})"
-
-
-class Changes(Arguments, frozen=True):
-    """The secrets to set and to remove, by their names within an application."""
-
-    application: str
-    values: dict[str, bytes] = {}
-    removed: tuple[str, ...] = ()
-
-    def __repr__(self) -> str:
-        return f"Changes({self.application!r})"
-
-
 class SecretStore:
     """Serves the routes `secret.*`. `keys()` returns the node's sealing keys, the current one first; none without security."""
 
     def __init__(self, context: Agent, keys: Callable[[], Sequence[bytes]]) -> None:
         self._context = context
         self._keys = keys
-        self.routes = {
-            "secret.set": Route(FleetRight.DEPLOY, Value, self._set),
-            "secret.change": Route(FleetRight.DEPLOY, Changes, self._change),
-            "secret.list": Route(FleetRight.VIEW, Arguments, self._list),
-            "secret.remove": Route(FleetRight.SUBMIT, Name, self._remove),
-        }
+        self.routes: Routes = route_table(
+            serve(SECRET_SET, self._set),
+            serve(SECRET_CHANGE, self._change),
+            serve(SECRET_LIST, self._list),
+            serve(SECRET_REMOVE, self._remove),
+        )
 
     async def deliver(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Add the workload's secrets to a launch, as files and variables. This is a launch step."""
@@ -120,7 +106,7 @@ class SecretStore:
         secrets = sorted(self._context.machine.secrets, key=lambda each: each.version)
         return {secret.name: secret for secret in secrets if not secret.is_retired and not secret.name.startswith(SEED_PREFIX)}
 
-    def _describe(self, secrets: Sequence[Secret], call: Call) -> list[dict[str, Any]]:
+    def _describe(self, secrets: Sequence[Secret], call: Call) -> list[SecretView]:
         machine = self._context.machine
         receivers: dict[str, list[str]] = {}
         for workload in machine.workloads:
@@ -130,12 +116,18 @@ class SecretStore:
                     receivers.setdefault(each.name, []).append(workload.name)
         keys = self._keys()
         return [
-            {"name": each.name, "version": each.version, "user": each.user, "wall_ms": each.wall_ms}
-            | {"protection": protection_of(each.sealed, keys), "workloads": sorted(receivers.get(each.name, ()))}
-            for each in secrets
+            SecretView(
+                name=secret.name,
+                version=secret.version,
+                user=secret.user,
+                wall_ms=secret.wall_ms,
+                protection=protection_of(secret.sealed, keys),
+                workloads=sorted(receivers.get(secret.name, ())),
+            )
+            for secret in secrets
         ]
 
-    async def _set(self, call: Call, arguments: Value) -> dict[str, Any]:
+    async def _set(self, call: Call, arguments: Value) -> SecretView:
         name, context = arguments.name, self._context
         if not 0 < len(arguments.value) <= VALUE_BYTES_MAX:
             raise ApiError(f"a secret has 1 to {VALUE_BYTES_MAX:,} bytes, but this value has {len(arguments.value):,}")
@@ -149,7 +141,7 @@ class SecretStore:
         stored = self._latest().get(name) or Secret(name, 0, sealed)  # another caller may have removed it already
         return self._describe([stored], call)[0]
 
-    async def _change(self, call: Call, arguments: Changes) -> dict[str, Any]:
+    async def _change(self, call: Call, arguments: Changes) -> ChangedSecrets:
         """Change an application's secrets in one command. A value that is already stored makes no release."""
         application, context = arguments.application, self._context
         require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
@@ -178,7 +170,7 @@ class SecretStore:
         return {
             "secrets": self._describe([each for name, each in self._latest().items() if name in sealed], call),
             "unchanged": sorted(name for name in arguments.values if scoped(application, name) not in sealed),
-            "removed": removed,
+            "removed": list(removed),
             "also_in_env": sorted(in_env & arguments.values.keys()),
             "release": release,
             "is_deployed": bool(context.machine.releases_of(application)),
@@ -201,11 +193,11 @@ class SecretStore:
         except LaunchError:
             return False
 
-    async def _list(self, call: Call, _: Arguments) -> dict[str, Any]:
+    async def _list(self, call: Call, _: Arguments) -> SecretListing:
         visible = [each for name, each in sorted(self._latest().items()) if allows(call.principal, FleetRight.VIEW, name)]
         return {"secrets": self._describe(visible, call)}
 
-    async def _remove(self, call: Call, arguments: Name) -> dict[str, str]:
+    async def _remove(self, call: Call, arguments: Name) -> RemovedSecret:
         if (scope := scope_of(arguments.name)) in self._context.machine.applications:
             require(self._context.access, call, FleetRight.SUBMIT, prefix_of(scope))
         await commit(self._context, RemoveSecret(arguments.name, call.principal.name))

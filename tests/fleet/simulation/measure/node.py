@@ -17,8 +17,8 @@ from loggos.base.addresses import split_address
 from loggos.capacity.measure.api import MeasureApi
 from loggos.capacity.measure.host import NodeCpu
 from loggos.fleet.agent.agent import Agent
-from loggos.fleet.agent.endpoints import Endpoints, Watch
-from loggos.protocols.service_watch import Listing, usable_addresses
+from loggos.fleet.agent.endpoints import Endpoints
+from loggos.protocols.service_watch import Listing, Watch, usable_addresses
 from loggos.proxy.meter import Meter
 from loggos.proxy.shift import Shifter
 from tests.fleet.simulation.node import SITES, SimAgent, SimFleet, SimMachine

@@ -1,0 +1,74 @@
+"""The endpoints that show, revert, start and stop applications. `fleet.apply` makes their releases."""
+
+from __future__ import annotations
+
+from types import NoneType
+from typing import Final, cast
+
+from loggos.fleet.api.views import (
+    ApplicationDetails,
+    ApplicationListing,
+    MaintenanceView,
+    Promotable,
+    ReleaseChanges,
+    ReleaseView,
+)
+from loggos.fleet.state.applications import prefix_of
+from loggos.protocols.api.endpoint import Arguments, Endpoint
+from loggos.protocols.api.long_polls import WaitMs
+from loggos.protocols.api.rights import FleetRight
+
+
+class OfApplication(Arguments, frozen=True):
+    """Names one application."""
+
+    application: str
+
+    @property
+    def name(self) -> str:
+        """The name on which the server checks the caller's right, also after a long poll."""
+        return prefix_of(self.application)
+
+
+class Switch(OfApplication, frozen=True):
+    """Turns an application's maintenance mode on or off."""
+
+    is_on: bool
+
+
+class Show(OfApplication, frozen=True):
+    """Asks for an application, once its version differs from `after` or `wait_ms` have passed."""
+
+    after: int = 0
+    wait_ms: WaitMs = 0
+
+
+class OfRelease(OfApplication, frozen=True):
+    """Names one of an application's releases."""
+
+    release: int
+
+
+class RevertTo(OfApplication, frozen=True):
+    """Names one of an application's releases, or 0 for the last good one before the latest."""
+
+    release: int = 0
+
+
+class StopAll(OfApplication, frozen=True):
+    """Stops an application. With `is_removed`, its releases and secrets are dropped too."""
+
+    is_removed: bool = False
+
+
+_OPTIONAL_RELEASE: Final = cast(type[ReleaseView | None], ReleaseView | None)  # for mypy, a union is no `type`
+
+APP_LIST: Final = Endpoint("app.list", FleetRight.VIEW, Arguments, ApplicationListing, level=6)
+APP_SHOW: Final = Endpoint("app.show", FleetRight.VIEW, Show, ApplicationDetails, level=6)
+APP_CHANGES: Final = Endpoint("app.changes", FleetRight.VIEW, OfRelease, ReleaseChanges, level=6)
+APP_PROMOTABLE: Final = Endpoint("app.promotable", FleetRight.DEPLOY, OfRelease, Promotable, level=7)
+APP_REVERT: Final = Endpoint("app.revert", FleetRight.DEPLOY, RevertTo, ReleaseView, level=6)
+APP_STOP: Final = Endpoint("app.stop", FleetRight.REMOVE, StopAll, NoneType, level=6)
+# The reply is the release that starts the application, or None if it was not stopped.
+APP_START: Final = Endpoint("app.start", FleetRight.DEPLOY, OfApplication, _OPTIONAL_RELEASE, level=7)
+APP_MAINTENANCE: Final = Endpoint("app.maintenance", FleetRight.DEPLOY, Switch, MaintenanceView, level=7)
