@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.offsite.drill_health import drill_problems, protections
-from loggos.backups.offsite.status import Loss
+from loggos.backups.offsite.endpoints import Loss
 from loggos.backups.records.drills import Drill, DrillRecord, after_drill, needs_drill
 from loggos.backups.records.schedule import HOUR_MS, Result, Schedule, Status, Step, begun, finished, plan
 from loggos.backups.records.schedule_health import Destination

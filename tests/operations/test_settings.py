@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from loggos.admin.api.calls import AdminCall
-from loggos.admin.api.settings import Value, put
+from loggos.admin.api.settings import put
 from loggos.backups.records.schedule import SCHEDULE
 from loggos.base.errors import ConfigError
 from loggos.node.api import ApiError
@@ -22,6 +22,7 @@ from loggos.operations.settings import (
     seal_setting,
     unseal_setting,
 )
+from loggos.protocols.api.settings import Value
 from loggos.security.grants import ADMIN_ROLE, Principal
 from loggos.security.sealing import unseal
 from tests.base.machine_suite import CHECKS, Driver

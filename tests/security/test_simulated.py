@@ -7,12 +7,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from loggos.admin.api.announcing import ANNOUNCE, KEY_PURPOSE
 from loggos.admin.authorization import Gateway
 from loggos.app.build import Components
 from loggos.base.errors import ConfigError
 from loggos.node.config import SecurityConfig
 from loggos.node.http_server import API_PATH, JSON, HttpRequest
+from loggos.node.membership.endpoints import KEY_PURPOSE, MEMBERS_ANNOUNCE
 from loggos.node.membership.manager import MEMBERS_REQUESTS_MAX
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.state_machine_registry import StateMachineRegistry
@@ -157,7 +157,7 @@ def test_only_a_member_with_the_clusters_secret_gets_its_address_admitted(tmp_pa
         roster.record = MemberRecord(7, 3, members_slot=5)
         for change, status in (({"secret": "wrong"}, 401), ({"cluster_id": 8}, 409), ({"joined": 4}, 409), ({}, 200)):
             assert roster.sources() == []
-            assert await cluster.status_of("n3", "", ANNOUNCE, msgspec.json.encode(valid | change)) == status
+            assert await cluster.status_of("n3", "", MEMBERS_ANNOUNCE.name, msgspec.json.encode(valid | change)) == status
         assert roster.sources() == [CLIENT.host]
 
     assert run_cluster(3, scenario) == []

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from loggos.base.addresses import join_address, split_address
+from loggos.protocols.api.security import DirectoryEntry, KnownNodes
 from loggos.runtime.running_node import RunningNode
 
 _CLIENT_PROTOCOLS: Final = ("kafka", "webhdfs", "fleet")
 
 
-def describe_nodes(node: RunningNode) -> dict[str, Any]:
+def describe_nodes(node: RunningNode) -> KnownNodes:
     """Return whether this node has a leader, and for each member the addresses that are known."""
     if node.member.replica is None:
         return {"node": node.config.id, "has_leader": False, "nodes": []}
     admin_addresses = node.member.admin_addresses()
     away = node.member.disconnected_peers()
-    nodes = []
+    nodes: list[DirectoryEntry] = []
     for member, zookeeper in node.member.client_addresses().items():
         addresses = {"zookeeper": zookeeper, "console": admin_addresses.get(member, "")}
         if zookeeper:

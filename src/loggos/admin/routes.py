@@ -72,7 +72,7 @@ def admin_pages(node: RunningNode) -> dict[str, Page]:
     }
 
 
-def _json(read: Callable[[], dict[str, Any]]) -> Page:
+def _json(read: Callable[[], Mapping[str, object]]) -> Page:
     return lambda _: HttpResponse("application/json", json.dumps(read()).encode())
 
 

@@ -10,34 +10,9 @@ from typing import Final
 import msgspec
 
 from loggos.backups.capture.state_machine import BACKUPS
+from loggos.protocols.api.erasure import Remnant
 
 CHANNEL: Final = BACKUPS  # messages are addressed to a state machine, and both processes of every node follow this one
-
-
-class Remnant(msgspec.Struct, frozen=True):
-    """Something that the erasure of a key or a file could not remove, with a message for the operator.
-
-    With `is_on_nodes`, a node's data directory may still hold the erased data.
-    """
-
-    kind: str
-    message: str
-    is_on_nodes: bool = True
-
-
-class Erasure(msgspec.Struct, frozen=True):
-    """The result of erasing a record key or a deleted file from all nodes.
-
-    `remains` lists what could not be erased, and `is_complete` means that none of it is on a node. `partitions` are those whose
-    leader held a value of the key. `deleted` are the paths that were removed from the trash, and `repacked_blocks` counts the
-    blocks that were replaced because they held deleted bytes.
-    """
-
-    is_complete: bool
-    remains: tuple[Remnant, ...]
-    partitions: tuple[int, ...] = ()
-    deleted: tuple[str, ...] = ()
-    repacked_blocks: int = 0
 
 
 class Step(msgspec.Struct, frozen=True, tag=True):

@@ -20,9 +20,7 @@ from loggos.erasure.messages import (
     ClosePacks,
     DeleteBlocks,
     DeleteFromTrash,
-    Erasure,
     FindBlocks,
-    Remnant,
     RemoveValues,
     Repack,
     Reply,
@@ -43,6 +41,7 @@ from loggos.node.membership.nodes import current_nodes
 from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
 from loggos.operations.service import NodeService, ServiceContext
+from loggos.protocols.api.erasure import Erasure, Remnant
 from loggos.protocols.kafka.topic_config import COMPACT
 from loggos.security.log_topics import log_topic
 from loggos.streams.state_machine import STREAMS, StreamsMachine

@@ -19,7 +19,6 @@ from loggos.erasure.messages import (
     DeleteBlocks,
     DeleteFromTrash,
     FindBlocks,
-    Remnant,
     RemoveValues,
     Repack,
     Reply,
@@ -32,6 +31,7 @@ from loggos.erasure.messages import (
 from loggos.files.errors import FilesError
 from loggos.node.disaster_recovery import BEFORE_RECOVERY
 from loggos.node.log_listeners import BaseLogListener
+from loggos.protocols.api.erasure import Remnant
 from loggos.storage.identity import quarantine_directories
 
 if TYPE_CHECKING:  # the control process does not need these modules

@@ -22,7 +22,6 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.admin.api.joining import Admission
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, OperationError
 from loggos.client.admin_api import CALL_TIMEOUT_S, AdminClient
@@ -41,6 +40,7 @@ from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import RESTART_LOCK, SEED_FILE
 from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, Ports, is_loopback, parse_address, parse_ip, read
+from loggos.node.membership.endpoints import Admission
 from loggos.node.membership.saved_members_store import SecretsRecordStore
 from loggos.node.ports import ADMIN, PEER
 from loggos.security.join_tokens import ANOTHER_TOKEN, JoinToken

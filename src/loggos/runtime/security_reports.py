@@ -20,6 +20,7 @@ from loggos.base.ids import NodeId
 from loggos.base.interfaces import Entropy, Log
 from loggos.base.timeouts import is_set_within
 from loggos.node.log_listeners import BaseLogListener
+from loggos.protocols.api.security import OutdatedTask, UnsecuredClient
 from loggos.runtime.access import ProcessSecurity
 from loggos.security.authority import Authority
 from loggos.security.state_machine import USERS
@@ -40,27 +41,6 @@ class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
     authorities: tuple[Authority, ...] = ()
     tests_write: bool = False
     secures_tasks: bool = False
-
-
-class OutdatedTask(msgspec.Struct, frozen=True):
-    """A task of the fleet that has no profile, or one that lacks a CA of the cluster."""
-
-    task: int
-    workload: str
-    node: int
-    is_batch: bool
-
-
-class UnsecuredClient(msgspec.Struct, frozen=True):
-    """An entry of a security report: how many connections from one client host lack TLS or authentication.
-
-    `target` is the port of the connections without TLS, or the protocol of the anonymous ones.
-    """
-
-    host: str
-    target: str
-    problem: str
-    connections: int
 
 
 class ProcessReport(msgspec.Struct, frozen=True, tag="report"):

@@ -5,19 +5,9 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.offsite.duty import StoreChecks, last_valid_ms, merged
+from loggos.backups.offsite.endpoints import Source, Survey
 from loggos.backups.offsite.job import TaskReport
-from loggos.backups.offsite.status import (
-    STALL_MS,
-    Progress,
-    Shipped,
-    Source,
-    Survey,
-    Task,
-    due_tasks,
-    losses,
-    problems,
-    safe_ms,
-)
+from loggos.backups.offsite.status import STALL_MS, Progress, Shipped, Task, due_tasks, losses, problems, safe_ms
 from loggos.backups.offsite.survey import primary_position
 from loggos.backups.records.schedule import HOUR_MS, Failure
 from loggos.databases.postgres.wal import SEGMENT_BYTES, key_of, replay_path

@@ -6,10 +6,11 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import strategies as st
 
-from loggos.admin.api.members import TokenRequest, issue_token
+from loggos.admin.api.members import issue_token
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, Stamps
 from loggos.node.api import ApiError
+from loggos.protocols.api.members import TokenRequest
 from loggos.security.certificates import create_authority
 from loggos.security.join_tokens import LIFETIME_MS_MAX, TOKENS_MAX, ClaimToken, IssueToken, JoinToken, RevokeTokens, parse_token
 from loggos.security.secrets_directory import SecretsDirectory

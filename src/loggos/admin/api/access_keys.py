@@ -3,29 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.users import NOT_SECURED, change_and_audit
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.protocols.api.access_keys import (
+    ACCESS_KEYS_CREATE,
+    ACCESS_KEYS_LIST,
+    ACCESS_KEYS_REVOKE,
+    CreatedKey,
+    KeyId,
+    ListedKey,
+    Owner,
+    RevokedKey,
+)
 from loggos.security.access_keys import ACCESS_KEYS_LEVEL, AddAccessKey, RevokeAccessKey, generate_key, seal_secret
 from loggos.security.sealing import Protection, protection_of
 from loggos.security.state_machine import NODE_USER
-
-
-class Owner(Arguments, frozen=True):
-    """The arguments of an admin API call on a user's access keys. The default user is the caller."""
-
-    user: str = ""
-
-
-class KeyId(Arguments, frozen=True):
-    """The arguments of an admin API call that names an access key."""
-
-    access_key_id: str
 
 
 def _sealing_keys(call: AdminCall) -> Sequence[bytes]:
@@ -40,7 +36,7 @@ def _require_owner(call: AdminCall, user: str) -> None:
         raise ApiError(f"user {call.principal.name} may manage only its own access keys: ask an administrator", 403)
 
 
-async def create_key(call: AdminCall, arguments: Owner) -> dict[str, str]:
+async def create_key(call: AdminCall, arguments: Owner) -> CreatedKey:
     """Give a user another access key, and return it. No other call reveals its secret."""
     sealing_keys = _sealing_keys(call)
     user = arguments.user or call.principal.name
@@ -58,7 +54,7 @@ async def create_key(call: AdminCall, arguments: Owner) -> dict[str, str]:
     return {"user": user, "access_key_id": key_id, "secret_access_key": secret}
 
 
-async def list_keys(call: AdminCall, arguments: Owner) -> list[dict[str, Any]]:
+async def list_keys(call: AdminCall, arguments: Owner) -> list[ListedKey]:
     """Return a user's keys without their secrets. An administrator who names no user gets all keys."""
     sealing_keys = _sealing_keys(call)
     user = arguments.user or ("" if call.principal.is_admin else call.principal.name)
@@ -78,7 +74,7 @@ async def list_keys(call: AdminCall, arguments: Owner) -> list[dict[str, Any]]:
     ]
 
 
-async def revoke_key(call: AdminCall, arguments: KeyId) -> dict[str, str]:
+async def revoke_key(call: AdminCall, arguments: KeyId) -> RevokedKey:
     """Remove an access key, and close the connections that use it. Return its user."""
     key = call.node.access.users.access_keys.table.get(arguments.access_key_id)
     if key is None:  # The argument is not quoted, because it may be the secret.
@@ -88,8 +84,8 @@ async def revoke_key(call: AdminCall, arguments: KeyId) -> dict[str, str]:
     return {"user": key.user}
 
 
-ROUTES: Final = {
-    "access-keys/create": Route(Right.OWNER, Owner, create_key),
-    "access-keys/list": Route(Right.OWNER, Owner, list_keys),
-    "access-keys/revoke": Route(Right.OWNER, KeyId, revoke_key),
-}
+ROUTES: Final = route_table(
+    serve(ACCESS_KEYS_CREATE, create_key),
+    serve(ACCESS_KEYS_LIST, list_keys),
+    serve(ACCESS_KEYS_REVOKE, revoke_key),
+)

@@ -3,38 +3,24 @@
 from __future__ import annotations
 
 import hmac
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.admin.api.calls import AdminCall
-from loggos.admin.api.joining import Word, secrets_of
+from loggos.admin.api.joining import secrets_of
 from loggos.base.errors import NotReadyError
-from loggos.base.ids import NODE_ID_MAX
-from loggos.node.api import ApiError, Route
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.node.api import ApiError, route_table, serve
+from loggos.node.membership.endpoints import (
+    KEY_PURPOSE,
+    MEMBERS_ANNOUNCE,
+    AdmittedHost,
+    Announcement,
+)
 from loggos.storage.identity import NO_CLUSTER_ID
 
-ANNOUNCE: Final = "members/announce"
-KEY_PURPOSE: Final = "member announcements"
 
-
-class Announcement(Arguments, frozen=True):
-    """A secret that derives from the CA's key, and the sender's identity as in its `MemberRecord`."""
-
-    secret: Word
-    node: Annotated[int, msgspec.Meta(gt=0, le=NODE_ID_MAX)]
-    joined: int
-    cluster_id: int
-    recovered_from: int
-
-    def __repr__(self) -> str:
-        return f"Announcement({self.node})"
-
-
-async def announce(call: AdminCall, request: Announcement) -> dict[str, str]:
+async def announce(call: AdminCall, request: Announcement) -> AdmittedHost:
     """Admit the address from which a member calls. The status 410 notifies a removed node, which the peer port cannot."""
     member = call.node.member
     if not any(
@@ -52,4 +38,6 @@ async def announce(call: AdminCall, request: Announcement) -> dict[str, str]:
     return {"admitted": call.client.host}
 
 
-ROUTES: Final = {ANNOUNCE: Route(Right.ANYONE, Announcement, announce)}
+ROUTES: Final = route_table(
+    serve(MEMBERS_ANNOUNCE, announce),
+)

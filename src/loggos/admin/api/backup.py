@@ -3,91 +3,50 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Annotated, Final, Literal
+from typing import Final
 
 import msgspec
 
 from loggos.admin.api.calls import AdminCall
+from loggos.backups.capture.endpoints import (
+    BACKUP_BEGIN,
+    BACKUP_BEGIN_INTERIM,
+    BACKUP_DATA,
+    BACKUP_END,
+    BACKUP_KEYS,
+    BACKUP_LIST,
+    BACKUP_NODE,
+    BACKUP_PREPARE,
+    BACKUP_RENEW,
+    BACKUP_STATE,
+    RESTORE_CHECK,
+    RESTORE_PUBLISH_TOPIC,
+    Data,
+    Ending,
+    Location,
+    Name,
+    Publication,
+    StatePiece,
+)
 from loggos.backups.capture.preparation import prepare
 from loggos.backups.capture.rehearsal import is_rehearsal
-from loggos.backups.capture.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
-from loggos.backups.messages import AnyDataRequest, Begun
+from loggos.backups.capture.state_machine import BackupRow, EndBackup, RenewBackup
+from loggos.backups.messages import Begun
+from loggos.backups.offsite.endpoints import BACKUP_LOSSES, BACKUP_SURVEY, Loss, Survey
 from loggos.backups.offsite.positions import present_positions
-from loggos.backups.offsite.status import OFFSITE_LEVEL, Loss, Survey
+from loggos.backups.offsite.status import OFFSITE_LEVEL
 from loggos.backups.offsite.survey import all_losses, take_survey
-from loggos.backups.records.drills import Drill
+from loggos.backups.records.endpoints import BACKUP_DESTINATIONS, BACKUP_DRILLED, BACKUP_REPORT, CommandResult, Drilled
 from loggos.backups.records.schedule import Result, Step
 from loggos.backups.records.schedule_health import Destination
 from loggos.backups.repository.tail import is_interim
 from loggos.base.errors import NotReadyError
 from loggos.fleet.agent.calls import allows
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import FleetRight, Right
+from loggos.protocols.api.rights import FleetRight
 from loggos.runtime.backup_results import record_drill, record_result
 from loggos.streams.topics.changes import PublishTopic
-
-
-class Location(Arguments, frozen=True):
-    """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials.
-
-    `after` is the name of the newest backup that is stored there, if any. A client that repeats the call sends the same random
-    id `client` with a higher `attempt`, which ends any backup that its earlier calls have begun.
-    """
-
-    location: str
-    after: str = ""
-    client: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    attempt: int = 0
-
-
-class Name(Arguments, frozen=True):
-    """The arguments of an admin API call that names a running backup."""
-
-    name: str
-
-
-class Ending(Arguments, frozen=True):
-    """The arguments of the admin API call that ends a backup: its name, whether it is complete, and whether it stored nothing."""
-
-    name: str
-    is_complete: bool
-    is_empty: bool = False
-
-
-class StatePiece(Arguments, frozen=True):
-    """The arguments of the admin API call that reads part `number` of the metadata snapshot of the running backup `name`."""
-
-    name: str
-    number: int
-
-
-class Data(Arguments, frozen=True):
-    """The arguments of the admin API call that reads partition or block data from a node for a running backup."""
-
-    request: AnyDataRequest
-
-
-class CommandResult(Arguments, frozen=True):
-    """The arguments of the admin API call that reports how a backup command has ended. `error` is empty after a success.
-
-    `warning` is what the stored backup `name` lacks.
-    """
-
-    location: Annotated[str, msgspec.Meta(max_length=LOCATION_CHARS_MAX)]
-    step: Literal["backup", "verify", "prune"]
-    error: str = ""
-    is_damage: bool = False
-    name: Annotated[str, msgspec.Meta(max_length=64)] = ""
-    warning: str = ""
-
-
-class Drilled(Arguments, frozen=True):
-    """The arguments of the admin API call that reports how a user's restore drill of a database has ended."""
-
-    location: str
-    database: str
-    drill: Drill
 
 
 def _refuse_rehearsal(call: AdminCall) -> None:
@@ -201,13 +160,6 @@ async def report(call: AdminCall, arguments: CommandResult) -> None:
     await record_result(call.node, arguments.location, Step(arguments.step), result)
 
 
-class Publication(Arguments, frozen=True):
-    """The arguments that name a staging topic by its id, and the name that it gets."""
-
-    topic: bytes
-    name: str
-
-
 async def check_restore(call: AdminCall, arguments: Arguments) -> None:
     """Fail unless the caller could publish a topic, so that a restore learns this before it copies anything."""
     call.node.backups.check_can_publish()
@@ -219,22 +171,22 @@ async def publish_topic(call: AdminCall, arguments: Publication) -> None:
     call.audit("restore topic", name=arguments.name)
 
 
-ROUTES: Final = {
-    "backup/destinations": Route(Right.BACKUP, Arguments, list_destinations),
-    "backup/report": Route(Right.BACKUP, CommandResult, report),
-    "backup/drilled": Route(Right.BACKUP, Drilled, report_drill),
-    "backup/list": Route(Right.BACKUP, Arguments, list_backups),
-    "backup/node": Route(Right.BACKUP, Arguments, identify),
-    "backup/prepare": Route(Right.BACKUP, Arguments, prepare_fleet),
-    "backup/begin": Route(Right.BACKUP, Location, begin),
-    "backup/begin-interim": Route(Right.ADMIN, Location, partial(begin, is_interim=True)),
-    "backup/survey": Route(Right.ADMIN, Arguments, survey),
-    "backup/losses": Route(Right.BACKUP, Arguments, list_losses),
-    "backup/keys": Route(Right.ADMIN, Name, read_keys),
-    "backup/renew": Route(Right.BACKUP, Name, renew),
-    "backup/end": Route(Right.BACKUP, Ending, end),
-    "backup/state": Route(Right.BACKUP, StatePiece, read_state),
-    "backup/data": Route(Right.BACKUP, Data, read_data),
-    "restore/check": Route(Right.ADMIN, Arguments, check_restore),
-    "restore/publish-topic": Route(Right.ADMIN, Publication, publish_topic),
-}
+ROUTES: Final = route_table(
+    serve(BACKUP_DESTINATIONS, list_destinations),
+    serve(BACKUP_REPORT, report),
+    serve(BACKUP_DRILLED, report_drill),
+    serve(BACKUP_LIST, list_backups),
+    serve(BACKUP_NODE, identify),
+    serve(BACKUP_PREPARE, prepare_fleet),
+    serve(BACKUP_BEGIN, begin),
+    serve(BACKUP_BEGIN_INTERIM, partial(begin, is_interim=True)),
+    serve(BACKUP_SURVEY, survey),
+    serve(BACKUP_LOSSES, list_losses),
+    serve(BACKUP_KEYS, read_keys),
+    serve(BACKUP_RENEW, renew),
+    serve(BACKUP_END, end),
+    serve(BACKUP_STATE, read_state),
+    serve(BACKUP_DATA, read_data),
+    serve(RESTORE_CHECK, check_restore),
+    serve(RESTORE_PUBLISH_TOPIC, publish_topic),
+)

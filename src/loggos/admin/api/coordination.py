@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import re
 from itertools import chain, islice
-from typing import Annotated, Any, Final
-
-import msgspec
+from typing import Final
 
 from loggos.admin.api.calls import AdminCall
 from loggos.base.ids import NodeId, SessionId
@@ -21,48 +19,33 @@ from loggos.coordination.tree import Znode
 from loggos.coordination.watches import parent_of
 from loggos.coordination.zookeeper.codec import PERM_READ
 from loggos.files.context import paced
-from loggos.node.api import ApiError, Route
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.node.api import ApiError, route_table, serve
+from loggos.protocols.api.coordination import (
+    COORDINATION_CHILDREN,
+    COORDINATION_QUEUES,
+    COORDINATION_SESSION,
+    COORDINATION_SESSIONS,
+    COORDINATION_WATCH_COUNTS,
+    Child,
+    Listing,
+    Listings,
+    OneSession,
+    Paths,
+    Queues,
+    Search,
+    SessionDetails,
+    SessionPage,
+    Sessions,
+    SessionSearch,
+    SessionSummary,
+)
 from loggos.security.grants import Operation
 
 ROWS_MAX: Final = 5_000  # per list in a response, which is encoded in one turn of the event loop
-NAMED_MAX: Final = 200  # the sessions or paths that one call may ask for: enough for a page of 50 semaphores
 DATA_BYTES_MAX: Final = 200  # of each znode; a lock's znode holds only the name of its client
 _STEP_ITEMS: Final = 200  # handled between two turns of the event loop
 _WATCH_MODES: Final = ("data", "children", "persistent", "recursive")
 _KAZOO_LEASE: Final = re.compile(rb"/[0-9a-f]{32}")  # the only znode of a lock recipe that has no sequence number
-
-
-class Search(Arguments, frozen=True):
-    """The arguments of an admin API call that lists only what contains the text `search`."""
-
-    search: str = ""
-
-
-class SessionSearch(Search, frozen=True):
-    """The arguments of the admin API call that lists `count` of the matching sessions, from the position `start`."""
-
-    start: Annotated[int, msgspec.Meta(ge=0)] = 0
-    count: Annotated[int, msgspec.Meta(ge=1, le=NAMED_MAX)] = NAMED_MAX
-
-
-class OneSession(Arguments, frozen=True):
-    """The arguments of an admin API call that names a session."""
-
-    id: SessionId
-
-
-class Sessions(Arguments, frozen=True):
-    """The arguments of an admin API call that names sessions."""
-
-    ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=NAMED_MAX)]
-
-
-class Paths(Arguments, frozen=True):
-    """The arguments of an admin API call that names znodes."""
-
-    paths: Annotated[tuple[str, ...], msgspec.Meta(max_length=NAMED_MAX)]
 
 
 class _CallerView:
@@ -89,7 +72,7 @@ class _CallerView:
         return znode if permits(znode.acl, PERM_READ, self._identities) else None
 
 
-def _describe_session(session: Session, admin_addresses: dict[NodeId, str]) -> dict[str, Any]:
+def _describe_session(session: Session, admin_addresses: dict[NodeId, str]) -> SessionSummary:
     return {
         "id": session.id,
         "client": session.address.decode(),
@@ -103,7 +86,7 @@ def _describe_session(session: Session, admin_addresses: dict[NodeId, str]) -> d
     }
 
 
-async def list_sessions(call: AdminCall, arguments: SessionSearch) -> dict[str, Any]:
+async def list_sessions(call: AdminCall, arguments: SessionSearch) -> SessionPage:
     """Return a page of the sessions of all nodes whose id, client address or user matches, and how many match."""
     view = _CallerView(call)
     search = arguments.search.encode()
@@ -117,21 +100,25 @@ async def list_sessions(call: AdminCall, arguments: SessionSearch) -> dict[str, 
     return {"sessions": sessions, "total": len(found), "is_current": call.node.is_serving}
 
 
-def _admin_addresses(call: AdminCall) -> dict[Any, str]:
+def _admin_addresses(call: AdminCall) -> dict[NodeId, str]:
     """Return where the caller reaches each node's admin API."""
     config = call.node.config
     own = {config.node: config.seen_locally(config.admin_address)} if call.client.host == config.inner_host else {}
     return call.node.member.admin_addresses() | own
 
 
-async def show_session(call: AdminCall, arguments: OneSession) -> dict[str, Any]:
+async def show_session(call: AdminCall, arguments: OneSession) -> SessionDetails:
     """Return a session with its first ephemerals and watches. `watch_count` is None unless it is connected to this node."""
     session = _CallerView(call).session(arguments.id)
     if session is None:
         raise ApiError(f"the session {arguments.id:#x} has ended, or belongs to another user", 404)
-    result = _describe_session(session, _admin_addresses(call))
-    result |= {"watches": [], "watch_count": None, "is_current": call.node.is_serving}
-    result["ephemerals"] = [path.decode() async for path in paced(list(islice(session.ephemerals, ROWS_MAX)), _STEP_ITEMS)]
+    result: SessionDetails = {
+        **_describe_session(session, _admin_addresses(call)),
+        "watches": [],
+        "watch_count": None,
+        "is_current": call.node.is_serving,
+        "ephemerals": [path.decode() async for path in paced(list(islice(session.ephemerals, ROWS_MAX)), _STEP_ITEMS)],
+    }
     service = call.node.coordination.service
     if service is not None and (client := service.clients.get(session.id)) is not None:
         result["watch_count"] = service.watches.count_of(client)
@@ -150,7 +137,7 @@ async def count_watches(call: AdminCall, arguments: Sessions) -> list[tuple[int,
     return [(each, service.watches.count_of(service.clients[each])) for each in connected]
 
 
-async def find_queues(call: AdminCall, arguments: Search) -> dict[str, Any]:
+async def find_queues(call: AdminCall, arguments: Search) -> Queues:
     """Return the parents of sequential ephemerals and of kazoo's leases, each with one such child and its number of children.
 
     The work grows with the number of sessions and ephemerals, which `is_costly` reports, and not with the size of the tree.
@@ -170,8 +157,8 @@ async def find_queues(call: AdminCall, arguments: Search) -> dict[str, Any]:
             queues[parent.decode()] = (path.rpartition(b"/")[2].decode(), len(znode.children or ()))
             if len(queues) == ROWS_MAX:
                 break
-    flags = {"is_complete": len(queues) < ROWS_MAX, "is_costly": steps >= ROWS_MAX, "is_current": call.node.is_serving}
-    return {"queues": queues, **flags}
+    is_complete = len(queues) < ROWS_MAX
+    return {"queues": queues, "is_complete": is_complete, "is_costly": steps >= ROWS_MAX, "is_current": call.node.is_serving}
 
 
 def _is_queued(view: _CallerView, path: bytes) -> bool:
@@ -180,11 +167,11 @@ def _is_queued(view: _CallerView, path: bytes) -> bool:
     return path[-10:].isdigit()
 
 
-async def list_children(call: AdminCall, arguments: Paths) -> dict[str, Any]:
+async def list_children(call: AdminCall, arguments: Paths) -> Listings:
     """Return the data and the oldest children of each readable znode. Of a child that is not readable, only the name."""
     view = _CallerView(call)
     parents = {path: znode for path in arguments.paths if (znode := view.znode(path.encode())) is not None}
-    listings = {}
+    listings: dict[str, Listing] = {}
     async for path, parent in paced(parents.items(), 1):
         children = _first_children(view, parent, ROWS_MAX // len(parents))
         listings[path] = {
@@ -203,8 +190,8 @@ def _first_children(view: _CallerView, parent: Znode, count: int) -> list[bytes]
     return list(dict.fromkeys(chain(placeholders, islice(parent.children, count))))[:count]
 
 
-def _describe_child(view: _CallerView, path: bytes) -> dict[str, Any]:
-    child: dict[str, Any] = {"path": path.decode()}
+def _describe_child(view: _CallerView, path: bytes) -> Child:
+    child: Child = {"path": path.decode()}
     if (znode := view.znode(path)) is not None:
         child |= {
             "identifier": _data_text(znode),
@@ -221,10 +208,10 @@ def _data_text(znode: Znode) -> str:
     return (znode.data or b"")[:DATA_BYTES_MAX].decode(errors="backslashreplace")
 
 
-ROUTES: Final = {
-    "coordination/sessions": Route(Right.USER, SessionSearch, list_sessions),
-    "coordination/session": Route(Right.USER, OneSession, show_session),
-    "coordination/watch-counts": Route(Right.USER, Sessions, count_watches),
-    "coordination/queues": Route(Right.USER, Search, find_queues),
-    "coordination/children": Route(Right.USER, Paths, list_children),
-}
+ROUTES: Final = route_table(
+    serve(COORDINATION_SESSIONS, list_sessions),
+    serve(COORDINATION_SESSION, show_session),
+    serve(COORDINATION_WATCH_COUNTS, count_watches),
+    serve(COORDINATION_QUEUES, find_queues),
+    serve(COORDINATION_CHILDREN, list_children),
+)

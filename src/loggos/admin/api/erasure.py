@@ -5,41 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.admin.api.calls import AdminCall
-from loggos.erasure.messages import Erasure
-from loggos.node.api import Route
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
-
-
-class TopicKey(Arguments, frozen=True):
-    """The arguments of the admin API call that erases a record key from a Kafka topic. In JSON, the key is Base64."""
-
-    topic: str
-    key: bytes
-
-    def __repr__(self) -> str:
-        return f"TopicKey({self.topic!r})"
-
-
-class FilePath(Arguments, frozen=True):
-    """The arguments of an admin API call that names a deleted file: the path that it had, or its path in the trash."""
-
-    path: str
-
-
-class FileErasure(FilePath, frozen=True):
-    """The arguments of the admin API call that erases a deleted file.
-
-    `snapshots_checked` means that the operator knows that no snapshot has the file under another path.
-    """
-
-    snapshots_checked: bool = False
-
-
-class ApplicationName(Arguments, frozen=True):
-    """The arguments of the admin API call that erases the topic of an application's logs."""
-
-    name: str
+from loggos.node.api import route_table, serve
+from loggos.protocols.api.erasure import (
+    ERASE_FILE,
+    ERASE_FIND,
+    ERASE_KEY,
+    ERASE_LOGS,
+    ApplicationName,
+    Erasure,
+    FileErasure,
+    FilePath,
+    TopicKey,
+)
 
 
 async def erase_key(call: AdminCall, arguments: TopicKey) -> Erasure:
@@ -73,9 +50,9 @@ async def erase_logs(call: AdminCall, arguments: ApplicationName) -> Erasure:
     return erasure
 
 
-ROUTES: Final = {
-    "erase/key": Route(Right.ADMIN, TopicKey, erase_key),
-    "erase/find": Route(Right.ADMIN, FilePath, find_in_trash),
-    "erase/file": Route(Right.ADMIN, FileErasure, erase_file),
-    "erase/logs": Route(Right.ADMIN, ApplicationName, erase_logs),
-}
+ROUTES: Final = route_table(
+    serve(ERASE_KEY, erase_key),
+    serve(ERASE_FIND, find_in_trash),
+    serve(ERASE_FILE, erase_file),
+    serve(ERASE_LOGS, erase_logs),
+)

@@ -5,25 +5,30 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from loggos.admin.api.calls import AdminCall
-from loggos.base.engine_names import PAXOS
 from loggos.base.errors import NotReadyError
 from loggos.base.plurals import counted
 from loggos.base.volume_loss import describe_volumes
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.node.config import is_loopback, parse_address, parse_ip
 from loggos.node.config_keys import with_current_keys
+from loggos.node.membership.endpoints import (
+    MEMBERS_AUTHORITIES,
+    MEMBERS_JOIN,
+    MEMBERS_PROBE,
+    Admission,
+    JoinRequest,
+    ProbeResult,
+)
 from loggos.node.membership.messages import MemberStatus
 from loggos.node.membership.planner import address_in_use
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
 from loggos.runtime.running_node import RunningNode
-from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
 from loggos.security.join_tokens import ANOTHER_TOKEN, ClaimToken, IssuedToken
 from loggos.security.secrets_directory import SecretsDirectory
@@ -31,39 +36,6 @@ from loggos.storage.identity import NO_CLUSTER_ID
 
 PROBE_TIMEOUT_S: Final = 5.0
 _PROBE_BYTES: Final = 16
-Word = Annotated[str, msgspec.Meta(min_length=1, max_length=300)]
-
-
-class JoinRequest(Arguments, frozen=True):
-    """The arguments of the admin API calls with which a machine joins the cluster.
-
-    `secret` is from its one-time join token. `claim` identifies the machine, so that only it can repeat the call with that token
-    (security/join_tokens.py). `address` is where other nodes will reach it. If the machine has been a node before, `former` is
-    its cluster id, its node id, and the log slot in which it joined.
-    """
-
-    secret: Word
-    claim: Word
-    address: Word
-    wants_vote: bool = True
-    former: tuple[int, int, int] | None = None
-
-    def __repr__(self) -> str:
-        return f"JoinRequest({self.address!r})"
-
-
-class Admission(msgspec.Struct, frozen=True):
-    """The response to a machine that has joined the cluster: the member list, CAs and settings that it needs to start its node.
-
-    `sections` has the configuration sections that all nodes share.
-    """
-
-    cluster: str
-    record: MemberRecord
-    authorities: tuple[Authority, ...]
-    is_enforced: bool
-    sections: dict[str, dict[str, Any]]
-    consensus: str = PAXOS
 
 
 def secrets_of(node: RunningNode) -> SecretsDirectory:
@@ -121,7 +93,7 @@ def _checked_address(node: RunningNode, address: str) -> tuple[str, int]:
     return host, port
 
 
-async def probe(call: AdminCall, request: JoinRequest) -> dict[str, str | bool]:
+async def probe(call: AdminCall, request: JoinRequest) -> ProbeResult:
     """Test that the cluster can reach a joining machine: connect to its node-to-node port, and send a random word.
 
     The word is also returned, so that the machine can check that the connection reached it and not another host. The result
@@ -244,8 +216,8 @@ def shared_sections(node: RunningNode) -> dict[str, dict[str, Any]]:
     return shared
 
 
-ROUTES: Final = {
-    "members/authorities": Route(Right.ANYONE, Arguments, list_authorities),
-    "members/probe": Route(Right.ANYONE, JoinRequest, probe),
-    "members/join": Route(Right.ANYONE, JoinRequest, join),
-}
+ROUTES: Final = route_table(
+    serve(MEMBERS_AUTHORITIES, list_authorities),
+    serve(MEMBERS_PROBE, probe),
+    serve(MEMBERS_JOIN, join),
+)

@@ -9,88 +9,43 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
-import msgspec
-
 from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.joining import check_replaceable, secrets_of
-from loggos.node.api import ApiError, Route
+from loggos.capacity.impact.endpoints import MEMBERS_HOLDINGS
+from loggos.capacity.impact.inputs import Holdings
+from loggos.node.api import ApiError, route_table, serve
 from loggos.node.membership.messages import MemberStatus
 from loggos.operations.members.holdings import survey_holdings
-from loggos.operations.members.zones import Preference, prefer_zone
+from loggos.operations.members.zones import prefer_zone
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.protocols.api.members import (
+    MEMBERS_CANCEL_DRAIN,
+    MEMBERS_DRAIN,
+    MEMBERS_LIST,
+    MEMBERS_MAINTAIN,
+    MEMBERS_MAINTENANCE,
+    MEMBERS_PREFER,
+    MEMBERS_PROGRESS,
+    MEMBERS_REMOVE,
+    MEMBERS_RESTART,
+    MEMBERS_REVOKE_TOKENS,
+    MEMBERS_TOKEN,
+    Drain,
+    DrainProgress,
+    Invitation,
+    Maintain,
+    MaintenanceProgress,
+    MemberId,
+    MemberView,
+    Prefer,
+    Preference,
+    Restart,
+    RestartDecision,
+    RevokedTokens,
+    TokenRequest,
+)
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
-from loggos.security.join_tokens import LIFETIME_MS, IssueToken, JoinToken, RevokeTokens
-
-
-class MemberView(msgspec.Struct, frozen=True):
-    """One node as `loggos members ls` shows it.
-
-    `role` is "voter", "learner" for a node that waits to become a voter, or "data" for one that never votes. `zookeeper` and
-    `console` are "" if the node has not been connected lately. `is_caught_up` is None without a leader.
-    """
-
-    node: int
-    joined: int
-    address: str
-    role: str
-    is_leader: bool
-    is_connected: bool
-    is_caught_up: bool | None
-    is_draining: bool
-    zone: str
-    zookeeper: str
-    console: str
-    is_in_maintenance: bool
-    full_zone: str = ""  # with the region, as `status` shows it
-
-
-class MemberId(Arguments, frozen=True):
-    """The arguments of an admin API call that names a node: its id and, since ids are reused, the log slot in which it joined."""
-
-    node: int
-    joined: int
-
-
-class Drain(MemberId, frozen=True):
-    """The arguments of the admin API call that drains a node, including whether fewer replicas or data loss are accepted.
-
-    With `dry_run`, the call only checks whether the drain would be refused.
-    """
-
-    reduce_replication: bool = False
-    accept_loss: bool = False
-    dry_run: bool = False
-
-
-class Maintain(MemberId, frozen=True):
-    """The arguments of the admin API call that starts the maintenance of a node or, with `cancel`, ends it."""
-
-    cancel: bool = False
-
-
-class Prefer(Arguments, frozen=True):
-    """The arguments of the admin API call that sets the zone that leaders prefer, or "" for none."""
-
-    zone: str
-
-
-class Restart(Arguments, frozen=True):
-    """The arguments of the admin API call that asks for a node's turn to restart or, with `release`, ends that turn."""
-
-    node: int
-    release: bool = False
-
-
-class TokenRequest(Arguments, frozen=True):
-    """The arguments of the admin API call that issues a one-time token with which a machine joins the cluster.
-
-    With `replaces`, the machine will take that node's place.
-    """
-
-    lifetime_ms: int = LIFETIME_MS
-    replaces: MemberId | None = None
-    accept_loss: bool = False
+from loggos.security.join_tokens import IssueToken, JoinToken, RevokeTokens
 
 
 async def list_members(call: AdminCall, arguments: Arguments) -> list[MemberView]:
@@ -138,13 +93,13 @@ async def _require(call: AdminCall, member: MemberId) -> MemberStatus:
     return status
 
 
-async def show_progress(call: AdminCall, arguments: MemberId) -> object:
+async def show_progress(call: AdminCall, arguments: MemberId) -> DrainProgress:
     """Return what a node still has to hand over, and what would be lost without it."""
     await _require(call, arguments)
     return await call.node.placement.progress(arguments.node)
 
 
-async def show_holdings(call: AdminCall, arguments: Arguments) -> object:
+async def show_holdings(call: AdminCall, arguments: Arguments) -> Holdings:
     """Return the voters, and the nodes that have each partition and block. It needs no leader."""
     return await survey_holdings(await call.node.membership.describe(), call.node.placement)
 
@@ -174,7 +129,7 @@ async def maintain(call: AdminCall, arguments: Maintain) -> None:
     call.audit("end maintenance" if arguments.cancel else "start maintenance", node=arguments.node)
 
 
-async def show_maintenance(call: AdminCall, arguments: MemberId) -> object:
+async def show_maintenance(call: AdminCall, arguments: MemberId) -> MaintenanceProgress:
     """Return what a node in maintenance still has to hand over, and what would be unavailable without it."""
     await _require(call, arguments)
     return await call.node.maintenance.progress(arguments.node)
@@ -187,7 +142,7 @@ async def prefer(call: AdminCall, arguments: Prefer) -> Preference:
     return preference
 
 
-async def restart(call: AdminCall, arguments: Restart) -> object:
+async def restart(call: AdminCall, arguments: Restart) -> RestartDecision:
     """Give a node the turn to restart if the cluster can spare it, or end its turn."""
     if arguments.release:
         return await call.node.maintenance.release_turn(arguments.node)
@@ -207,7 +162,7 @@ async def remove(call: AdminCall, arguments: MemberId) -> None:
     call.audit("remove node", node=arguments.node)
 
 
-async def issue_token(call: AdminCall, arguments: TokenRequest) -> dict[str, Any]:
+async def issue_token(call: AdminCall, arguments: TokenRequest) -> Invitation:
     """Return a join token, this node's admin address, and when the token expires in milliseconds since 1970."""
     node = call.node
     authorities = secrets_of(node).authorities()
@@ -226,7 +181,7 @@ async def issue_token(call: AdminCall, arguments: TokenRequest) -> dict[str, Any
     return {"token": token.text, "address": node.config.admin_address, "expires_ms": expires_ms, "is_installed": is_installed}
 
 
-async def revoke_tokens(call: AdminCall, arguments: Arguments) -> dict[str, int]:
+async def revoke_tokens(call: AdminCall, arguments: Arguments) -> RevokedTokens:
     """Make all join tokens invalid, and return how many were unused."""
     secrets_of(call.node)
     revoked = await call.node.security.change(RevokeTokens())
@@ -234,17 +189,17 @@ async def revoke_tokens(call: AdminCall, arguments: Arguments) -> dict[str, int]
     return {"revoked": revoked}
 
 
-ROUTES: Final = {
-    "members/list": Route(Right.MONITOR, Arguments, list_members),
-    "members/progress": Route(Right.MONITOR, MemberId, show_progress),
-    "members/holdings": Route(Right.MONITOR, Arguments, show_holdings),
-    "members/drain": Route(Right.ADMIN, Drain, drain),
-    "members/cancel-drain": Route(Right.ADMIN, MemberId, cancel_drain),
-    "members/maintain": Route(Right.ADMIN, Maintain, maintain),
-    "members/maintenance": Route(Right.MONITOR, MemberId, show_maintenance),
-    "members/prefer": Route(Right.ADMIN, Prefer, prefer),
-    "members/restart": Route(Right.ADMIN, Restart, restart),
-    "members/remove": Route(Right.ADMIN, MemberId, remove),
-    "members/token": Route(Right.ADMIN, TokenRequest, issue_token),
-    "members/revoke-tokens": Route(Right.ADMIN, Arguments, revoke_tokens),
-}
+ROUTES: Final = route_table(
+    serve(MEMBERS_LIST, list_members),
+    serve(MEMBERS_PROGRESS, show_progress),
+    serve(MEMBERS_HOLDINGS, show_holdings),
+    serve(MEMBERS_DRAIN, drain),
+    serve(MEMBERS_CANCEL_DRAIN, cancel_drain),
+    serve(MEMBERS_MAINTAIN, maintain),
+    serve(MEMBERS_MAINTENANCE, show_maintenance),
+    serve(MEMBERS_PREFER, prefer),
+    serve(MEMBERS_RESTART, restart),
+    serve(MEMBERS_REMOVE, remove),
+    serve(MEMBERS_TOKEN, issue_token),
+    serve(MEMBERS_REVOKE_TOKENS, revoke_tokens),
+)

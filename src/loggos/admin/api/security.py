@@ -14,29 +14,37 @@ from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.members import list_members
 from loggos.admin.api.users import change_and_audit
 from loggos.admin.directory import describe_nodes
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.node.config import parse_address
 from loggos.node.feature_levels import level_not_active_error
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.protocols.api.security import (
+    SECURITY_CALLER,
+    SECURITY_CLIENT_SETTINGS,
+    SECURITY_DIRECTORY,
+    SECURITY_ENFORCE,
+    SECURITY_FINISH_ROTATION,
+    SECURITY_LISTENERS,
+    SECURITY_RENEW_TASKS,
+    SECURITY_START_ROTATION,
+    SECURITY_STATUS,
+    CallerRights,
+    ClientSettings,
+    Directory,
+    NodeAddresses,
+    NodeSecurity,
+    OutdatedTask,
+    Step,
+    TrustedCertificates,
+)
 from loggos.runtime.access import NodeTls
-from loggos.runtime.security_reports import CONTROL, OutdatedTask, ProcessId, ProcessReport
+from loggos.runtime.security_reports import CONTROL, ProcessId, ProcessReport
 from loggos.security.authority import Authority
 from loggos.security.grants import ADMIN_ROLE
 from loggos.security.state_machine import Enforce, UsersStateMachine
 
 REPORT_TIMEOUT_S: Final = 8.0
 TASKS_NAMED_MAX: Final = 10  # in one error
-
-
-class Step(Arguments, frozen=True):
-    """The arguments of an admin API call that cannot be undone. With `force`, it may cut the fleet's tasks off.
-
-    With `dry_run`, it only checks that it would not be refused for any other reason than those tasks.
-    """
-
-    dry_run: bool = False
-    force: bool = False
 
 
 def _tls(call: AdminCall) -> NodeTls:
@@ -78,13 +86,13 @@ async def renew_tasks(call: AdminCall, arguments: Arguments) -> list[OutdatedTas
     return _outdated_tasks(await _reports(call, secures_tasks=True))
 
 
-async def show_status(call: AdminCall, arguments: Arguments) -> list[dict[str, Any]]:
+async def show_status(call: AdminCall, arguments: Arguments) -> list[NodeSecurity]:
     """Return, for each node, its security mode, the fingerprints of its trusted CAs, and its clients without TLS or a user.
 
     The mode is "off", "mixed" (TLS is optional), "enforced", or "down" if the node did not answer.
     """
     reports = await _reports(call, wants_clients=True)
-    nodes = []
+    nodes: list[NodeSecurity] = []
     for node in (node for node, process in call.node.security.processes() if process == CONTROL):
         report = reports.get((node, CONTROL), ProcessReport(0, CONTROL, "down"))
         clients = [client for (sender, _), each in sorted(reports.items()) if sender == node for client in each.clients]
@@ -110,14 +118,16 @@ async def enforce(call: AdminCall, arguments: Step) -> None:
         await change_and_audit(call, Enforce(), "enforce security")
 
 
-async def client_settings(call: AdminCall, arguments: Arguments) -> dict[str, Any]:
+async def client_settings(call: AdminCall, arguments: Arguments) -> ClientSettings:
     """Return what a profile holds besides its user: the trusted CAs as PEM, and the nodes' addresses.
 
     A node's ZooKeeper and admin addresses are "" if it has not been connected lately. Its host is always known.
     """
     ca = _tls(call).contexts.client_bundle()
     members = await list_members(call, arguments)
-    nodes = [{"host": parse_address(each.address)[0], "zookeeper": each.zookeeper, "console": each.console} for each in members]
+    nodes = [
+        NodeAddresses(host=parse_address(each.address)[0], zookeeper=each.zookeeper, console=each.console) for each in members
+    ]
     return {"ca": ca, "nodes": nodes}
 
 
@@ -126,12 +136,12 @@ async def listeners(call: AdminCall, arguments: Arguments) -> dict[str, int]:
     return call.node.client_ports
 
 
-async def directory(call: AdminCall, arguments: Arguments) -> dict[str, Any]:
+async def directory(call: AdminCall, arguments: Arguments) -> Directory:
     """Return the addresses of all nodes, and the caller's roles and grants."""
     return {**describe_nodes(call.node), "principal": call.principal}
 
 
-async def describe_caller(call: AdminCall, arguments: Arguments) -> dict[str, Any]:
+async def describe_caller(call: AdminCall, arguments: Arguments) -> CallerRights:
     """Return the caller's roles and grants, and whether this node is in mixed mode or trusts several CAs."""
     access = call.node.access
     tls = call.node.security.tls
@@ -142,7 +152,7 @@ async def describe_caller(call: AdminCall, arguments: Arguments) -> dict[str, An
     }
 
 
-async def start_rotation(call: AdminCall, arguments: Arguments) -> dict[str, str]:
+async def start_rotation(call: AdminCall, arguments: Arguments) -> TrustedCertificates:
     """Make all nodes trust a further CA, which does not sign yet. Return the certificates that clients must trust."""
     from loggos.security.certificates import create_authority
 
@@ -157,7 +167,7 @@ async def start_rotation(call: AdminCall, arguments: Arguments) -> dict[str, str
     return {"ca": _tls(call).contexts.client_bundle()}
 
 
-async def finish_rotation(call: AdminCall, arguments: Step) -> dict[str, str]:
+async def finish_rotation(call: AdminCall, arguments: Step) -> TrustedCertificates:
     """Make all nodes sign with the latest CA, and then trust no other. Return the certificates that clients must trust."""
     authorities = await _authorities_to_rotate(call)
     latest = max(authorities, key=lambda authority: authority.generation)
@@ -201,14 +211,14 @@ async def _distribute(call: AdminCall, authorities: tuple[Authority, ...]) -> No
             raise ApiError(f"node {node} has not stored the CAs: see its node.log, then repeat the command", 409)
 
 
-ROUTES: Final = {
-    "security/status": Route(Right.ADMIN, Arguments, show_status),
-    "security/renew-tasks": Route(Right.ADMIN, Arguments, renew_tasks),
-    "security/enforce": Route(Right.ADMIN, Step, enforce),
-    "security/client-settings": Route(Right.USER, Arguments, client_settings),
-    "security/caller": Route(Right.USER, Arguments, describe_caller),
-    "security/directory": Route(Right.USER, Arguments, directory),
-    "security/listeners": Route(Right.USER, Arguments, listeners),
-    "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
-    "security/finish-rotation": Route(Right.ADMIN, Step, finish_rotation),
-}
+ROUTES: Final = route_table(
+    serve(SECURITY_STATUS, show_status),
+    serve(SECURITY_RENEW_TASKS, renew_tasks),
+    serve(SECURITY_ENFORCE, enforce),
+    serve(SECURITY_CLIENT_SETTINGS, client_settings),
+    serve(SECURITY_CALLER, describe_caller),
+    serve(SECURITY_DIRECTORY, directory),
+    serve(SECURITY_LISTENERS, listeners),
+    serve(SECURITY_START_ROTATION, start_rotation),
+    serve(SECURITY_FINISH_ROTATION, finish_rotation),
+)

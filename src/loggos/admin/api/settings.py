@@ -2,56 +2,39 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from loggos.admin.api.calls import AdminCall
 from loggos.backups.capture.rehearsal import is_rehearsal
 from loggos.backups.records.schedule import SCHEDULE
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.operations.settings import SettingRow
-from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.protocols.api.settings import SETTINGS_LIST, SETTINGS_PUT, SETTINGS_REMOVE, Kind, Name, Setting, Value
 from loggos.security.access import MONITOR
 from loggos.security.sealing import protection_of
 
 
-class Kind(Arguments, frozen=True):
-    """The arguments of the admin API call that lists the settings of one kind."""
-
-    kind: str
-
-
-class Name(Kind, frozen=True):
-    """The arguments that name a setting. Unless `expected` is None, it must be the version, or 0 for a missing setting."""
-
-    name: str
-    expected: int | None = None
-
-
-class Value(Name, frozen=True):
-    """The arguments of the admin API call that stores a setting. A `secret` of None keeps the stored one."""
-
-    value: Any = None
-    secret: str | None = None
-
-    def __repr__(self) -> str:
-        return f"Value({self.kind!r}, {self.name!r})"
-
-
-def _describe(call: AdminCall, row: SettingRow) -> dict[str, Any]:
-    public = {name: getattr(row, name) for name in ("kind", "name", "version", "user", "wall_ms")}
+def _describe(call: AdminCall, row: SettingRow) -> Setting:
     protection = protection_of(row.sealed, call.node.settings.keys()) if row.sealed else ""
-    return {**public, "value": msgspec.Raw(row.value), "protection": protection}
+    return {
+        "kind": row.kind,
+        "name": row.name,
+        "version": row.version,
+        "user": row.user,
+        "wall_ms": row.wall_ms,
+        "value": msgspec.Raw(row.value),
+        "protection": protection,
+    }
 
 
-async def list_settings(call: AdminCall, arguments: Kind) -> list[dict[str, Any]]:
+async def list_settings(call: AdminCall, arguments: Kind) -> list[Setting]:
     """Return the settings of one kind, sorted by name."""
     return [_describe(call, row) for row in call.node.settings.machine.of(arguments.kind)]
 
 
-async def put(call: AdminCall, arguments: Value) -> dict[str, Any]:
+async def put(call: AdminCall, arguments: Value) -> Setting:
     """Store a setting, and return it with the version that this call gave it."""
     if call.principal.task and arguments.kind == SCHEDULE:  # its backups hold the key of the secrets, under its passphrase
         raise ApiError("a task of the fleet cannot set a backup schedule: use the profile of a user", 403)
@@ -73,8 +56,8 @@ async def remove(call: AdminCall, arguments: Name) -> None:
         call.audit(f"remove {arguments.kind}", name=arguments.name)
 
 
-ROUTES: Final = {
-    "settings/list": Route(Right.ADMIN, Kind, list_settings),
-    "settings/put": Route(Right.ADMIN, Value, put),
-    "settings/remove": Route(Right.ADMIN, Name, remove),
-}
+ROUTES: Final = route_table(
+    serve(SETTINGS_LIST, list_settings),
+    serve(SETTINGS_PUT, put),
+    serve(SETTINGS_REMOVE, remove),
+)

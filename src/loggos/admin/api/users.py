@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -10,11 +10,30 @@ from loggos.admin.api.calls import AdminCall
 from loggos.base.state_machine import Command
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.specs.workloads import REMOVED_SUFFIX
-from loggos.node.api import ApiError, Route
+from loggos.node.api import ApiError, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import OutcomeUnknownError
 from loggos.protocols.api.endpoint import Arguments
-from loggos.protocols.api.rights import Right
+from loggos.protocols.api.users import (
+    GRANTS_CHANGE,
+    GRANTS_LIST,
+    USERS_ADD,
+    USERS_LIST,
+    USERS_REMOVE,
+    USERS_RETIRE,
+    USERS_ROTATE,
+    USERS_SET_ROLES,
+    ChangedGrants,
+    GrantChange,
+    ListedUser,
+    Name,
+    NameAndRoles,
+    NewSecret,
+    RetiredSecrets,
+    RotatedSecret,
+    Rotation,
+    UserRemoval,
+)
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
 from loggos.security.grants import (
     BACKUP_GRANT_LEVEL,
@@ -33,38 +52,6 @@ from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, Ret
 NOT_SECURED: Final = "this node is not secured: add a [security] section to its configuration"
 
 
-class Name(Arguments, frozen=True):
-    """The arguments of an admin API call that names a user."""
-
-    name: str
-
-
-class NameAndRoles(Arguments, frozen=True):
-    """The arguments of an admin API call that names a user and all of its roles."""
-
-    name: str
-    roles: tuple[str, ...] = ()
-
-
-class Rotation(Arguments, frozen=True):
-    """The arguments of the admin API call that gives a user another secret.
-
-    With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`. With `keep_own`, only the secret with
-    which the caller has signed in does.
-    """
-
-    name: str
-    keep_old: bool = False
-    keep_own: bool = False
-
-
-class GrantChange(Arguments, frozen=True):
-    """The arguments of the admin API call that adds and removes grants (access rules)."""
-
-    add: tuple[Grant, ...] = ()
-    remove: tuple[Grant, ...] = ()
-
-
 async def change_and_audit(call: AdminCall, command: Command, action: str, **details: object) -> int:
     """Replicate a command that changes users or grants, write an audit log line for `action`, and return the command's result.
 
@@ -81,7 +68,7 @@ async def change_and_audit(call: AdminCall, command: Command, action: str, **det
     return result
 
 
-async def add_user(call: AdminCall, arguments: NameAndRoles) -> dict[str, str]:
+async def add_user(call: AdminCall, arguments: NameAndRoles) -> NewSecret:
     """Add a user, and return its secret. The cluster keeps only verifiers of it."""
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     command = AddUser(arguments.name, arguments.roles, make_credential(arguments.name, secret))
@@ -89,7 +76,7 @@ async def add_user(call: AdminCall, arguments: NameAndRoles) -> dict[str, str]:
     return {"secret": secret}
 
 
-async def list_users(call: AdminCall, arguments: Arguments) -> list[dict[str, Any]]:
+async def list_users(call: AdminCall, arguments: Arguments) -> list[ListedUser]:
     """Return all users with their roles, and the creation times of their secrets in milliseconds since 1970."""
     users = sorted(call.node.access.users.users, key=lambda user: user.name)
     return [
@@ -98,7 +85,7 @@ async def list_users(call: AdminCall, arguments: Arguments) -> list[dict[str, An
     ]
 
 
-async def remove_user(call: AdminCall, arguments: Name) -> dict[str, list[str]]:
+async def remove_user(call: AdminCall, arguments: Name) -> UserRemoval:
     """Remove a user and its grants, and close its connections. Return the user's workloads, which keep running."""
     await change_and_audit(call, RemoveUser(arguments.name), "remove user", name=arguments.name)
     fleet = call.node.placement.fleet
@@ -120,7 +107,7 @@ def _running_workloads(fleet: FleetStateMachine, user: str) -> list[str]:
     return sorted(names)
 
 
-async def rotate_secret(call: AdminCall, arguments: Rotation) -> dict[str, Any]:
+async def rotate_secret(call: AdminCall, arguments: Rotation) -> RotatedSecret:
     """Give a user another secret. Return it, and the number of access keys that this has revoked."""
     if call.principal.task:  # or its password, which ends with the task, could be exchanged for a lasting one
         raise ApiError("a task of the fleet cannot rotate secrets: use the profile of a user", 403)
@@ -131,7 +118,7 @@ async def rotate_secret(call: AdminCall, arguments: Rotation) -> dict[str, Any]:
     return {"secret": secret, "revoked_access_keys": revoked}
 
 
-async def retire_secrets(call: AdminCall, arguments: Name) -> dict[str, int]:
+async def retire_secrets(call: AdminCall, arguments: Name) -> RetiredSecrets:
     """Remove all secrets of a user except the latest, and return how many were removed."""
     return {"removed": await change_and_audit(call, RetireSecrets(arguments.name), "retire secrets", name=arguments.name)}
 
@@ -142,7 +129,7 @@ async def set_roles(call: AdminCall, arguments: NameAndRoles) -> None:
     await change_and_audit(call, command, "set roles", name=arguments.name, roles=",".join(arguments.roles))
 
 
-async def change_grants(call: AdminCall, arguments: GrantChange) -> dict[str, int]:
+async def change_grants(call: AdminCall, arguments: GrantChange) -> ChangedGrants:
     """Add and remove grants, and return how many that changed."""
     command = ChangeGrants(tuple(map(_as_stored, arguments.add)), tuple(map(_as_stored, arguments.remove)))
     level = call.node.member.replica.level if call.node.member.replica else 0
@@ -174,13 +161,13 @@ async def list_grants(call: AdminCall, arguments: Arguments) -> list[Grant]:
     return sorted(each for each in call.node.access.users.grants if each.operation not in unknown)
 
 
-ROUTES: Final = {
-    "users/add": Route(Right.ADMIN, NameAndRoles, add_user),
-    "users/list": Route(Right.ADMIN, Arguments, list_users),
-    "users/remove": Route(Right.ADMIN, Name, remove_user),
-    "users/rotate": Route(Right.ADMIN, Rotation, rotate_secret),
-    "users/retire": Route(Right.ADMIN, Name, retire_secrets),
-    "users/set-roles": Route(Right.ADMIN, NameAndRoles, set_roles),
-    "grants/change": Route(Right.ADMIN, GrantChange, change_grants),
-    "grants/list": Route(Right.ADMIN, Arguments, list_grants),
-}
+ROUTES: Final = route_table(
+    serve(USERS_ADD, add_user),
+    serve(USERS_LIST, list_users),
+    serve(USERS_REMOVE, remove_user),
+    serve(USERS_ROTATE, rotate_secret),
+    serve(USERS_RETIRE, retire_secrets),
+    serve(USERS_SET_ROLES, set_roles),
+    serve(GRANTS_CHANGE, change_grants),
+    serve(GRANTS_LIST, list_grants),
+)

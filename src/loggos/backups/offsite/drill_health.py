@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from loggos.backups.offsite.status import Loss
+from loggos.backups.offsite.endpoints import Loss
 from loggos.backups.records.drills import Drill, DrillRecord
 from loggos.backups.records.schedule import HOUR_MS
 from loggos.backups.records.schedule_health import Destination

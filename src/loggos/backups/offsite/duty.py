@@ -14,8 +14,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.backups.offsite.endpoints import Source, Survey
 from loggos.backups.offsite.job import Job, JobProcess, TaskReport
-from loggos.backups.offsite.status import OFFSITE, Progress, Source, Survey, Task, due_tasks, safe_ms
+from loggos.backups.offsite.status import OFFSITE, Progress, Task, due_tasks, safe_ms
 from loggos.backups.records.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown

@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.backups.capture.state_machine import BackupRow
+from loggos.backups.offsite.endpoints import Loss, Source, Survey
 from loggos.backups.records.schedule import HOUR_MS, Failure
-from loggos.base.durations import duration
 from loggos.databases.postgres.wal import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
@@ -31,50 +30,6 @@ class Task(StrEnum):
 
     SHIP = "ship"
     INTERIM = "interim"
-
-
-class Source(msgspec.Struct, frozen=True):
-    """The generation of a database that takes its commits. `folder` is the inode id of `path`."""
-
-    database: str
-    path: str
-    folder: int
-    revision: int = 0
-    newest: str = ""  # segment
-    wal_files: int = 0
-    base_bytes: int = 0
-    lsn: int = 0  # of the primary, or 0 if unknown
-    recorded_lsn: int = 0  # as Patroni has last recorded it. `lsn` is lower if the records in between are no commits
-    recorded_ms: int = 0  # when it did so
-    is_running: bool = False
-
-    @property
-    def generation(self) -> int:
-        """The number that `path` ends with."""
-        return int(self.path.rpartition("/")[2])
-
-    @property
-    def chance(self) -> str:
-        """A text that changes whenever a base backup may have come to lead past a gap."""
-        return f"{self.newest[:8]}:{self.base_bytes}"
-
-    def has_left(self, segment: str) -> bool:
-        """Return whether it is past a segment's timeline. The same positions then stand for other commits."""
-        return segment[:8] < self.newest[:8]
-
-
-class Survey(msgspec.Struct, frozen=True):
-    """A cluster at one moment. `files` changes with every write to Loggos files."""
-
-    sources: list[Source]
-    backups: list[BackupRow]
-    files: int = 0
-    is_drilling: bool = False
-    hosts: tuple[str, ...] = ()  # for ZooKeeper clients
-
-    def newest_backup(self, location: str) -> str:
-        """Return the name of the last complete backup at a location, or ""."""
-        return max((row.name for row in self.backups if row.location == location and row.is_complete), default="")
 
 
 class Shipped(msgspec.Struct, frozen=True):
@@ -150,24 +105,6 @@ def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, in
     }
     waiting = {task for task, failure in progress.failures.items() if now_ms < failure.retry_ms < now_ms + HOUR_MS}
     return [task for task in Task if (is_wanted[task] or task in progress.failures) and task not in waiting]
-
-
-class Loss(msgspec.Struct, frozen=True):
-    """What a database would lose at most if only `location` survived: `lost_ms` of commits, or an unknown amount for None."""
-
-    location: str
-    database: str
-    lost_ms: int | None = None
-    safe_ms: int = 0
-    segment: str = ""
-    error: str = ""
-
-    @property
-    def text(self) -> str:
-        """The loss, for people."""
-        if self.lost_ms is None:
-            return "unknown"
-        return f"{duration(max(self.lost_ms, 1_000))} of commits" if self.lost_ms else "nothing"
 
 
 def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Loss]:

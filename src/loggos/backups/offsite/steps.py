@@ -18,8 +18,9 @@ from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import STAMP
+from loggos.backups.offsite.endpoints import Source, Survey
 from loggos.backups.offsite.job import Job, TaskReport
-from loggos.backups.offsite.status import Progress, Shipped, Source, Survey, Task, has_wal_to_ship, needs_judging, safe_ms
+from loggos.backups.offsite.status import Progress, Shipped, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.backups.records.schedule import REASON_CHARS_MAX
 from loggos.backups.records.schedule_folder import require_folder
 from loggos.backups.repository.repository import Repository

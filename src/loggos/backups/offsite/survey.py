@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from loggos.backups.capture.state_machine import BACKUPS, BackupsStateMachine
 from loggos.backups.offsite import status
-from loggos.backups.offsite.status import OFFSITE, Loss, Progress, Source, Survey
+from loggos.backups.offsite.endpoints import Loss, Source, Survey
+from loggos.backups.offsite.status import OFFSITE, Progress
 from loggos.backups.records.records import read_destinations
 from loggos.backups.records.schedule import row_name
 from loggos.coordination.commands import MACHINE_ID

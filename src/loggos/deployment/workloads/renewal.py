@@ -28,7 +28,7 @@ from loggos.fleet.agent.trusted_proxies import TrustedProxies, needs_list, trust
 from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.proxy.service import node_defaults
 from loggos.fleet.state.commands import AGENT, CONDITIONS_LEVEL, Renew
-from loggos.runtime.security_reports import OutdatedTask
+from loggos.protocols.api.security import OutdatedTask
 from loggos.security.authority import fingerprint
 
 if TYPE_CHECKING:

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 
-from loggos.admin.api.announcing import ANNOUNCE, KEY_PURPOSE
 from loggos.app.build import Node
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
@@ -27,6 +26,7 @@ from loggos.local.firewall.state import FirewallState, firewall_state
 from loggos.local.node_settings import STANDARD_PEER_PORT
 from loggos.local.relocation import read_seed
 from loggos.node.config import Ports, parse_address, parse_ip
+from loggos.node.membership.endpoints import KEY_PURPOSE, MEMBERS_ANNOUNCE
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.ports import ADMIN, PEER
 from loggos.operations.problems.kinds import problem
@@ -120,7 +120,7 @@ class MemberAddresses:
             identity = {key: getattr(record, key) for key in ("node", "joined", "cluster_id", "recovered_from")}
             body = json.dumps({"secret": self._secrets.keys(KEY_PURPOSE)[0].hex(), **identity}).encode()
             with closing(open_connection(join_address(*address), context)) as connection:
-                peer.status = send(connection, API_PATH + ANNOUNCE, body, "", CONNECT_TIMEOUT_S).status
+                peer.status = send(connection, API_PATH + MEMBERS_ANNOUNCE.name, body, "", CONNECT_TIMEOUT_S).status
 
     def write(self, uptime_s: float) -> None:
         """Save the addresses to admit, if they have changed."""

@@ -20,8 +20,9 @@ from loggos.node.membership.nodes import current_nodes
 from loggos.node.proposals import OUTCOME_TIMEOUT_S, Proposer
 from loggos.node.registrations.state_machine import DRAIN_LEVEL, MEMBERS, CancelDrain, Drain, RegistrationState, StartDrain
 from loggos.node.replica import Replica
-from loggos.operations.members.drain_progress import DrainProgress, DrainSurvey
+from loggos.operations.members.drain_progress import DrainSurvey
 from loggos.operations.service import NodeService, ServiceContext
+from loggos.protocols.api.members import DrainProgress
 from loggos.streams.broker_racks import broker_layout
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.commands import Topics

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from loggos.base.plurals import counted
 from loggos.base.volume_loss import volume_obstacle
 from loggos.files.blocks import placement
@@ -15,6 +13,7 @@ from loggos.fleet.rules.constraints import admits
 from loggos.fleet.rules.room import Room, can_restart_gang
 from loggos.fleet.state.table_rows import TaskState, VolumeState
 from loggos.node.registrations.state_machine import Drain
+from loggos.protocols.api.members import DrainProgress
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.node_removal import is_last_copy, may_have_data
@@ -23,37 +22,6 @@ from loggos.streams.topics.settings import settings_of
 from loggos.streams.topics.table_rows import PartitionRow
 
 LISTED_MAX: Final = 20  # partitions that are named, and blockers that are reported
-
-
-class DrainProgress(msgspec.Struct, kw_only=True):
-    """A report on how far a node is from having moved all its partitions and blocks to other nodes (its drain).
-
-    - `is_down`: its broker and block store are not running.
-    - `partitions`, `leaderships`, `blocks`, `block_bytes`, `tasks`: what it still has to hand over.
-    - `held_blocks`, `held_bytes`: all blocks that it stores, including those of which other nodes have enough replicas.
-    - `blockers`: what holds the drain up and what to do, or nothing if it only needs time.
-    - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names the first few.
-    - `can_remove`: it is draining, and either has handed everything over or is down and can be done without (safety rule 42).
-    """
-
-    node: int
-    is_draining: bool
-    is_down: bool
-    partitions: int = 0
-    leaderships: int = 0
-    blocks: int = 0
-    block_bytes: int = 0
-    tasks: int = 0
-    held_blocks: int = 0
-    held_bytes: int = 0
-    blockers: tuple[str, ...] = ()
-    lost_partitions: tuple[str, ...] = ()
-    lost_partition_count: int = 0
-    lost_blocks: int = 0
-    lost_volumes: tuple[str, ...] = ()
-    under_replicated_partitions: int = 0
-    under_replicated_blocks: int = 0
-    can_remove: bool = False
 
 
 class DrainSurvey:

@@ -10,8 +10,6 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final
 
-import msgspec
-
 from loggos.base.errors import NotReadyError
 from loggos.base.plurals import counted
 from loggos.base.state_machine import CommandRejectedError
@@ -32,36 +30,12 @@ from loggos.node.registrations.state_machine import (
 from loggos.operations.members.drain import PlacementService
 from loggos.operations.members.registrations import MembersNodeService
 from loggos.operations.members.spare_check import SpareCheck
+from loggos.protocols.api.members import MaintenanceProgress, RestartDecision
 from loggos.streams.topics.controller import movable_leaderships
 
 RESTART_TURN_MS: Final = 600_000  # a turn that is neither released nor requested again ends after this
 _CATCH_UP_CHECKS: Final = 10
 _CATCH_UP_PAUSE_S: Final = 0.2
-
-
-class MaintenanceProgress(msgspec.Struct, kw_only=True):
-    """A report on a node's maintenance.
-
-    - `is_leader`, `leaderships`, `tasks`: whether it leads the cluster, and how many partitions it leads and tasks it runs.
-    - `is_done`: it is in maintenance, runs no task, and leads only what no other node can.
-    - `warnings`: what would be unavailable if it stopped.
-    """
-
-    node: int
-    is_in_maintenance: bool
-    is_done: bool
-    is_leader: bool
-    leaderships: int
-    tasks: int
-    warnings: list[str]
-
-
-class RestartDecision(msgspec.Struct):
-    """Whether a node has the turn to restart, why it must wait otherwise, and what its restart makes unavailable in any case."""
-
-    granted: bool
-    reasons: list[str] = []
-    warnings: list[str] = []
 
 
 class MaintenanceOperations:

@@ -7,8 +7,6 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
-import msgspec
-
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.plurals import counted
 from loggos.base.state_machine import CommandRejectedError
@@ -18,16 +16,9 @@ from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import MEMBERS, ZONES_LEVEL, MembersStateMachine, PreferZone, SetZone
 from loggos.node.replica import Replica
 from loggos.operations.members.drain import PlacementService
+from loggos.protocols.api.members import Preference
 
 _RETRY_S: Final = 1.0
-
-
-class Preference(msgspec.Struct):
-    """The zone that leaders prefer, or "" for none, with its nodes and what cannot be led from there."""
-
-    zone: str
-    nodes: list[int]
-    warnings: list[str]
 
 
 class ZoneRecorder:

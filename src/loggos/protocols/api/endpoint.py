@@ -63,6 +63,11 @@ class Endpoint(Generic[AnyRight, Fields, AnyArguments, Reply]):
         return f"Endpoint({self.name!r})"
 
 
+def optional(reply: type[Reply]) -> type[Reply | None]:
+    """Return `reply | None` in a form that mypy accepts as an endpoint's reply. Use it if an older node replies with null."""
+    return cast(type[Reply | None], reply | None)
+
+
 @dataclass(frozen=True)
 class Request(Generic[AnyRight, Reply]):
     """A call that a client can send. Equal calls compare equal."""

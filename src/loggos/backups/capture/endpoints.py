@@ -1,0 +1,72 @@
+"""The endpoints through which `loggos backup` copies the cluster, and `loggos restore --topic` publishes a topic."""
+
+from types import NoneType
+from typing import Annotated, Final
+
+import msgspec
+
+from loggos.backups.capture.state_machine import BackupRow
+from loggos.backups.messages import AnyDataRequest, Begun
+from loggos.protocols.api.endpoint import Arguments, Endpoint, optional
+from loggos.protocols.api.rights import Right
+
+
+class Location(Arguments, frozen=True):
+    """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials.
+
+    `after` is the name of the newest backup that is stored there, if any. A client that repeats the call sends the same random
+    id `client` with a higher `attempt`, which ends any backup that its earlier calls have begun.
+    """
+
+    location: str
+    after: str = ""
+    client: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    attempt: int = 0
+
+
+class Name(Arguments, frozen=True):
+    """The arguments of an admin API call that names a running backup."""
+
+    name: str
+
+
+class Ending(Arguments, frozen=True):
+    """The arguments of the admin API call that ends a backup: its name, whether it is complete, and whether it stored nothing."""
+
+    name: str
+    is_complete: bool
+    is_empty: bool = False
+
+
+class StatePiece(Arguments, frozen=True):
+    """The arguments of the admin API call that reads part `number` of the metadata snapshot of the running backup `name`."""
+
+    name: str
+    number: int
+
+
+class Data(Arguments, frozen=True):
+    """The arguments of the admin API call that reads partition or block data from a node for a running backup."""
+
+    request: AnyDataRequest
+
+
+class Publication(Arguments, frozen=True):
+    """The arguments that name a staging topic by its id, and the name that it gets."""
+
+    topic: bytes
+    name: str
+
+
+BACKUP_LIST: Final = Endpoint("backup/list", Right.BACKUP, Arguments, list[BackupRow], level=5)
+BACKUP_NODE: Final = Endpoint("backup/node", Right.BACKUP, Arguments, int, level=5)
+BACKUP_PREPARE: Final = Endpoint("backup/prepare", Right.BACKUP, Arguments, dict[str, str], level=6)
+BACKUP_BEGIN: Final = Endpoint("backup/begin", Right.BACKUP, Location, Begun, level=5)
+BACKUP_BEGIN_INTERIM: Final = Endpoint("backup/begin-interim", Right.ADMIN, Location, Begun, level=7)
+BACKUP_KEYS: Final = Endpoint("backup/keys", Right.ADMIN, Name, bytes, level=6)
+BACKUP_RENEW: Final = Endpoint("backup/renew", Right.BACKUP, Name, optional(dict[int, str]), level=5)
+BACKUP_END: Final = Endpoint("backup/end", Right.BACKUP, Ending, NoneType, level=5)
+BACKUP_STATE: Final = Endpoint("backup/state", Right.BACKUP, StatePiece, bytes, level=5)
+BACKUP_DATA: Final = Endpoint("backup/data", Right.BACKUP, Data, bytes, level=5)
+RESTORE_CHECK: Final = Endpoint("restore/check", Right.ADMIN, Arguments, NoneType, level=6)
+RESTORE_PUBLISH_TOPIC: Final = Endpoint("restore/publish-topic", Right.ADMIN, Publication, NoneType, level=6)

@@ -1,0 +1,175 @@
+"""The endpoints of `loggos members`, which list, maintain, drain and remove nodes, and issue join tokens.
+
+node/membership/endpoints.py has those that a joining machine calls.
+"""
+
+from types import NoneType
+from typing import Final, NotRequired, TypedDict
+
+import msgspec
+
+from loggos.protocols.api.endpoint import Arguments, Endpoint
+from loggos.protocols.api.rights import Right
+from loggos.security.join_tokens import LIFETIME_MS
+
+
+class MemberView(msgspec.Struct, frozen=True):
+    """One node as `loggos members ls` shows it.
+
+    `role` is "voter", "learner" for a node that waits to become a voter, or "data" for one that never votes. `zookeeper` and
+    `console` are "" if the node has not been connected lately. `is_caught_up` is None without a leader.
+    """
+
+    node: int
+    joined: int
+    address: str
+    role: str
+    is_leader: bool
+    is_connected: bool
+    is_caught_up: bool | None
+    is_draining: bool
+    zone: str
+    zookeeper: str
+    console: str
+    is_in_maintenance: bool = False
+    full_zone: str = ""  # with the region, as `status` shows it
+
+
+class MemberId(Arguments, frozen=True):
+    """The arguments of an admin API call that names a node: its id and, since ids are reused, the log slot in which it joined."""
+
+    node: int
+    joined: int
+
+
+class Drain(MemberId, frozen=True):
+    """The arguments of the admin API call that drains a node, including whether fewer replicas or data loss are accepted.
+
+    With `dry_run`, the call only checks whether the drain would be refused.
+    """
+
+    reduce_replication: bool = False
+    accept_loss: bool = False
+    dry_run: bool = False
+
+
+class Maintain(MemberId, frozen=True):
+    """The arguments of the admin API call that starts the maintenance of a node or, with `cancel`, ends it."""
+
+    cancel: bool = False
+
+
+class Prefer(Arguments, frozen=True):
+    """The arguments of the admin API call that sets the zone that leaders prefer, or "" for none."""
+
+    zone: str
+
+
+class Restart(Arguments, frozen=True):
+    """The arguments of the admin API call that asks for a node's turn to restart or, with `release`, ends that turn."""
+
+    node: int
+    release: bool = False
+
+
+class TokenRequest(Arguments, frozen=True):
+    """The arguments of the admin API call that issues a one-time token with which a machine joins the cluster.
+
+    With `replaces`, the machine will take that node's place.
+    """
+
+    lifetime_ms: int = LIFETIME_MS
+    replaces: MemberId | None = None
+    accept_loss: bool = False
+
+
+class DrainProgress(msgspec.Struct, kw_only=True):
+    """A report on how far a node is from having moved all its partitions and blocks to other nodes (its drain).
+
+    - `is_down`: its broker and block store are not running.
+    - `partitions`, `leaderships`, `blocks`, `block_bytes`, `tasks`: what it still has to hand over.
+    - `held_blocks`, `held_bytes`: all blocks that it stores, including those of which other nodes have enough replicas.
+    - `blockers`: what holds the drain up and what to do, or nothing if it only needs time.
+    - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names the first few.
+    - `can_remove`: it is draining, and either has handed everything over or is down and can be done without (safety rule 42).
+    """
+
+    node: int
+    is_draining: bool
+    is_down: bool
+    partitions: int = 0
+    leaderships: int = 0
+    blocks: int = 0
+    block_bytes: int = 0
+    tasks: int = 0
+    held_blocks: int = 0
+    held_bytes: int = 0
+    blockers: tuple[str, ...] = ()
+    lost_partitions: tuple[str, ...] = ()
+    lost_partition_count: int = 0
+    lost_blocks: int = 0
+    lost_volumes: tuple[str, ...] = ()
+    under_replicated_partitions: int = 0
+    under_replicated_blocks: int = 0
+    can_remove: bool = False
+
+
+class MaintenanceProgress(msgspec.Struct, kw_only=True):
+    """A report on a node's maintenance.
+
+    - `is_leader`, `leaderships`, `tasks`: whether it leads the cluster, and how many partitions it leads and tasks it runs.
+    - `is_done`: it is in maintenance, runs no task, and leads only what no other node can.
+    - `warnings`: what would be unavailable if it stopped.
+    """
+
+    node: int
+    is_in_maintenance: bool
+    is_done: bool
+    is_leader: bool
+    leaderships: int
+    tasks: int
+    warnings: list[str]
+
+
+class RestartDecision(msgspec.Struct):
+    """Whether a node has the turn to restart, why it must wait otherwise, and what its restart makes unavailable in any case."""
+
+    granted: bool
+    reasons: list[str] = []
+    warnings: list[str] = []
+
+
+class Preference(msgspec.Struct):
+    """The zone that leaders prefer, or "" for none, with its nodes and what cannot be led from there."""
+
+    zone: str
+    nodes: list[int]
+    warnings: list[str]
+
+
+class Invitation(TypedDict):
+    """A join token, the admin address of the node that has issued it, and its expiry in milliseconds since 1970."""
+
+    token: str
+    address: str
+    expires_ms: int
+    is_installed: NotRequired[bool]  # whether that node is a system service
+
+
+class RevokedTokens(TypedDict):
+    """The number of unused join tokens that were revoked."""
+
+    revoked: int
+
+
+MEMBERS_LIST: Final = Endpoint("members/list", Right.MONITOR, Arguments, list[MemberView], level=5)
+MEMBERS_PROGRESS: Final = Endpoint("members/progress", Right.MONITOR, MemberId, DrainProgress, level=5)
+MEMBERS_DRAIN: Final = Endpoint("members/drain", Right.ADMIN, Drain, NoneType, level=5)
+MEMBERS_CANCEL_DRAIN: Final = Endpoint("members/cancel-drain", Right.ADMIN, MemberId, NoneType, level=5)
+MEMBERS_MAINTAIN: Final = Endpoint("members/maintain", Right.ADMIN, Maintain, NoneType, level=6)
+MEMBERS_MAINTENANCE: Final = Endpoint("members/maintenance", Right.MONITOR, MemberId, MaintenanceProgress, level=6)
+MEMBERS_PREFER: Final = Endpoint("members/prefer", Right.ADMIN, Prefer, Preference, level=6)
+MEMBERS_RESTART: Final = Endpoint("members/restart", Right.ADMIN, Restart, RestartDecision, level=6)
+MEMBERS_REMOVE: Final = Endpoint("members/remove", Right.ADMIN, MemberId, NoneType, level=5)
+MEMBERS_TOKEN: Final = Endpoint("members/token", Right.ADMIN, TokenRequest, Invitation, level=5)
+MEMBERS_REVOKE_TOKENS: Final = Endpoint("members/revoke-tokens", Right.ADMIN, Arguments, RevokedTokens, level=5)

@@ -1,0 +1,100 @@
+"""The endpoints that manage users and their grants."""
+
+from types import NoneType
+from typing import Final, NotRequired, TypedDict
+
+from loggos.protocols.api.endpoint import Arguments, Endpoint, optional
+from loggos.protocols.api.rights import Right
+from loggos.security.grants import Grant
+
+
+class Name(Arguments, frozen=True):
+    """The arguments of an admin API call that names a user."""
+
+    name: str
+
+
+class NameAndRoles(Arguments, frozen=True):
+    """The arguments of an admin API call that names a user and all of its roles."""
+
+    name: str
+    roles: tuple[str, ...] = ()
+
+
+class Rotation(Arguments, frozen=True):
+    """The arguments of the admin API call that gives a user another secret.
+
+    With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`. With `keep_own`, only the secret with
+    which the caller has signed in does.
+    """
+
+    name: str
+    keep_old: bool = False
+    keep_own: bool = False
+
+
+class GrantChange(Arguments, frozen=True):
+    """The arguments of the admin API call that adds and removes grants (access rules)."""
+
+    add: tuple[Grant, ...] = ()
+    remove: tuple[Grant, ...] = ()
+
+
+class NewSecret(TypedDict):
+    """A user's new secret. The cluster keeps only verifiers of it."""
+
+    secret: str
+
+
+class RotatedSecret(NewSecret):
+    """A user's new secret, and the number of access keys that the rotation has revoked."""
+
+    revoked_access_keys: NotRequired[int]
+
+
+class ListedUser(TypedDict):
+    """A user, with the creation times of its secrets in milliseconds since 1970."""
+
+    name: str
+    roles: tuple[str, ...]
+    secrets_created_ms: list[int]
+
+
+class UserRemoval(TypedDict):
+    """The workloads of a removed user that keep running, and those of them that have lost access to their buckets."""
+
+    workloads: list[str]
+    lost_buckets: NotRequired[list[str]]
+
+
+class RetiredSecrets(TypedDict):
+    """The number of secrets that were removed."""
+
+    removed: int
+
+
+class ChangedGrants(TypedDict):
+    """The number of grants that were added or removed."""
+
+    changed: int
+
+
+class PublicPattern(TypedDict):
+    """A pattern of keys that anyone may read or list through S3. `workloads` are those whose fleet file is its source."""
+
+    bucket: str
+    pattern: str
+    access: str
+    source: str
+    workloads: list[str]
+
+
+USERS_ADD: Final = Endpoint("users/add", Right.ADMIN, NameAndRoles, NewSecret, level=5)
+USERS_LIST: Final = Endpoint("users/list", Right.ADMIN, Arguments, list[ListedUser], level=5)
+USERS_REMOVE: Final = Endpoint("users/remove", Right.ADMIN, Name, optional(UserRemoval), level=5)
+USERS_ROTATE: Final = Endpoint("users/rotate", Right.ADMIN, Rotation, RotatedSecret, level=5)
+USERS_RETIRE: Final = Endpoint("users/retire", Right.ADMIN, Name, RetiredSecrets, level=5)
+USERS_SET_ROLES: Final = Endpoint("users/set-roles", Right.ADMIN, NameAndRoles, NoneType, level=5)
+GRANTS_CHANGE: Final = Endpoint("grants/change", Right.ADMIN, GrantChange, ChangedGrants, level=5)
+GRANTS_LIST: Final = Endpoint("grants/list", Right.ADMIN, Arguments, list[Grant], level=5)
+GRANTS_PUBLIC: Final = Endpoint("grants/public", Right.ADMIN, Arguments, list[PublicPattern], level=7)
