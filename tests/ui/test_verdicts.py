@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from loggos.capacity.api.endpoints import PlanInputs
 from loggos.capacity.impact.inputs import Holdings, Member
-from loggos.client.admin_api import AdminError
+from loggos.client.admin_api import AdminError, send_with
 from loggos.client.errors import ConnectError
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ApplicationView, Details, Listing, ReleaseView, Status
 from loggos.fleet.history.endpoints import CurrentUse, History
@@ -53,13 +53,16 @@ class Agent:
 
     def __init__(self, responses):
         self.responses = responses
-        self.admin = SimpleNamespace(call=self.call)
+        self.admin = SimpleNamespace(send=self.send)
 
     def call(self, route, **_):
-        response = self.responses.get(route, AdminError(f"there is no route {route}", 404))
+        response = self.responses.get(route, AdminError(f"this agent has no route {route}", 404))
         if isinstance(response, Exception):
             raise response
         return msgspec.to_builtins(response)
+
+    def send(self, request, **_):
+        return send_with(self.call, request)
 
     def fleet(self):
         return nullcontext(self)
@@ -67,8 +70,8 @@ class Agent:
     def node_page(self, path):
         return self.call(path)
 
-    def read_fleet(self, route, result, **_):
-        return msgspec.convert(self.call(route), result, str_keys=True)
+    def read_fleet(self, request, **_):
+        return self.send(request)
 
 
 def page_of(path, *states, **parameters):

@@ -8,10 +8,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from concurrent.futures import Executor, Future, wait
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from loggos.client.admin_api import AdminError
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.ui.failures import Failure, classify, describe
 
 ENTRIES_MAX: Final = 200  # a few reads for each of the pages that were opened last
@@ -79,7 +79,7 @@ class ReadCache:
             error = entry.attempt.exception() if entry and entry.attempt.done() else None
             if error and classify(error) is Failure.UNAVAILABLE:
                 age_s_max = min(age_s_max, RETRY_S)
-            elif isinstance(error, AdminError) and error.status == HTTPStatus.FORBIDDEN:
+            elif isinstance(error, AdminError) and error.code is ErrorCode.FORBIDDEN:
                 age_s_max = DENIAL_AGE_S
             if entry is None or entry.is_outdated or (entry.attempt.done() and self._clock() - entry.started_s >= age_s_max):
                 attempt = self._threads.submit(lambda: Reading(load(), time.time()))

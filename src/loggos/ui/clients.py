@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 import threading
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -27,6 +27,10 @@ from loggos.client.fleet.api import FleetClient
 from loggos.client.resolver.listeners import read_settings
 from loggos.client.transport import API_PATH, Failures, Transport, describe_connect_error, describe_failures
 from loggos.node.config import is_loopback
+from loggos.protocols.api.endpoint import Request
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import FleetRight, Right
+from loggos.protocols.api.security import SECURITY_DIRECTORY, KnownNodes
 from loggos.protocols.kafka.client import Kafka
 from loggos.security.profile import Profile
 from loggos.ui.directory import Directory, KnownNode
@@ -43,7 +47,7 @@ T = TypeVar("T")
 
 
 def ask_nodes(transport: Transport, addresses: Sequence[str], path: str, body: bytes | None, timeout_s: float) -> Any:
-    """Return the result from the first node that serves. Raises as `AdminClient.call` does, but with no advice on options."""
+    """Return the result from the first node that serves. Raises as `AdminClient.send` does, but with no advice on options."""
     failures: Failures = {}
     reply = transport.request(addresses, path, body, timeout_s, failures)
     if reply is None:
@@ -178,10 +182,15 @@ class Clients:
         """Lend a client of the fleet to the calling thread."""
         return self._fleet.lend()
 
-    def read_fleet(self, route: str, result: type[T], **arguments: Any) -> T:
-        """Call a route of the fleet that changes nothing, and return its response as a `result`."""
+    def read_fleet(self, request: Request[FleetRight, T], *, timeout_s: float | None = None) -> T:
+        """Send a request that changes nothing to the fleet, and return the reply."""
         with self.fleet() as fleet:
-            return msgspec.convert(fleet.call(route, **arguments), result, str_keys=True)
+            return fleet.send(request, timeout_s=timeout_s)
+
+    def change_fleet(self, request: Request[FleetRight, T]) -> T:
+        """Send a request that must not be carried out twice to the fleet, and return the reply. This waits out an election."""
+        with self.fleet() as fleet:
+            return fleet.send_through_election(request, is_repeatable=False)
 
     def node_page(self, path: str, console: str = "") -> Any:
         """Return a JSON page, such as /status, of the node with the HTTP address `console`, or else of any node."""
@@ -242,19 +251,21 @@ class Clients:
             except KeyError:
                 reasons.append(f"{join_address(host, port)}: it has no leader, or is not a Loggos node")
 
-    def _ask(self, console: str, reasons: list[str]) -> Any:
+    def _ask(self, console: str, reasons: list[str]) -> KnownNodes | None:
         """Return a node's list of the nodes, or None after adding to `reasons`."""
         try:
             if self.profile is None:
-                return ask_nodes(self._http, [console], "/directory", None, CHECK_TIMEOUT_S)
+                page: KnownNodes = ask_nodes(self._http, [console], "/directory", None, CHECK_TIMEOUT_S)
+                return page
             # Unlike a page, the admin API verifies the secret also before security is enforced.
-            return self.admin.at([console]).call("security/directory", timeout_s=CHECK_TIMEOUT_S)
+            return self.admin.at([console]).send(SECURITY_DIRECTORY(), timeout_s=CHECK_TIMEOUT_S)
         except (ConnectError, OutcomeUnknown) as error:
             reasons.append(str(error))
         except AdminError as error:
-            if error.status == HTTPStatus.UNAUTHORIZED:
+            if error.code is ErrorCode.UNAUTHENTICATED:
                 raise
-            reasons.append(f"{console}: {'it runs an older release' if error.status == HTTPStatus.NOT_FOUND else error}")
+            is_older = error.code in (ErrorCode.UNKNOWN_ENDPOINT, ErrorCode.NOT_FOUND)  # it lacks the endpoint, or the page
+            reasons.append(f"{console}: {'it runs an older release' if is_older else error}")
         return None
 
     def _served_at(self, protocol: str) -> tuple[str, ...]:
@@ -270,25 +281,31 @@ class Clients:
 
 
 @dataclass(frozen=True, slots=True)
-class _ApiRead(Generic[T]):
-    """One call of an API. Unlike closures, equal calls compare equal, so they share an entry of the cache."""
+class _FleetRead(Generic[T]):
+    """One call of the fleet's API. Unlike closures, equal calls compare equal, so they share an entry of the cache."""
 
-    is_fleet: bool
-    route: str
-    result: type[T]
-    arguments: tuple[tuple[str, Any], ...]
+    request: Request[FleetRight, T]
+    timeout_s: float | None
 
     def __call__(self, clients: Clients) -> T:
-        if self.is_fleet:
-            return clients.read_fleet(self.route, self.result, **dict(self.arguments))
-        return msgspec.convert(clients.admin.call(self.route, **dict(self.arguments)), self.result, str_keys=True)
+        return clients.read_fleet(self.request, timeout_s=self.timeout_s)
 
 
-def from_fleet(route: str, result: type[T], **arguments: Hashable) -> Callable[[Clients], T]:
-    """Return a read of the fleet's API, for `Request.read`."""
-    return _ApiRead(True, route, result, tuple(arguments.items()))
+@dataclass(frozen=True, slots=True)
+class _AdminRead(Generic[T]):
+    """Like `_FleetRead`, for the admin API."""
+
+    request: Request[Right, T]
+
+    def __call__(self, clients: Clients) -> T:
+        return clients.admin.send(self.request)
 
 
-def from_admin(route: str, result: type[T], **arguments: Hashable) -> Callable[[Clients], T]:
-    """Return a read of the admin API, for `Request.read`."""
-    return _ApiRead(False, route, result, tuple(arguments.items()))
+def from_fleet(request: Request[FleetRight, T], *, timeout_s: float | None = None) -> Callable[[Clients], T]:
+    """Return a read of the fleet's API, for a page's `read`. The request's fields must be hashable."""
+    return _FleetRead(request, timeout_s)
+
+
+def from_admin(request: Request[Right, T]) -> Callable[[Clients], T]:
+    """Return a read of the admin API, for a page's `read`. The request's fields must be hashable."""
+    return _AdminRead(request)

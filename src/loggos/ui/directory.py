@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from loggos.base.addresses import join_address, split_address
 from loggos.client.resolver.listeners import split_cluster
+from loggos.protocols.api.security import DirectoryEntry, KnownNodes
 
 
 class KnownNode(NamedTuple):
@@ -41,7 +42,7 @@ class Directory:
         ordered = sorted(self.nodes, key=lambda node: (node.id != self._preferred, not node.is_connected))
         return tuple(address for node in ordered if (address := getattr(node, protocol))) or self.seeds.get(protocol, ())
 
-    def learn(self, report: Mapping[str, Any], console: str) -> None:
+    def learn(self, report: KnownNodes, console: str) -> None:
         """Merge the `/directory` page of the node that was reached at `console`."""
         own = next(each["addresses"] for each in report["nodes"] if each["id"] == report["node"])
         # Behind address translation, or with `loggos up --advertise`, a node's name for its machine does not work from here.
@@ -57,7 +58,7 @@ class Directory:
             self._preferred = report["node"]
 
 
-def _reported_node(entry: Mapping[str, Any], hosts: Mapping[str, str]) -> KnownNode:
+def _reported_node(entry: DirectoryEntry, hosts: Mapping[str, str]) -> KnownNode:
     addresses: dict[str, Any] = {}
     for protocol, address in entry["addresses"].items():
         if address and protocol in KnownNode._fields:

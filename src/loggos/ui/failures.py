@@ -15,6 +15,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from loggos.base.errors import LoggosError, NotReadyError, OverloadedError
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.kafka.client import KafkaFailure
 from loggos.protocols.kafka.errors import Code
 
@@ -70,11 +71,13 @@ def classify(error: BaseException) -> Failure:
     """Return the kind of one of EXPECTED_ERRORS."""
     if isinstance(error, KafkaFailure):
         return _classify_kafka(error.code)
+    code = error.code if isinstance(error, AdminError) else None
     status = error.status if isinstance(error, AdminError) else None
     is_denial = isinstance(error, PermissionError | kazoo.NoAuthError | kazoo.AuthFailedError)
-    if is_denial or status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+    if is_denial or code in (ErrorCode.UNAUTHENTICATED, ErrorCode.FORBIDDEN):
         return Failure.DENIED
-    if isinstance(error, NotFoundError | FileNotFoundError | kazoo.NoNodeError) or status == HTTPStatus.NOT_FOUND:
+    is_missing = isinstance(error, NotFoundError | FileNotFoundError | kazoo.NoNodeError)
+    if is_missing or code in (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_ENDPOINT):
         return Failure.NOT_FOUND
     if isinstance(error, NotServedError):
         return Failure.NOT_SERVED

@@ -16,7 +16,7 @@ import msgspec
 
 from loggos.base.errors import InputError
 from loggos.fleet.history.api import READ_TIMEOUT_S
-from loggos.fleet.history.endpoints import CurrentUse, History
+from loggos.fleet.history.endpoints import HISTORY_CURRENT, HISTORY_QUERY, History
 from loggos.fleet.history.series import UNITS, Scope
 from loggos.ui.clients import from_fleet
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
@@ -93,7 +93,7 @@ RANGES: Final = {
 }
 DEFAULT_RANGE: Final = "15m"
 LINES_MAX: Final = 7  # one for each colour
-CURRENT_USE: Final = from_fleet("history.current", CurrentUse)  # the latest sample of every series; read it with USE_AGE_S
+CURRENT_USE: Final = from_fleet(HISTORY_CURRENT())  # the latest sample of every series; read it with USE_AGE_S
 USE_AGE_S: Final = 9.0  # the agents take a sample every 10 s
 QUERY_TIMEOUT_S: Final = 3 * READ_TIMEOUT_S  # without a quorum, an agent waits for dead nodes, in one query after the other
 _UNITS: Final[dict[str, Unit]] = {"cores": "cores", "bytes": "bytes", "bytes/s": "bytes/s", "1/s": "/s", "s": "ms"}
@@ -144,18 +144,10 @@ def read_charts(
     span = RANGES[chosen]
     metrics = tuple(dict.fromkeys(metric for plot in plots for metric in (*plot.labels, *plot.share_of)))
     ranges = [(label, request.link(range=label)) for label in RANGES]
-    query = from_fleet(
-        "history.query",
-        History,
-        timeout_s=QUERY_TIMEOUT_S,
-        scope=scope,
-        names=tuple(names),
-        metrics=metrics,
-        since_s=span.span_s,
-        step_s=span.step_s,
-    )
+    query = HISTORY_QUERY(scope=scope, names=tuple(names), metrics=metrics, since_s=span.span_s, step_s=span.step_s)
+    read = from_fleet(query, timeout_s=QUERY_TIMEOUT_S)
     try:
-        history = request.read("History", query, age_s=min(span.age_s, span.step_s - 1) if is_urgent else span.age_s)
+        history = request.read("History", read, age_s=min(span.age_s, span.step_s - 1) if is_urgent else span.age_s)
     except EXPECTED_ERRORS as error:
         is_retried = classify(error) is Failure.REJECTED  # a shorter range may succeed
         return Charts([], ranges if is_retried else [], chosen, [f"The fleet's history cannot be shown: {describe(error)}"])

@@ -7,8 +7,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from loggos.backups.capture.endpoints import BACKUP_LIST
 from loggos.backups.capture.state_machine import BackupRow
-from loggos.backups.records.schedule_health import Destination, backup_problems, summarize, usual_interval_ms
+from loggos.backups.records.endpoints import BACKUP_DESTINATIONS
+from loggos.backups.records.schedule_health import backup_problems, summarize, usual_interval_ms
 from loggos.ui.actions import command_words
 from loggos.ui.admin.caller import require_api
 from loggos.ui.area import View
@@ -26,9 +28,9 @@ def list_backups(request: Request) -> View:
     """List the backups, with the commands that take and verify one."""
     if not require_api(request).may_administer:
         raise PermissionError("backups are shown only to users with the role `admin`")
-    backups = request.read("Backups", from_admin("backup/list", list[BackupRow]))
+    backups = request.read("Backups", from_admin(BACKUP_LIST()))
     complete = [each for each in backups if each.is_complete]
-    found = request.read("Backup schedules", from_admin("backup/destinations", list[Destination]))
+    found = request.read("Backup schedules", from_admin(BACKUP_DESTINATIONS()))
     incomplete = {name for each in found for name in each.incomplete}
     now_ms = time.time_ns() // 1_000_000
     search = request.text("search", "")

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
+
+import msgspec
 
 from loggos.client import membership
 from loggos.client.membership import Member, Progress
+from loggos.protocols.api.members import MEMBERS_PROGRESS
 from loggos.ui.admin.caller import SLOW_AGE_S, require_api
 from loggos.ui.area import View
 from loggos.ui.clients import Clients, from_admin
@@ -44,8 +47,9 @@ def find_member(members: Sequence[Member], node: int) -> Member:
 
 def _read_progress(request: Request, member: Member) -> Progress | None:
     node = member["node"]  # For this read, a node goes through all partitions and blocks.
-    progress = from_admin("members/progress", dict[str, Any], node=node, joined=member["joined"])
-    return request.read_optional(f"Data of node {node}", progress, age_s=SLOW_AGE_S)
+    read = from_admin(MEMBERS_PROGRESS(node=node, joined=member["joined"]))
+    progress = request.read_optional(f"Data of node {node}", read, age_s=SLOW_AGE_S)
+    return None if progress is None else msgspec.structs.asdict(progress)
 
 
 def list_members(request: Request) -> View:

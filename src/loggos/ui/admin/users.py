@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.client.grants import RESOURCES, grants_to_revoke, make_grants, public_source
+from loggos.protocols.api.users import GRANTS_PUBLIC
 from loggos.security.grants import WILDCARD, Grant, Operation, ResourceType, role_subject, user_subject
 from loggos.ui.admin.caller import SLOW_AGE_S, read_caller, require_api
 from loggos.ui.area import View
@@ -84,7 +85,8 @@ def list_public(request: Request) -> View:
     """List what anyone can read through S3."""
     if not require_api(request).may_administer:
         raise PermissionError("what is public is shown only to users with the role `admin`")
-    rows = request.paged(request.read("Public access", from_admin("grants/public", list[dict[str, Any]])))
+    patterns = request.read("Public access", from_admin(GRANTS_PUBLIC()))
+    rows = request.paged(patterns)
     return _view(request, "public", "Public", public=rows, source=public_source, has_users=request.clients.profile is not None)
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, ClassVar
 
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.fleet.removal.views import Inventory
+from loggos.deployment.workloads.endpoints import APP_DESTROY, APP_INVENTORY
+from loggos.fleet.api.endpoints.applications import APP_MAINTENANCE, APP_REVERT, APP_START, APP_STOP
 from loggos.fleet.state.applications import prefix_of
+from loggos.operations.certificates.endpoints import CERTIFICATE_RETRY
 from loggos.ui.actions import Action, Done, Input
 from loggos.ui.failures import EXPECTED_ERRORS, describe
 from loggos.ui.fleet.actions import restart
@@ -23,10 +25,6 @@ class _OnApplication(Action, frozen=True, kw_only=True):
     @property
     def _argument(self) -> str:
         return prefix_of(self.name) if self.is_ambiguous else self.name
-
-    def _call(self, request: Request, route: str, **arguments: object) -> Any:
-        with request.clients.fleet() as fleet:
-            return fleet.call_through_election(route, is_repeatable=False, application=self.name, **arguments)
 
 
 class RevertApplication(_OnApplication, frozen=True):
@@ -44,7 +42,7 @@ class RevertApplication(_OnApplication, frozen=True):
         return ["fleet", "revert", self._argument, str(self.release)]
 
     def run(self, request: Request) -> Done:
-        number = self._call(request, "app.revert", release=self.release)["number"]
+        number = request.clients.change_fleet(APP_REVERT(application=self.name, release=self.release)).number
         return Done(f"Release {number} restores release {self.release}.", link("/applications/show", name=self.name))
 
 
@@ -76,17 +74,17 @@ class StopApplication(_OnApplication, frozen=True):
         return ["fleet", "stop", self._argument]
 
     def run(self, request: Request) -> Done:
-        self._call(request, "app.stop")
+        request.clients.change_fleet(APP_STOP(application=self.name))
         return Done(f"Stopping {self.name}.")
 
 
 def _inventory(request: Request, *, is_destroyed: bool) -> Sequence[tuple[str, Sequence[object]]]:
+    name = prefix_of(request.parameters.get("name", ""))
     try:
-        with request.clients.fleet() as fleet:
-            found = fleet.call("app.inventory", name=prefix_of(request.parameters.get("name", "")), is_destroyed=is_destroyed)
+        inventory = request.clients.read_fleet(APP_INVENTORY(name=name, is_destroyed=is_destroyed))
     except EXPECTED_ERRORS as error:
         return [("What goes cannot be listed:", [describe(error)])]
-    return msgspec.convert(found, Inventory).sections()
+    return inventory.sections()
 
 
 class StartApplication(_OnApplication, frozen=True):
@@ -99,8 +97,8 @@ class StartApplication(_OnApplication, frozen=True):
         return ["fleet", "start", self._argument]
 
     def run(self, request: Request) -> Done:
-        release = self._call(request, "app.start")
-        return Done(f"Release {release['number']} is the {release['reason']}." if release else f"{self.name} is not stopped.")
+        release = request.clients.change_fleet(APP_START(application=self.name))
+        return Done(f"Release {release.number} is the {release.reason}." if release else f"{self.name} is not stopped.")
 
 
 class EndMaintenance(_OnApplication, frozen=True):
@@ -114,8 +112,8 @@ class EndMaintenance(_OnApplication, frozen=True):
         return ["fleet", "maintenance", self.name, self.MODE]
 
     def run(self, request: Request) -> Done:
-        unconfirmed = self._call(request, "app.maintenance", is_on=self.MODE == "on")["unconfirmed"]
-        return Done(" ".join((f"Maintenance mode of {self.name} is {self.MODE}.", *unconfirmed)))
+        maintenance = request.clients.change_fleet(APP_MAINTENANCE(application=self.name, is_on=self.MODE == "on"))
+        return Done(" ".join((f"Maintenance mode of {self.name} is {self.MODE}.", *maintenance.unconfirmed)))
 
 
 class BeginMaintenance(EndMaintenance, frozen=True):
@@ -142,7 +140,7 @@ class RemoveApplication(_OnApplication, frozen=True):
         return ["fleet", "stop", self._argument, "--remove"]
 
     def run(self, request: Request) -> Done:
-        self._call(request, "app.stop", is_removed=True)
+        request.clients.change_fleet(APP_STOP(application=self.name, is_removed=True))
         return Done(f"Removing {self.name}.", "/applications")
 
 
@@ -164,7 +162,7 @@ class DestroyApplication(_OnApplication, frozen=True):
     def run(self, request: Request) -> Done:
         if self.typed != self.name:
             raise InputError(f"type {self.name} to destroy it")
-        self._call(request, "app.destroy")
+        request.clients.change_fleet(APP_DESTROY(application=self.name))
         return Done(f"Destroying {self.name}.", "/applications")
 
 
@@ -180,5 +178,5 @@ class RetryCertificate(Action, frozen=True):
 
     def run(self, request: Request) -> Done:
         with request.clients.fleet() as fleet:
-            fleet.call_through_election("certificate.retry", host=self.name)
+            fleet.send_through_election(CERTIFICATE_RETRY(host=self.name))
         return Done(f"Ordering the certificate of {self.name}.")

@@ -6,27 +6,26 @@ A release can name workloads that do not exist: those of a first release whose c
 from __future__ import annotations
 
 from collections.abc import Callable
-from http import HTTPStatus
 from typing import Final, TypeVar
 
 import msgspec
 
 from loggos.client.admin_api import AdminError
 from loggos.deployment.workloads.logs import read_logs
+from loggos.fleet.api.endpoints.applications import APP_CHANGES, APP_LIST, APP_SHOW
+from loggos.fleet.api.endpoints.secrets import SECRET_LIST, SecretView
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST, FLEET_SHOW
 from loggos.fleet.api.views import (
     ApplicationDetails,
-    ApplicationListing,
     ApplicationView,
-    Details,
-    Listing,
-    ReleaseChanges,
     ReleaseView,
 )
 from loggos.fleet.objectives.standing import Standing
 from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.fleet.state.applications import prefix_of
-from loggos.operations.certificates.views import CertificateList
+from loggos.operations.certificates.endpoints import CERTIFICATE_LIST
 from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.routes import split_route
 from loggos.security.grants import Operation, ResourceType
 from loggos.ui.admin.caller import may_view
@@ -41,18 +40,8 @@ from loggos.ui.fleet.traffic import is_missed, prefetch_use, read_load, release_
 from loggos.ui.fleet.workloads import ROWS, SLOW_AGE_S
 from loggos.ui.request import Request
 
-_CERTIFICATES: Final = from_fleet("certificate.list", CertificateList)
+_CERTIFICATES: Final = from_fleet(CERTIFICATE_LIST())
 T = TypeVar("T")
-
-
-class SecretRow(msgspec.Struct, frozen=True):
-    """A secret as `secret.list` describes it. No route returns a value."""
-
-    name: str
-    version: int
-    user: str
-    wall_ms: int
-    workloads: tuple[str, ...]
 
 
 def read_run_output(clients: Clients, workload: str, run: int) -> list[Line] | None:
@@ -61,7 +50,7 @@ def read_run_output(clients: Clients, workload: str, run: int) -> list[Line] | N
         with clients.fleet() as fleet:
             found = read_logs(fleet, workload, run=run, tail_bytes=TAIL_BYTES)
     except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
+        if error.code is not ErrorCode.NOT_FOUND:
             raise
         return None
     # No poll follows, so an unfinished line must not wait for one.
@@ -69,15 +58,14 @@ def read_run_output(clients: Clients, workload: str, run: int) -> list[Line] | N
     return split_lines(last, None)[0][-LINES_MAX:]
 
 
-def read_secrets(clients: Clients) -> list[SecretRow]:
+def read_secrets(clients: Clients) -> list[SecretView]:
     """Return the secrets that the user may view."""
-    with clients.fleet() as fleet:
-        return msgspec.convert(fleet.call("secret.list")["secrets"], list[SecretRow])
+    return clients.read_fleet(SECRET_LIST())["secrets"]
 
 
 def applications(request: Request) -> View:
     """List the applications: those that need attention first, and the stopped ones last."""
-    listed = request.read("Applications", from_fleet("app.list", ApplicationListing)).applications
+    listed = request.read("Applications", from_fleet(APP_LIST())).applications
     found = [app for app in listed if request.matches(app.name, app.state, *app.routes, *(each.name for each in app.workloads))]
     standings = standings_of(request) if any(app.routes for app in found) else {}
     missing = {app.name for app in found if any(is_missed(standings, each.name) for each in app.workloads)}
@@ -99,7 +87,7 @@ def application(request: Request) -> View:
     shared = _shared(request, details)
     routed = _routed(request, app, standings_of(request)) if app.routes and app.state != "stopped" else []
     chosen = next((name for name in routed if name == request.text("service", "")), routed[0] if routed else "")
-    service = request.read_optional("Service", from_fleet("fleet.show", Details, name=chosen)) if chosen else None
+    service = request.read_optional("Service", from_fleet(FLEET_SHOW(name=chosen))) if chosen else None
     variables = {
         **shared,
         "waits": _waits(request, app),
@@ -140,7 +128,7 @@ def _routed(request: Request, app: ApplicationView, standings: dict[str, Standin
     """Return an application's routed services: first those that miss their objective, and last those without requests."""
     names = [each.name for each in app.workloads if each.kind == "service"]
     if standings is None:
-        reads = (from_fleet("fleet.show", Details, name=name) for name in names[:ROWS])
+        reads = (from_fleet(FLEET_SHOW(name=name)) for name in names[:ROWS])
         shown = (request.read_optional("Service", read, age_s=SLOW_AGE_S) for read in reads)
         return [each.spec.name for each in shown if each is not None and each.spec.routes]
     own = [standings[name] for name in names if name in standings]
@@ -164,12 +152,13 @@ def release(request: Request) -> View:
         raise NotFoundError(f"{name} has no release {number}: it keeps {', '.join(map(str, kept))}")
     shown = kept[number]
     command = scoped(name, RELEASE)
+    read_changes = from_fleet(APP_CHANGES(application=name, release=number))
     has_output = shown.run and _may_read_logs(request, command)
     variables = {
         **_shared(request, details),
         "release": shown,
         "excerpt": _excerpt(request, shown),
-        "changes": request.read_optional("Changes", from_fleet("app.changes", ReleaseChanges, application=name, release=number)),
+        "changes": request.read_optional("Changes", read_changes),
         "command": command,
         "lines": request.read_optional("Output", read_run_output, command, shown.run) if has_output else None,
     }
@@ -188,8 +177,8 @@ def secrets(request: Request) -> View:
     """List the names of an application's secrets."""
     details = _details_of(request)
     name = details.application.name
-    own = [each for each in request.read("Secrets", read_secrets) if each.name.startswith(prefix_of(name))]
-    found = [each for each in own if request.matches(each.name.removeprefix(prefix_of(name)))]
+    own = [each for each in request.read("Secrets", read_secrets) if each["name"].startswith(prefix_of(name))]
+    found = [each for each in own if request.matches(each["name"].removeprefix(prefix_of(name)))]
     return View("applications/secrets.html", f"Secrets of {name}", {**_shared(request, details), "secrets": request.paged(found)})
 
 
@@ -202,13 +191,13 @@ def certificates(request: Request) -> View:
 
 
 def _details_of(request: Request) -> ApplicationDetails:
-    return request.read("State", from_fleet("app.show", ApplicationDetails, application=request.text("name")))
+    return request.read("State", from_fleet(APP_SHOW(application=request.text("name"))))
 
 
 def _shared(request: Request, details: ApplicationDetails) -> dict[str, object]:
     """Return the variables of all pages of an application. `target` has the fields that name it to an action."""
     app = details.application
-    namesakes = apart(request).read_optional("Name", from_fleet("fleet.list", Listing, names=(app.name,)))
+    namesakes = apart(request).read_optional("Name", from_fleet(FLEET_LIST(names=(app.name,))))
     is_ambiguous = namesakes is None or bool(namesakes.workloads)
     target = {"name": app.name, "is_ambiguous": "true" if is_ambiguous else ""}
     return {"app": app, "wall_ms": details.wall_ms, "target": target, "standings": standings_of(request) if app.routes else {}}

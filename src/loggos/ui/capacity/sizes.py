@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
-from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.endpoints import PLAN_INPUTS
 from loggos.capacity.planning.sizing import METHOD, Sizing
 from loggos.capacity.planning.usage import read_sizing
 from loggos.fleet.specs.workloads import WorkloadSpec
@@ -19,7 +17,7 @@ AGE_S: Final = 60.0  # each workload takes a query of a week
 
 def _read(clients: Clients, spec: WorkloadSpec | None) -> list[Sizing]:
     with clients.fleet() as fleet:
-        specs = [spec] if spec else msgspec.convert(fleet.call("plan.inputs"), PlanInputs).specs
+        specs = [spec] if spec else fleet.send(PLAN_INPUTS()).specs
         return sorted((read_sizing(fleet, each) for each in specs), key=lambda each: not (each.is_short or each.leak))
 
 

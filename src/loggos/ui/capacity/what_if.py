@@ -1,4 +1,8 @@
-"""Passes the capacity page's form and the cluster's state to the what-if engine. This needs no optional package."""
+"""Connects the capacity page to the what-if engine, which predicts what a lost node, added nodes or more load would do.
+
+This module reads the engine's two inputs: the cluster's state, and the scenario in the page's form. It also gives the overview
+page its hint if the cluster would not survive the loss of a node. Unlike the forecast, it needs no optional package.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.endpoints import PLAN_INPUTS
 from loggos.capacity.impact.engine import each_loss, what_if
 from loggos.capacity.impact.inputs import ClusterState, Holdings, Scenario
 from loggos.capacity.impact.results import Impact
@@ -24,11 +28,14 @@ from loggos.ui.clients import Clients
 from loggos.ui.fleet.reads import apart
 from loggos.ui.request import Request
 
+# For how long the result of each read is used again, because of what it costs.
 TABLES_AGE_S: Final = 14.0  # an agent sends all tasks
 HISTORY_AGE_S: Final = 60.0  # each service takes a query
 LOSSES_AGE_S: Final = 60.0  # the console runs the scheduler once for each node
-WITHOUT: Final = "without-"  # and a node's id; a page gets only one value of each parameter
-INPUT_CHARACTERS_MAX: Final = 60  # an error repeats the input
+# The checkbox of each node is the parameter WITHOUT followed by its id, because a page gets only one value of each parameter.
+WITHOUT: Final = "without-"
+NODE_DIGITS_MAX: Final = 9  # of a node's id
+INPUT_CHARACTERS_MAX: Final = 60  # of a field of the form, since an error repeats its text
 T = TypeVar("T")
 
 
@@ -45,17 +52,21 @@ def _holdings(clients: Clients, may_locate: bool) -> Holdings | None:
 
 
 def _read_tables(clients: Clients, may_locate: bool) -> ClusterState:
-    return with_entrances(state_of(Usage(clients.read_fleet("plan.inputs", PlanInputs)), _holdings(clients, may_locate)))
+    """Return the cluster's present nodes and tasks, without any history."""
+    usage = Usage(clients.read_fleet(PLAN_INPUTS()))
+    return with_entrances(state_of(usage, _holdings(clients, may_locate)))
 
 
 def _read_history(clients: Clients, may_locate: bool) -> Known:
+    """Return the cluster's state with the measured use and the costs."""
     with clients.fleet() as fleet:
         usage = read_usage(fleet)
     state = state_of(usage, _holdings(clients, may_locate))
-    return Known(with_entrances(state), True, spending(usage, state))
+    return Known(with_entrances(state), has_use=True, spent=spending(usage, state))
 
 
 def _may_locate(request: Request) -> bool:
+    """Return whether the user may see on which nodes the partitions and files are."""
     return may_view(request, "The nodes of partitions and files", ResourceType.CLUSTER, "cluster --op read", CLUSTER_NAME)
 
 
@@ -63,7 +74,8 @@ def read_known(request: Request) -> Known:
     """Return the present nodes and tasks, with the measured use if that arrives in time: it is slow while nodes are down."""
     may_locate = _may_locate(request)
     now = request.read("Capacity", _read_tables, may_locate, age_s=TABLES_AGE_S)
-    if "Capacity" in request.gaps and request.gaps["Capacity"].read_at_s:  # nodes may have failed since
+    is_from_earlier_read = "Capacity" in request.gaps and request.gaps["Capacity"].read_at_s
+    if is_from_earlier_read:  # nodes may have failed since
         now = replace(now, members=(), holdings=None, is_current=False)
     past = request.read_optional("Measured use", _read_history, may_locate, age_s=HISTORY_AGE_S)
     if past is None:
@@ -74,24 +86,25 @@ def read_known(request: Request) -> Known:
 
 def nodes_of(state: ClusterState) -> dict[int, bool]:
     """Return whether each node is up, ordered by id."""
-    is_up = {each.node: each.is_live for each in state.tables.nodes} | {each.node: each.is_up for each in state.members}
+    is_up = {row.node: row.is_live for row in state.tables.nodes}
+    is_up |= {member.node: member.is_up for member in state.members}
     return dict(sorted(is_up.items()))
 
 
 def read_scenario(request: Request) -> Scenario:
     """Return the scenario in the form's fields. Raises InputError."""
     without = [name.removeprefix(WITHOUT) for name, value in request.parameters.items() if name.startswith(WITHOUT) and value]
-    if not all(node.isdecimal() and len(node) < 10 for node in without):
+    if not all(node.isdecimal() and len(node) <= NODE_DIGITS_MAX for node in without):
         raise InputError("this address names no node to lose: choose the nodes in the form")
     return Scenario(
         without=tuple(sorted(set(map(int, without)))),
-        added=_field(request, "add", "--add-node", "Add nodes", parse_added) or (),
-        load=_field(request, "load", "--load", "Load", parse_load) or 1.0,
+        added=_field(request, "add", parse_added, flag="--add-node", label="Add nodes") or (),
+        load=_field(request, "load", parse_load, flag="--load", label="Load") or 1.0,
     )
 
 
-def _field(request: Request, name: str, flag: str, label: str, parse: Callable[[str], T]) -> T | None:
-    """Parse a field as the command parses its flag. An error names the field instead."""
+def _field(request: Request, name: str, parse: Callable[[str], T], *, flag: str, label: str) -> T | None:
+    """Parse a field as `loggos plan` parses its `flag`, or return None if it is empty. An error names the `label` instead."""
     text = request.text(name, "").strip()
     if len(text) > INPUT_CHARACTERS_MAX:
         raise InputError(f"{label}: must have at most {INPUT_CHARACTERS_MAX} characters")
@@ -102,10 +115,10 @@ def _field(request: Request, name: str, flag: str, label: str, parse: Callable[[
 
 
 def _read_losses(clients: Clients, may_locate: bool) -> list[Impact]:
-    """Return the loss of each node, or nothing if a node is down or something fails, which is among the cluster's problems."""
+    """Return the impact of losing each node. Return nothing if something has failed already, which is listed as a problem."""
     state = _read_tables(clients, may_locate)
-    is_whole = all(member.is_up for member in state.members) and what_if(state, Scenario()).fits
-    return each_loss(state, Scenario()) if is_whole else []
+    is_healthy = all(member.is_up for member in state.members) and what_if(state, Scenario()).fits
+    return each_loss(state, Scenario()) if is_healthy else []
 
 
 def hints(request: Request) -> list[Hint]:
@@ -121,11 +134,13 @@ def hints(request: Request) -> list[Hint]:
 
 
 def _remedy(loss: Impact) -> str:
-    if loss.failures and all(each.kind == "visitors" for each in loss.failures):
+    """Return what would let the cluster survive the loss of a node."""
+    is_only_unreachable = loss.failures and all(failure.kind == "visitors" for failure in loss.failures)
+    if is_only_unreachable:
         return "Let the cluster keep its DNS records with [proxy.dns], or use a floating address or a load balancer"
     if loss.obstacles:
-        return " ".join(dict.fromkeys(each.remedy for each in loss.obstacles.values()))
-    causes = [each for each in loss.failures if not each.cause]
-    if loss.unplaced or not causes or any(each.kind == "quorum" for each in causes):
+        return " ".join(dict.fromkeys(obstacle.remedy for obstacle in loss.obstacles.values()))
+    causes = [failure for failure in loss.failures if not failure.cause]  # the other failures follow from these
+    if loss.unplaced or not causes or any(cause.kind == "quorum" for cause in causes):
         return "Add a node"
     return f"Keep more replicas of {causes[0].name}: more nodes alone do not help"

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 import msgspec
 
+from loggos.fleet.api.endpoints.workloads import FLEET_RESTART, FLEET_RESUME, FLEET_REVERT, FLEET_SCALE, FLEET_START, FLEET_STOP
 from loggos.ui.actions import Action, Done, Input
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request
@@ -13,10 +14,6 @@ from loggos.ui.request import Request
 
 class _OnWorkload(Action, frozen=True):
     name: str
-
-    def _call(self, request: Request, route: str, **arguments: object) -> Any:
-        with request.clients.fleet() as fleet:
-            return fleet.call_through_election(route, is_repeatable=False, name=self.name, **arguments)
 
 
 class Scale(_OnWorkload, frozen=True):
@@ -34,7 +31,7 @@ class Scale(_OnWorkload, frozen=True):
         return ["fleet", "scale", self.name, str(self.replicas)]
 
     def run(self, request: Request) -> Done:
-        result = self._call(request, "fleet.scale", replicas=self.replicas)
+        result = request.clients.change_fleet(FLEET_SCALE(name=self.name, replicas=self.replicas))
         caveat = " It scales by itself, so this may not last." if result["autoscales"] else ""
         return Done(f"Scaled {self.name} from {result['before']} to {counted(self.replicas, 'replica')}.{caveat}")
 
@@ -51,8 +48,8 @@ class Revert(_OnWorkload, frozen=True):
         return ["fleet", "revert", self.name, str(self.revision)]
 
     def run(self, request: Request) -> Done:
-        result = self._call(request, "fleet.revert", revision=self.revision)
-        return Done(f"Reverted {self.name} to revision {result['revision']}.")
+        result = request.clients.change_fleet(FLEET_REVERT(name=self.name, revision=self.revision))
+        return Done(f"Reverted {self.name} to revision {result.revision}.")
 
 
 class Restart(_OnWorkload, frozen=True):
@@ -72,7 +69,7 @@ class Restart(_OnWorkload, frozen=True):
 def restart(request: Request, target: str) -> Done:
     """Restart a service, or with "APP." all services of an application."""
     with request.clients.fleet() as fleet:
-        replaced = fleet.call_through_election("fleet.restart", target=target)
+        replaced = fleet.send_through_election(FLEET_RESTART(target=target))
     return Done(f"Restarting {counted(sum(map(len, replaced.values())), 'replica')} of {target.removesuffix('.')}.")
 
 
@@ -89,7 +86,7 @@ class Stop(_OnWorkload, frozen=True):
         return ["fleet", "stop", self.name, *(["--remove"] if self.remove else [])]
 
     def run(self, request: Request) -> Done:
-        self._call(request, "fleet.stop", is_removed=self.remove)
+        request.clients.change_fleet(FLEET_STOP(name=self.name, is_removed=self.remove))
         return Done(f"Removing {self.name}.", self.list_page) if self.remove else Done(f"Stopping {self.name}.")
 
 
@@ -103,7 +100,7 @@ class Resume(_OnWorkload, frozen=True):
         return ["fleet", "start", self.name]
 
     def run(self, request: Request) -> Done:
-        self._call(request, "fleet.resume")
+        request.clients.change_fleet(FLEET_RESUME(name=self.name))
         return Done(f"Started {self.name}.")
 
 
@@ -117,4 +114,5 @@ class StartRun(_OnWorkload, frozen=True):
         return ["fleet", "start", self.name]
 
     def run(self, request: Request) -> Done:
-        return Done(f"Started run {self._call(request, 'fleet.start')['run']} of {self.name}.")
+        started = request.clients.change_fleet(FLEET_START(name=self.name))
+        return Done(f"Started run {started['run']} of {self.name}.")

@@ -6,8 +6,9 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.managed.views import PAGE, DatabaseList, Statements
-from loggos.fleet.volumes.views import VolumeListing
+from loggos.databases.api.endpoints import DB_STATEMENTS
+from loggos.fleet.managed.views import PAGE, DatabaseList
+from loggos.fleet.volumes.endpoints import VOLUME_LIST
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Severity
 from loggos.ui.area import View
@@ -39,7 +40,7 @@ def read_databases(clients: Clients) -> DatabaseList:
 def databases(request: Request) -> View:
     """Show each database with its instances, those in trouble first, and then all volumes."""
     listed = sorted(request.read("Databases", read_databases).databases, key=lambda each: each.state in ("ready", "stopped"))
-    volumes = request.read_optional("Volumes", from_fleet("volume.list", VolumeListing))
+    volumes = request.read_optional("Volumes", from_fleet(VOLUME_LIST()))
     variables = {"databases": request.paged(listed), "volumes": volumes and request.paged(volumes.volumes, "volumes")}
     return View("fleet/databases.html", "Databases and volumes", {**variables, "critical": _CRITICAL})
 
@@ -52,6 +53,6 @@ def database(request: Request) -> View:
         raise NotFoundError(f"there is no database {name[:80]!r}")
     queues = [f"{name}/{each.name}" for each in view.queues or ()]
     charts = read_charts(request, "service", [name, *queues], _PLOTS)
-    read = from_fleet("db.statements", Statements, name=name)
+    read = from_fleet(DB_STATEMENTS(name=name))
     slowest = request.read_optional("Statements", read, age_s=STATEMENTS_AGE_S) if view.activity else None
     return View("fleet/database.html", name, {"database": view, "critical": _CRITICAL, "slowest": slowest, "charts": charts})

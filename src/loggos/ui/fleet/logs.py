@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import re
-from http import HTTPStatus
 from typing import Final, NamedTuple
 
 import msgspec
@@ -14,6 +13,7 @@ from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
 from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import LogCursor, Logs
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.ui.area import View
 from loggos.ui.fleet.log_search import BAD_CURSOR, search_logs
 from loggos.ui.fleet.reads import details_of
@@ -43,9 +43,9 @@ def logs(request: Request) -> View:
     try:
         found = search_logs(request, name)
     except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND or details is None:
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT or details is None:
             raise
-        return _output(request)  # The workload exists, so the agent is too old for the search.
+        return _output(request)  # The agent is too old for the search.
     has_no_times = bool(found.entries) and not found.entries[-1].time_us  # an older runner has captured all of them
     if has_no_times and details and not request.text("since", "") and not request.text("until", ""):
         return _output(request)
@@ -57,9 +57,10 @@ def _output(request: Request) -> View:
     name = request.text("name")
     before = _decode(request.text("offsets", ""))
     details = None if before else details_of(request)
-    selection = {"task": request.number("task", 0), "run": request.number("run", 0)}
+    task = request.number("task", 0)
+    run = request.number("run", 0)
     with request.clients.fleet() as fleet:  # No two polls are alike, so they would only crowd other reads out of the cache.
-        found = read_logs(fleet, name, before, tail_bytes=TAIL_BYTES, timeout_s=int(DEADLINE_S), **selection)
+        found = read_logs(fleet, name, before, task=task, run=run, tail_bytes=TAIL_BYTES, timeout_s=DEADLINE_S)
     if not found.is_current:
         request.mark_stale("State", NO_QUORUM)
     lines, cursor = split_lines(found, before)

@@ -16,6 +16,7 @@ from loggos.operations.problems.grouping import MORE, flattened, folded, worst_f
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem, ProblemList
 from loggos.operations.problems.nodes import seen_from_outside, unchecked_on, with_older_nodes
+from loggos.protocols.api.members import MEMBERS_LIST
 from loggos.security.grants import CLUSTER_NAME, ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.clients import Clients, from_admin
@@ -25,7 +26,7 @@ from loggos.ui.history import CURRENT_USE, USE_AGE_S
 from loggos.ui.request import Gap, Request, link
 
 MEMBERS_AGE_S: Final = 30.0  # only zones and drains come from that list
-_MEMBERS: Final = from_admin("members/list", list[dict[str, Any]])
+_MEMBERS: Final = from_admin(MEMBERS_LIST())
 PROBLEMS_PER_KIND: Final = 10
 USE: Final = "Resource use"
 _STATES: Final = {  # by the kind of a node's worst problem; other kinds are shown by their names
@@ -118,14 +119,14 @@ def nodes_of(request: Request) -> list[Node]:
     with ThreadPoolExecutor(len(known), "probe") as threads:  # A node that hangs must not make the others look silent.
         nodes = list(threads.map(lambda each: _probe(request, Node(each.id, each.advertised, each.console), sees_details), known))
     listed = apart(request).read_optional("Members", _MEMBERS, age_s=MEMBERS_AGE_S) if sees_details else None
-    members = {each["node"]: each for each in listed or ()}  # The admin API may be off.
+    members = {each.node: each for each in listed or ()}  # The admin API may be off.
     use = request.read_optional(USE, CURRENT_USE, age_s=USE_AGE_S) if sees_use else None
     connected = {peer["node"] for node in nodes for peer in node.status.get("members", ()) if peer["is_connected"]}
     for node in nodes:
         node.is_seen_by_peers = node.id in connected
-        member = members.get(node.id, {})
-        node.zone = member.get("zone", "")
-        node.is_draining = member.get("is_draining", False)
+        if member := members.get(node.id):
+            node.zone = member.zone
+            node.is_draining = member.is_draining
         node.use = use.values["node"].get(str(node.id), {}) if use and node.state != "down" else {}
         if use and node.id in use.missing and node.state == "up" and not node.idle_processes:
             request.gaps[f"{USE} of node {node.id}"] = Gap(Failure.UNAVAILABLE, use.missing[node.id])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from loggos.fleet.api.endpoints.workloads import FLEET_NODE
 from loggos.fleet.api.views import NodeDetails
 from loggos.operations.problems.grouping import flattened
 from loggos.ui.area import View
@@ -46,7 +47,7 @@ def node(request: Request) -> View:
     own = next((each for each in found if each.id == number), None)
     if own is None:
         raise NotFoundError(f"the cluster has no node {number}: it has {', '.join(str(each.id) for each in found)}")
-    details = request.read_optional("Tasks", from_fleet("fleet.node", NodeDetails, node=number)) if has_fleet(request) else None
+    details = request.read_optional("Tasks", from_fleet(FLEET_NODE(node=number))) if has_fleet(request) else None
     listed = flattened(list_of(request, found).problems)
     variables = {
         "node": own,

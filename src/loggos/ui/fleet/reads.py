@@ -6,15 +6,16 @@ import copy
 from typing import Final
 
 from loggos.deployment.workloads.logs import read_excerpt
-from loggos.fleet.api.views import Details, Listing, Status
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST, FLEET_SHOW
+from loggos.fleet.api.views import Details, Status
+from loggos.fleet.history.endpoints import RESOURCES_CURRENT
 from loggos.fleet.history.series import Scope
-from loggos.fleet.resources.records import ROUTE, Resources
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.history import CURRENT_USE, USE_AGE_S
 from loggos.ui.request import Request
 
-LISTING: Final = from_fleet("fleet.list", Listing)
-RESOURCES: Final = from_fleet(ROUTE, Resources)
+LISTING: Final = from_fleet(FLEET_LIST())
+RESOURCES: Final = from_fleet(RESOURCES_CURRENT())
 
 
 def read_task_excerpt(clients: Clients, name: str, task: int) -> list[str]:
@@ -31,7 +32,7 @@ def workloads_of(request: Request) -> list[Status]:
 
 def details_of(request: Request) -> Details:
     """Return the workload that the parameter `name` selects."""
-    return request.read("State", from_fleet("fleet.show", Details, name=request.text("name")))
+    return request.read("State", from_fleet(FLEET_SHOW(name=request.text("name"))))
 
 
 def use_of(request: Request, scope: Scope) -> dict[str, dict[str, float]]:

@@ -1,4 +1,8 @@
-"""Whether a routed service's visitors are served, and how much more it can take. The agents give the verdicts."""
+"""Reads what the pages of services and applications show about their load: standings, headroom and charts.
+
+A routed service's *standing* says whether it meets its objective, and its *headroom* how much more load it can take. The agents
+compute both.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +14,21 @@ from msgspec.structs import replace
 
 from loggos.capacity.planning.headroom import read_headroom
 from loggos.fleet.api.views import Details, ReleaseView
-from loggos.fleet.objectives.standing import Standing, Standings
+from loggos.fleet.objectives.endpoints import OBJECTIVES_STANDING
+from loggos.fleet.objectives.standing import Standing
 from loggos.fleet.specs.goal import Goal, goal_of
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 from loggos.ui.clients import Clients, from_fleet
-from loggos.ui.history import CURRENT_USE, USE_AGE_S, Charts, Limit, Mark, Plot, read_charts
+from loggos.ui.history import CURRENT_USE, USE_AGE_S, Chart, Charts, Limit, Mark, Plot, read_charts
 from loggos.ui.request import Request
 
-STANDINGS: Final = from_fleet("objectives.standing", Standings)
+STANDINGS: Final = from_fleet(OBJECTIVES_STANDING())
 HEADROOM_AGE_S: Final = 29.0  # an estimate reads a week of history
 
 
 class Load(NamedTuple):
-    """A workload's charts. Those of a routed service begin with `leading`, and it has a `goal`."""
+    """The `charts` of a workload's use. A routed service also has the other fields: `leading` are the charts of its requests."""
 
     charts: Charts
     leading: Charts | None = None
@@ -33,12 +38,16 @@ class Load(NamedTuple):
 
 def standings_of(request: Request) -> dict[str, Standing] | None:
     """Return the standing of each routed service that the user may view, or None if they cannot be read."""
-    found = request.read_optional("Objectives", STANDINGS, age_s=USE_AGE_S)
-    if found is None:
+    reply = request.read_optional("Objectives", STANDINGS, age_s=USE_AGE_S)
+    if reply is None:
         return None
-    outdated = [each for each in found.services if each.state == "met" and "Objectives" in request.gaps]
-    unknown = [replace(each, state="unknown", summary="its requests cannot be read at present") for each in outdated]
-    return {each.service: each for each in (*found.services, *unknown)}
+    is_outdated = "Objectives" in request.gaps
+    standings = {}
+    for standing in reply.services:
+        if is_outdated and standing.state == "met":  # An old reply is no evidence that the objective is still met.
+            standing = replace(standing, state="unknown", summary="its requests cannot be read at present")
+        standings[standing.service] = standing
+    return standings
 
 
 def prefetch_use(request: Request) -> None:
@@ -54,16 +63,16 @@ def is_missed(standings: dict[str, Standing] | None, name: str) -> bool:
 
 def release_marks(releases: Iterable[ReleaseView]) -> list[Mark]:
     """Return a mark for the beginning of each release."""
-    return [_mark(each.wall_ms, f"release {each.number}", bool(each.failure)) for each in releases]
+    return [_mark(release.wall_ms, f"release {release.number}", has_failed=bool(release.failure)) for release in releases]
 
 
 def revision_marks(details: Details) -> list[Mark]:
     """Return a mark for each revision of a workload."""
     failed = details.status.failed_revision
-    return [_mark(each.wall_ms, f"revision {each.number}", each.number == failed) for each in details.revisions]
+    return [_mark(each.wall_ms, f"revision {each.number}", has_failed=each.number == failed) for each in details.revisions]
 
 
-def _mark(wall_ms: int, label: str, has_failed: bool) -> Mark:
+def _mark(wall_ms: int, label: str, *, has_failed: bool) -> Mark:
     return Mark(wall_ms / 1000, f"{label} failed" if has_failed else label, has_failed)
 
 
@@ -76,16 +85,26 @@ def read_load(request: Request, details: Details, marks: Sequence[Mark]) -> Load
     request.prefetch(_read_headroom, spec.name, age_s=HEADROOM_AGE_S)
     standings = standings_of(request)
     has_queue = standings is not None and spec.name in standings and standings[spec.name].has_queue
-    first = _traffic_plots(goal, counts_misses=standings is not None, has_queue=has_queue)
-    plots = [*first, *_use_plots(spec, has_queue=has_queue)]
-    found = read_charts(request, "service", [spec.name], plots, marks, is_urgent=True)
+    traffic_plots = _traffic_plots(goal, counts_misses=standings is not None, has_queue=has_queue)
+    plots = [*traffic_plots, *_use_plots(spec, has_queue=has_queue)]
+    all_charts = read_charts(request, "service", [spec.name], plots, marks, is_urgent=True)  # one query serves both groups
     headroom = request.read_optional("Headroom", _read_headroom, spec.name, age_s=HEADROOM_AGE_S)
-    leading = found.charts[: len(first)]
-    if leading and headroom is not None:
-        name = "capacity, at least" if headroom.is_lower_bound else f"{headroom.basis} capacity"
-        leading[0] = dataclasses.replace(leading[0], limits=_limits((name, headroom.capacity_per_s)))
-    rest = found._replace(charts=found.charts[len(first) :], ranges=[], notes=[])
-    return Load(rest, found._replace(charts=leading), goal, headroom)
+    traffic_charts = all_charts.charts[: len(traffic_plots)]
+    use_charts = all_charts.charts[len(traffic_plots) :]
+    if traffic_charts and headroom is not None:
+        traffic_charts[0] = _with_capacity(traffic_charts[0], headroom)
+    return Load(
+        charts=all_charts._replace(charts=use_charts, ranges=[], notes=[]),  # the page shows those once, with `leading`
+        leading=all_charts._replace(charts=traffic_charts),
+        goal=goal,
+        headroom=headroom,
+    )
+
+
+def _with_capacity(requests: Chart, headroom: Headroom) -> Chart:
+    """Return the chart of a service's requests with a line at its capacity."""
+    name = "capacity, at least" if headroom.is_lower_bound else f"{headroom.basis} capacity"
+    return dataclasses.replace(requests, limits=_limits((name, headroom.capacity_per_s)))
 
 
 def _read_headroom(clients: Clients, name: str) -> Headroom:
@@ -94,39 +113,47 @@ def _read_headroom(clients: Clients, name: str) -> Headroom:
 
 
 def _limits(*limits: tuple[str, float | None]) -> tuple[Limit, ...]:
+    """Return a line for each name and value, unless the value is 0 or None."""
     return tuple(Limit(name, value) for name, value in limits if value)
 
 
 def _traffic_plots(goal: Goal, *, counts_misses: bool, has_queue: bool) -> list[Plot]:
-    """An agent of an earlier release rejects the metrics of misses and queues. An unanswered request may be a long poll."""
-    misses = ("errors", "slow", "abandoned", "hanging") if goal.latency_s else ("errors",)
-    unanswered = ("left", "abandoned", "hanging") if counts_misses else ()
-    others = {metric: "no response" for metric in unanswered if metric not in misses}
+    """Return the plots of a service's requests, errors and latency.
+
+    An agent of an earlier release rejects the metrics of misses and of queues. The two flags say whether this one knows them.
+    """
     queue = {"delayed": "waited", "refused": "refused"} if has_queue else {}
+    objective_ms = 1000 * goal.latency_s if goal.latency_s else None
     return [
         Plot("Traffic", {"requests": "requests", "errors": "failed", **queue}, dashed=tuple(queue), failures=("errors",)),
-        Plot(
-            "Errors",
-            dict.fromkeys(misses, "failed or too slow" if goal.latency_s else "failed") | others,
-            failures=misses,
-            limits=_limits(("error budget", 100 * (1 - goal.availability))),
-            share_of=("requests", "hanging") if counts_misses else ("requests",),
-        ),
-        Plot(
-            "Latency",
-            {"latency_p50": "median", "latency_p99": "99th percentile"},
-            limits=_limits(("objective", goal.latency_s and 1000 * goal.latency_s)),
-        ),
+        _errors_plot(goal, counts_misses=counts_misses),
+        Plot("Latency", {"latency_p50": "median", "latency_p99": "99th percentile"}, limits=_limits(("objective", objective_ms))),
     ]
+
+
+def _errors_plot(goal: Goal, *, counts_misses: bool) -> Plot:
+    """Return the plot of the share of requests that miss the objective, with a line at the error budget."""
+    if goal.latency_s:
+        labels = dict.fromkeys(("errors", "slow", "abandoned", "hanging"), "failed or too slow")
+    else:
+        labels = {"errors": "failed"}
+    misses = tuple(labels)
+    if counts_misses:
+        for metric in ("left", "abandoned", "hanging"):  # Such a request may be a long poll, so it need not be a miss.
+            labels.setdefault(metric, "no response")
+    budget_percent = 100 * (1 - goal.availability)
+    all_requests = ("requests", "hanging") if counts_misses else ("requests",)
+    return Plot("Errors", labels, failures=misses, limits=_limits(("error budget", budget_percent)), share_of=all_requests)
 
 
 def _use_plots(spec: WorkloadSpec, *, has_queue: bool = False) -> list[Plot]:
     in_flight = {"in_flight": "all", "waiting": "waiting in the proxy"} if has_queue else {"in_flight": "mean"}
-    own = spec.resources
-    cpu = _limits(("limit", own.cpu_limit_milli / 1000), ("reserved", own.cpu_milli / 1000))
+    resources = spec.resources
+    cpu_limits = _limits(("limit", resources.cpu_limit_milli / 1000), ("reserved", resources.cpu_milli / 1000))
+    memory_limits = _limits(("limit", resources.memory_mib << 20))
     return [
-        Plot("CPU of a replica", {"replica_cpu": "busiest"}, limits=cpu),
-        Plot("Memory of a replica", {"replica_memory": "peak"}, limits=_limits(("limit", own.memory_mib << 20)), is_peak=True),
+        Plot("CPU of a replica", {"replica_cpu": "busiest"}, limits=cpu_limits),
+        Plot("Memory of a replica", {"replica_memory": "peak"}, limits=memory_limits, is_peak=True),
         Plot("Tasks", {"replicas": "up"}),
         Plot("CPU of all replicas", {"cpu": "used"}),
         Plot("Memory of all replicas", {"memory": "used"}),

@@ -7,8 +7,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.fleet.api.endpoints.applications import APP_SHOW
+from loggos.fleet.api.endpoints.workloads import FLEET_REVISIONS, FLEET_SHOW
 from loggos.fleet.api.settings import minor_settings_of, settings_of
-from loggos.fleet.api.views import ApplicationDetails, Details, RevisionDetails, Status, TaskView
+from loggos.fleet.api.views import Details, RevisionDetails, Status, TaskView
 from loggos.fleet.state.applications import prefix_of
 from loggos.security.grants import ResourceType
 from loggos.ui.admin.caller import may_view
@@ -26,11 +28,11 @@ EXCERPTS_MAX: Final = 3  # each is a call to a task's node
 
 
 def _read_row(clients: Clients, status: Status) -> Details:
-    return clients.read_fleet("fleet.show", Details, name=status.name)
+    return clients.read_fleet(FLEET_SHOW(name=status.name))
 
 
 def _read_revisions(clients: Clients, status: Status) -> list[RevisionDetails]:
-    return clients.read_fleet("fleet.revisions", list[RevisionDetails], name=status.name)
+    return clients.read_fleet(FLEET_REVISIONS(name=status.name))
 
 
 def _matching(request: Request, *kinds: str) -> list[Status]:
@@ -89,7 +91,7 @@ def _marks(request: Request, details: Details) -> list[Mark]:
     name = details.spec.application
     own = apart(request)
     if name and may_view(own, "Releases", ResourceType.FLEET, "", prefix_of(name)):
-        app = own.read_optional("Releases", from_fleet("app.show", ApplicationDetails, application=name))
+        app = own.read_optional("Releases", from_fleet(APP_SHOW(application=name)))
         if app is not None:
             return release_marks(app.releases)
     return revision_marks(details)
