@@ -62,11 +62,13 @@ class Fleet:
     def search(self, *, will_follow: bool = False, **wanted: object) -> LogSearch:
         return LogSearch(self, "shop.", Filter(**wanted), will_follow=will_follow)
 
-    def call(self, route, *, retry_s, name, **arguments):
-        result = self._search(**arguments) if route == "fleet.search_logs" else self._raw(**arguments)
-        return json.loads(msgspec.json.encode(result))
+    def send(self, request, **_):
+        arguments = asdict(request.arguments)
+        del arguments["name"]
+        result = self._search(**arguments) if request.endpoint.name == "fleet.search_logs" else self._raw(arguments["task"])
+        return request.read_reply(json.loads(msgspec.json.encode(result)))
 
-    def _raw(self, task, cursor):
+    def _raw(self, task):
         return Logs((Output(task, 0, "stdout", self.raw[task], 0, 0),), LogCursor(), True, False, True)
 
     def _search(self, filter, mode, reads, adds_nodes, **paging):

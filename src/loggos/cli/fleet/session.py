@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from typing import Annotated, NoReturn
 
@@ -40,7 +40,7 @@ def exec_command(
     words = _words(command or ())
     with fleet_client(cluster) as api:
         session = SessionClient(api, api.call_through_election("exec.target", target=name), warn, _has_terminal() and not no_tty)
-        _run(session, "exec.open", command=words, memory_mib=memory or 0)
+        _run(session, lambda: session.open_command(words, memory_mib=memory or 0))
 
 
 def run_database_session(
@@ -49,12 +49,13 @@ def run_database_session(
     """Run a command as another user of a database than its owner, and exit with its code."""
     with fleet_client(cluster) as api:
         session = SessionClient(api, name, warn, _has_terminal() and not no_tty, (stdin, 1))
-        _run(session, "db.session", command=_words(command), is_admin=is_admin, role=role)
+        words = _words(command)
+        _run(session, lambda: session.open_database(words, is_admin=is_admin, role=role))
 
 
-def _run(session: SessionClient, route: str, **arguments: object) -> NoReturn:
+def _run(session: SessionClient, open_session: Callable[[], None]) -> NoReturn:
     with closing(session), exiting_on_signals():
-        session.open(route, **arguments)
+        open_session()
         raise typer.Exit(session.follow())
 
 

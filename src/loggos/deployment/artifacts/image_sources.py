@@ -9,22 +9,21 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
-from loggos.deployment.artifacts.endpoints import ImageHost, ImageTargets
+from loggos.deployment.artifacts.endpoints import IMAGE_TARGETS, ImageHost, ImageTargets
 from loggos.fleet.code.archive import Member, pack
 from loggos.fleet.images import registry
 from loggos.fleet.images.archive import MALFORMED, ImageArchive, ImageError, exposed_ports, platform_of
 from loggos.fleet.images.registry import Reference
 from loggos.fleet.specs.workloads import Image, Kind, WorkloadSpec
 from loggos.operations.code_store import archive_path
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -69,9 +68,9 @@ class ImageSources:
 
     def _targets(self, spec: WorkloadSpec) -> ImageTargets:
         try:
-            return msgspec.convert(self.api.call("image.targets", retry_s=RETRY_S, spec=spec), ImageTargets, str_keys=True)
+            return self.api.send(IMAGE_TARGETS(spec=spec), retry_s=RETRY_S)
         except AdminError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
+            if error.code is not ErrorCode.UNKNOWN_ENDPOINT:
                 raise
             return ImageTargets("")  # an agent of Loggos 0.7.0
 
@@ -158,4 +157,5 @@ def _obstacle(host: ImageHost, platforms: Collection[str], port: int) -> str:
 
 
 def _named(nodes: Sequence[int]) -> str:
-    return f"node{'s' * (len(nodes) > 1)} {', '.join(map(str, nodes))}"
+    noun = "nodes" if len(nodes) > 1 else "node"
+    return f"{noun} {', '.join(map(str, nodes))}"

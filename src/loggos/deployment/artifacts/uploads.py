@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache, partial
-from http import HTTPStatus
 from itertools import islice
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
@@ -17,9 +16,11 @@ from typing import IO, TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.base.plurals import counted
 from loggos.client.admin_api import AdminError
-from loggos.deployment.artifacts.endpoints import ARCHIVE_BYTES_MAX
+from loggos.deployment.artifacts.endpoints import ARCHIVE_BYTES_MAX, CODE_TARGET, CODE_UPLOAD
 from loggos.deployment.artifacts.image_sources import ImageSources
+from loggos.fleet.api.endpoints.workloads import FLEET_SHOW
 from loggos.fleet.code.archive import Member, digest_of, pack
 from loggos.fleet.code.bundle import Bundler
 from loggos.fleet.code.folder import list_folder
@@ -33,6 +34,8 @@ from loggos.fleet.specs.levels import SPEC_LEVEL
 from loggos.fleet.specs.workloads import Code, Image, WorkloadSpec
 from loggos.lib.tabular.text import describe_error
 from loggos.operations.code_store import archive_path
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.hello import HELLO
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -78,7 +81,7 @@ def upload_sources(
     specs = []
     for spec in file.specs:
         source = file.sources[spec.name]
-        if source.folder and source.packaging.python and api.call("hello", retry_s=RETRY_S).get("level", 0) < SPEC_LEVEL:
+        if source.folder and source.packaging.python and api.send(HELLO(), retry_s=RETRY_S).get("level", 0) < SPEC_LEVEL:
             raise file.error(spec.name, "python", "a node of Loggos 0.7.0 would ignore it: upgrade all nodes first")
         try:
             code = code_of(source.folder, source.packaging, spec.may_submit) if source.folder else None
@@ -92,12 +95,12 @@ def upload_sources(
 def _deployed_archive(api: FleetClient, name: str) -> str:
     """Return the digest of a workload's current code, or ""."""
     try:
-        code = api.call("fleet.show", retry_s=RETRY_S, name=name)["spec"].get("code")
+        code = api.send(FLEET_SHOW(name=name), retry_s=RETRY_S).spec.code
     except AdminError as error:
-        if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+        if error.code not in (ErrorCode.NOT_FOUND, ErrorCode.FORBIDDEN):
             raise
         return ""
-    return str(code["archive"]) if code else ""
+    return code.archive if code else ""
 
 
 def _repack(members: Collection[Member], archive: IO[bytes]) -> str:
@@ -149,11 +152,11 @@ class _Uploader:
                 whole = {each.name: each for each in (*list_folder(folder), *members)}
                 if _repack(whole.values(), archive) not in deployed:
                     _repack(members, archive)
-            sha256 = self.send(archive, f"{folder} ({len(members):,} file{'s' * (len(members) != 1)},")
+            sha256 = self.send(archive, f"{folder} ({counted(len(members), 'file')},")
         return Code(sha256, lock)
 
     def _target(self) -> Target:
-        return Target(**self.api.call("code.target", retry_s=RETRY_S))
+        return Target(**self.api.send(CODE_TARGET(), retry_s=RETRY_S))
 
     def image(self, path: Path) -> Image:
         try:
@@ -176,13 +179,14 @@ class _Uploader:
         data = b""
         starts = 0
         while not self.is_dry_run:
-            chunk = {"sha256": sha256, "size_bytes": size_bytes, "offset": offset, "data": data}
-            progress = self.api.call("code.upload", timeout_s=CALL_TIMEOUT_S, retry_s=RETRY_S, **chunk)
+            chunk = CODE_UPLOAD(sha256=sha256, size_bytes=size_bytes, offset=offset, data=data)
+            progress = self.api.send(chunk, timeout_s=CALL_TIMEOUT_S, retry_s=RETRY_S)
             if progress["is_stored"]:
                 break
             offset = file.seek(progress["offset"])
             data = file.read(min(CHUNK_BYTES, size_bytes - offset))
-            starts += offset == 0
+            if offset == 0:
+                starts += 1
             if starts > RESTARTS_MAX or (not data and offset < size_bytes):
                 raise InputError(f"the upload of {what} does not advance: check the nodes with `loggos status`, and try again")
             if offset == 0:

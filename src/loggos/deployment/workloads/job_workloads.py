@@ -7,19 +7,19 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Details, Submission
+from loggos.fleet.api.endpoints.workloads import FLEET_APPLY, FLEET_SHOW, FLEET_STOP
+from loggos.fleet.api.views import Details
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.jobs.records import JobError
+from loggos.protocols.api.error_codes import ErrorCode
 
 _NAME_CHARS_MAX: Final = 44  # with a hash and a suffix, this fits the 63 characters of a workload's name
 WORKERS_SUFFIX: Final = "-workers"
-_NOT_FOUND: Final = 404
 
 
 def workload_name(job: str) -> str:
@@ -48,9 +48,9 @@ def restart_job(api: FleetClient, job: str, options: Sequence[str], retry_s: flo
 def find_workload(api: FleetClient, name: str) -> Details | None:
     """Return the state of a workload, or None if the fleet has none of that name."""
     try:
-        return msgspec.convert(api.call("fleet.show", name=name), Details)
+        return api.send(FLEET_SHOW(name=name))
     except AdminError as error:
-        if error.status != _NOT_FOUND:
+        if error.code is not ErrorCode.NOT_FOUND:
             raise
     return None
 
@@ -66,15 +66,15 @@ def start_workloads(api: FleetClient, specs: Sequence[WorkloadSpec], retry_s: fl
     """Start a run of each workload."""
     for spec in specs:  # applying an unchanged specification starts a run only if the workload is stopped
         if find_workload(api, spec.name) is not None:
-            api.call("fleet.stop", retry_s=retry_s, name=spec.name)
+            api.send(FLEET_STOP(name=spec.name), retry_s=retry_s)
     apply_workloads(api, specs, retry_s, is_dry_run=False)
 
 
 def apply_workloads(api: FleetClient, specs: Sequence[WorkloadSpec], retry_s: float, *, is_dry_run: bool) -> None:
     """Submit the workloads. Raises InputError if the fleet refuses one."""
     if is_dry_run:
-        result = api.call_through_election("fleet.apply", specs=specs, is_dry_run=True)
+        submission = api.send_through_election(FLEET_APPLY(specs=tuple(specs), is_dry_run=True))
     else:
-        result = api.call("fleet.apply", retry_s=retry_s, specs=specs)
-    for refusal in msgspec.convert(result, Submission).refusals:
+        submission = api.send(FLEET_APPLY(specs=tuple(specs)), retry_s=retry_s)
+    for refusal in submission.refusals:
         raise InputError(f"--{refusal.key}: {refusal.reason}")

@@ -1,6 +1,10 @@
-"""Searches logs for the command line and the console: merges the pages of all nodes, and says what is missing.
+"""Searches logs for the command line and the console. It merges the entries of all nodes by time, and notes what is missing.
 
-What a node lacks comes from the application's topic. An entry that both have is recognised by its key.
+An *entry* is a line, or all lines of a traceback. Each node stores the entries of its own tasks, and returns them in *pages*. A
+`Read` names the next page of one node, and one call can ask for several. An application's entries are also copied to a topic,
+which stands in for a node that is down or has deleted them. An entry that both have is recognised by its key, and shown once.
+
+Tasks of an older runner have *unstamped* output, without times. unstamped_logs.py reads that, and it is not part of the merge.
 """
 
 from __future__ import annotations
@@ -8,17 +12,17 @@ from __future__ import annotations
 import heapq
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.base.durations import duration
 from loggos.deployment.workloads.unstamped_logs import UnstampedTask
+from loggos.fleet.api.endpoints.log_search import FLEET_SEARCH_LOGS
 from loggos.fleet.logs.entries import NOTICES, Entry, Filter, Mode, Page
 from loggos.fleet.logs.messages import Cursor, Pages, Read
 
@@ -27,6 +31,7 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.5  # between two reads while following
 OUTAGE_S: Final = 30.0  # how long following outlasts the loss of all agents: longer than a node's restart
+_EXPIRY_MARGIN_US: Final = 60_000_000  # a search may begin this long before the oldest kept line without a note
 _KEY: Final = attrgetter("time_us", "task", "stream", "offset")
 
 Select = Callable[[list[Entry]], list[Entry]]
@@ -36,11 +41,11 @@ Select = Callable[[list[Entry]], list[Entry]]
 class _Source:
     """The pages of one node, or of the part of the topic that stands in for it."""
 
-    read: Read | None
+    read: Read | None  # of the next page, or None after the last
     gap: str = ""  # why the topic is read, as the start of a sentence
-    lack: str = "its lines"
-    is_awaited: bool = True
-    pages: deque[list[Entry]] = field(default_factory=deque)
+    lack: str = "its lines"  # what is missing if the topic does not have it either, for a note
+    is_awaited: bool = True  # False while the merge has not reached its time, so that it need not be read yet
+    pages: deque[list[Entry]] = field(default_factory=deque)  # received, but not yet merged
 
 
 def moment(time_us: int) -> str:
@@ -49,7 +54,7 @@ def moment(time_us: int) -> str:
 
 
 class LogSearch:
-    """One search of an application, named as "APP.", or of a workload. Its methods raise what `FleetClient.call` raises.
+    """One search of an application, named as "APP.", or of a workload. Its methods raise what `FleetClient.send` raises.
 
     `select` filters each page further. If it `will_follow`, the entries that may still grow are left to `follow`.
     """
@@ -60,14 +65,15 @@ class LogSearch:
         self._filter = wanted
         self._select = select
         self._mode: Mode = "begin" if will_follow else "search"
-        self._paging: dict[str, Any] = {}
+        self._is_backward = False
+        self._entries_max = 0  # of one page, or 0 for as many as the agent sends
         self._sources: list[_Source] = []
-        self._following: dict[int, Read] = {}
+        self._following: dict[int, Read] = {}  # by node: where `poll` continues
         self._began_us = 0
-        self._unstamped: dict[int, UnstampedTask] = {}
-        self.facts = Pages((), 0, is_current=True, is_finished=False)  # of the first answer, or of the last poll
+        self._unstamped: dict[int, UnstampedTask] = {}  # by the task's id
+        self.facts = Pages(pages=(), now_us=0, is_current=True, is_finished=False)  # the first reply, or that of the last poll
         self.notes: list[str] = []  # what is missing, and why
-        self.is_cut = False  # `last` has left out earlier lines
+        self.is_cut = False  # whether `last` has left out earlier lines
 
     def entries(self) -> Iterator[Entry]:
         """Yield all entries that exist at the call, oldest first. Those without a time come before the others."""
@@ -78,25 +84,29 @@ class LogSearch:
 
     def last(self, count: int) -> list[Entry]:
         """Return the entries with the last `count` lines, oldest first. Streams without times each give that many."""
-        self._paging = {"entries_max": 0 if self._filter.texts or self._select is not list else count + 1}
-        found = self._take(self._merged(is_backward=True), count)
+        is_filtered = bool(self._filter.texts) or self._select is not list
+        self._entries_max = 0 if is_filtered else count + 1  # One more entry shows whether the result is cut.
+        newest_first = self._take(self._merged(is_backward=True), count)
         for task in reversed(self._unstamped.values()):
             entries = self._read_unstamped(task)
-            if task.has_ended and sum(entry.raw.count("\n") + 1 for entry in found) >= count:
-                self.is_cut |= bool(entries)
+            if task.has_ended and sum(map(_line_count, newest_first)) >= count:
+                if entries:
+                    self.is_cut = True
                 continue
             for stream in ("stderr", "stdout"):
-                found += self._take((entry for entry in reversed(entries) if entry.stream == stream), count)
-        return self._note_unstamped(found[::-1])
+                newest_first += self._take((entry for entry in reversed(entries) if entry.stream == stream), count)
+        return self._note_unstamped(newest_first[::-1])
 
     def _take(self, entries: Iterator[Entry], count: int) -> list[Entry]:
+        """Return the first entries, until they have `count` lines. Notices do not count."""
         taken: list[Entry] = []
         for entry in entries:
             if count <= 0:
                 self.is_cut = True
                 break
             taken.append(entry)
-            count -= entry.raw.count("\n") + 1 if entry.stream != NOTICES else 0
+            if entry.stream != NOTICES:
+                count -= _line_count(entry)
         return taken
 
     @property
@@ -108,10 +118,11 @@ class LogSearch:
         """Return the stamped entries that follow the cursor of this search or an equal one, without waiting for any."""
         self._following = {read.node: read for read in cursor.reads}
         self._began_us = cursor.began_us
-        self._paging = {}
+        self._is_backward = False
+        self._entries_max = 0
         self._mode = "follow"
         wanted = replace(self._filter, since_us=0)  # Positions say what is new, even if a clock steps back.
-        self.facts = self._call(list(cursor.reads), wanted, adds_nodes=True)
+        self.facts = self._call(cursor.reads, wanted, adds_nodes=True)
         for read, page in self.facts.pages:
             self._advance(read, page)
         return list(heapq.merge(*[self._select(page.entries()) for _, page in self.facts.pages], key=_KEY))
@@ -128,21 +139,34 @@ class LogSearch:
                 time.sleep(POLL_S)
 
     def _advance(self, read: Read, page: Page) -> None:
+        """Record where the next poll continues on a node, given the page that this poll's `read` has returned."""
         self._add_unstamped(read, page)
         if page.failure:
             self._note(f"node {read.node} {page.failure}, so its lines cannot be read at the moment")
         elif page.position is not None:
-            since_us = self._began_us if read.position is None else read.since_us if page.has_more else 0
+            if read.position is None:  # This node is new to the search, so it has earlier lines to skip.
+                since_us = self._began_us
+            elif page.has_more:
+                since_us = read.since_us
+            else:
+                since_us = 0
             self._following[read.node] = Read(read.node, position=page.position, since_us=since_us)
         if page.skipped_bytes and not read.since_us:
             self._note(f"node {read.node} deleted {page.skipped_bytes:,} bytes of output before they were read")
 
-    def _call(self, reads: list[Read], wanted: Filter, *, adds_nodes: bool) -> Pages:
-        arguments = {"name": self._name, "filter": wanted, "mode": self._mode, "reads": reads, **self._paging}
-        result = self._api.call(
-            "fleet.search_logs", retry_s=OUTAGE_S if self.facts.now_us else 0, adds_nodes=adds_nodes, **arguments
+    def _call(self, reads: Sequence[Read], wanted: Filter, *, adds_nodes: bool) -> Pages:
+        """Ask for the pages that `reads` name. With `adds_nodes`, also ask for the first page of every other node."""
+        request = FLEET_SEARCH_LOGS(
+            name=self._name,
+            filter=wanted,
+            mode=self._mode,
+            is_backward=self._is_backward,
+            entries_max=self._entries_max,
+            reads=tuple(reads),
+            adds_nodes=adds_nodes,
         )
-        return msgspec.convert(result, Pages, str_keys=True)
+        has_had_reply = self.facts.now_us != 0  # Only a search that is under way waits out an outage.
+        return self._api.send(request, retry_s=OUTAGE_S if has_had_reply else 0)
 
     def _note(self, note: str) -> None:
         if note and note not in self.notes:
@@ -150,62 +174,90 @@ class LogSearch:
 
     def _merged(self, *, is_backward: bool) -> Iterator[Entry]:
         """Ask all nodes for their first pages, and return the merge."""
-        self._paging["is_backward"] = is_backward
-        self.facts = facts = self._call([], self._filter, adds_nodes=True)
-        self._began_us = facts.now_us
-        expired_us = facts.now_us - facts.keep_ms * 1000 if facts.keep_ms else 0
-        if 0 < self._filter.since_us < expired_us - 60_000_000 and facts.created_us < expired_us:
-            self._note(f"logs are kept for {duration(facts.keep_ms)}, so those before {moment(expired_us)} are gone")
-        if facts.restored_us > max(self._filter.since_us, expired_us):
-            what = f"the cluster was restored at {moment(facts.restored_us)} from a backup, which holds no logs"
-            self._note(f"{what}, so earlier lines are missing unless a node has kept them on its disk")
-        for read, page in facts.pages:
-            self._sources.append(_Source(read))
-            self._receive(self._sources[-1], read, page)
-            self._add_unstamped(read, page)
-            if page.position is not None:
-                self._following[read.node] = Read(read.node, position=page.position)
-            complete_us = max(page.begun_us, page.trimmed_us)
-            if complete_us > max(self._filter.since_us, facts.created_us, expired_us):
-                why = "has deleted older lines for lack of space" if complete_us > page.begun_us else "was added or replaced"
-                older = Read(read.node, is_archived=True, until_us=min(complete_us, self._filter.until_us))
-                lack = f"any of its lines from before {moment(complete_us + 999_999)}"
-                self._sources.append(_Source(older, f"node {read.node} {why}", lack, is_awaited=not is_backward))
+        self._is_backward = is_backward
+        self.facts = self._call([], self._filter, adds_nodes=True)
+        self._began_us = self.facts.now_us
+        expired_us = self.facts.now_us - self.facts.keep_ms * 1000 if self.facts.keep_ms else 0
+        self._note_lost_times(expired_us)
+        wanted_us = max(self._filter.since_us, self.facts.created_us, expired_us)  # no earlier entry is expected
+        for read, page in self.facts.pages:
+            self._add_node(read, page)
+            self._add_topic_before(read.node, page, wanted_us)
         return _distinct(heapq.merge(*map(self._entries_of, self._sources), key=_KEY, reverse=is_backward))
 
+    def _note_lost_times(self, expired_us: int) -> None:
+        """Note if the search reaches back beyond the time for which logs are kept, or beyond a restore of the cluster."""
+        facts = self.facts
+        begins_too_early = 0 < self._filter.since_us < expired_us - _EXPIRY_MARGIN_US
+        if begins_too_early and facts.created_us < expired_us:
+            self._note(f"logs are kept for {duration(facts.keep_ms)}, so those before {moment(expired_us)} are gone")
+        if facts.restored_us > max(self._filter.since_us, expired_us):
+            restored = f"the cluster was restored at {moment(facts.restored_us)} from a backup, which holds no logs"
+            self._note(f"{restored}, so earlier lines are missing unless a node has kept them on its disk")
+
+    def _add_node(self, read: Read, first_page: Page) -> None:
+        source = _Source(read)
+        self._sources.append(source)
+        self._receive(source, read, first_page)
+        self._add_unstamped(read, first_page)
+        if first_page.position is not None:
+            self._following[read.node] = Read(read.node, position=first_page.position)
+
+    def _add_topic_before(self, node: int, first_page: Page, wanted_us: int) -> None:
+        """If a node's own entries do not reach back to `wanted_us`, add the topic as the source of the earlier ones."""
+        complete_us = max(first_page.begun_us, first_page.trimmed_us)  # since when the node has all of its entries
+        if complete_us <= wanted_us:
+            return
+        why = "has deleted older lines for lack of space" if complete_us > first_page.begun_us else "was added or replaced"
+        older = Read(node, is_archived=True, until_us=min(complete_us, self._filter.until_us))
+        rounded_up_us = complete_us + 999_999  # `moment` drops the fraction of a second
+        lack = f"any of its lines from before {moment(rounded_up_us)}"
+        self._sources.append(_Source(older, gap=f"node {node} {why}", lack=lack, is_awaited=not self._is_backward))
+
     def _entries_of(self, source: _Source) -> Iterator[Entry]:
+        """Yield the entries of one source, and fetch its pages as they are needed."""
         if source.read is not None and not source.is_awaited:  # It is read only if the merge gets to this placeholder.
-            yield Entry(source.read.until_us, 0, "", 0, 0, "", 0, "")
+            yield Entry(time_us=source.read.until_us, task=0, stream="", offset=0, node=0, workload="", release=0, raw="")
             source.is_awaited = True
         while source.pages or source.read is not None:
             if source.pages:
                 yield from source.pages.popleft()
-            elif source.read is not None and source.read.is_archived and source.read.node not in self.facts.archived:
+            elif source.read is not None and not self._can_serve(source.read):
                 self._note(f"{source.gap}, so {source.lack} are missing")
                 source.read = None
             else:
                 self._fetch()
 
+    def _can_serve(self, read: Read) -> bool:
+        """Return False for a read of the topic if the topic has no entries of that node."""
+        return not read.is_archived or read.node in self.facts.archived
+
     def _fetch(self) -> None:
         """Read the next page of every source that has none in stock, so that the nodes work in parallel."""
-        due = [(each, each.read) for each in self._sources if each.read is not None and each.is_awaited and not each.pages]
-        due = [(source, read) for source, read in due if not read.is_archived or read.node in self.facts.archived]
-        answer = self._call([read for _, read in due], self._filter, adds_nodes=False)
-        for (source, read), (_, page) in zip(due, answer.pages, strict=True):
+        due: list[tuple[_Source, Read]] = []
+        for source in self._sources:
+            needs_page = source.is_awaited and not source.pages
+            if needs_page and source.read is not None and self._can_serve(source.read):
+                due.append((source, source.read))
+        reply = self._call([read for _, read in due], self._filter, adds_nodes=False)
+        for (source, read), (_, page) in zip(due, reply.pages, strict=True):
             self._receive(source, read, page)
 
     def _receive(self, source: _Source, read: Read, page: Page) -> None:
+        """Store a source's page, and set its next read. If a node has failed, the source continues with the topic."""
         self._note(page.note)
         if not page.failure:
             source.pages.append(self._select(page.entries()))
-            source.read = page.next and replace(read, after=page.next, position=page.position or read.position)
+            source.read = replace(read, after=page.next, position=page.position or read.position) if page.next else None
         elif read.is_archived:
             self._note(f"{source.gap}, and the topic cannot be read, so {source.lack} are missing: {page.failure}")
             source.read = None
         else:
             source.gap = f"node {read.node} {page.failure}"
             if read.after:
-                source.lack = f"its lines from {'before' if self._paging['is_backward'] else 'after'} {moment(read.after[0])}"
+                reached_us, *_ = read.after
+                direction = "before" if self._is_backward else "after"
+                source.lack = f"its lines from {direction} {moment(reached_us)}"
             source.read = replace(read, is_archived=True, position=None)
             if read.node in self.facts.archived:
                 self._note(f"{source.gap}, so its lines come from the topic, which may lack the last ones")
@@ -222,16 +274,23 @@ class LogSearch:
         return self._select(entries)
 
     def _note_unstamped(self, entries: list[Entry]) -> list[Entry]:
+        """Add a note for each node of which some `entries` have no time, and return the entries unchanged."""
         for node in sorted({entry.node for entry in entries if not entry.time_us}):
             why = "were captured by an older runner, so they have no time, come first, and may be outside the range"
             self._note(f"some lines of node {node} {why}. `loggos restart` on that node renews its runner")
         return entries
 
 
+def _line_count(entry: Entry) -> int:
+    return entry.raw.count("\n") + 1
+
+
 def _distinct(entries: Iterator[Entry]) -> Iterator[Entry]:
     """Yield the entries without placeholders, and without those that come twice in a row."""
     last = None
     for entry in entries:
-        if entry.stream and (last is None or entry.offset != last.offset or entry.key != last.key):
+        # The offsets are compared first, because building the keys is slower.
+        is_repeated = last is not None and entry.offset == last.offset and entry.key == last.key
+        if entry.stream and not is_repeated:  # a placeholder has no stream
             yield entry
         last = entry

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from loggos.client.admin_api import AdminError
+from loggos.fleet.api.endpoints.logs import FLEET_LOGS
 from loggos.fleet.api.views import LogCursor, Logs
 
 if TYPE_CHECKING:
@@ -19,10 +18,21 @@ _LINES_AFTER_EXCEPTION: Final = 3
 _SUPERVISOR: Final = "/gunicorn/arbiter.py"  # it raises because several workers have failed, after they have logged the cause
 
 
-def read_logs(api: FleetClient, name: str, cursor: LogCursor | None = None, *, retry_s: float = 0, **arguments: int) -> Logs:
-    """Return the next output of a workload. `arguments` are those of the route `fleet.logs`."""
-    result = api.call("fleet.logs", retry_s=retry_s, name=name, cursor=cursor, **arguments)
-    return msgspec.convert(result, Logs, str_keys=True)
+def read_logs(
+    api: FleetClient,
+    name: str,
+    cursor: LogCursor | None = None,
+    *,
+    task: int = 0,
+    run: int = 0,
+    tail_bytes: int = 0,
+    wait_ms: int = 0,
+    timeout_s: float | None = None,
+    retry_s: float = 0,
+) -> Logs:
+    """Return the next output of a workload. The last two arguments are those of `send`, and `ReadLogs` explains the others."""
+    request = FLEET_LOGS(name=name, task=task, run=run, cursor=cursor, tail_bytes=tail_bytes, wait_ms=wait_ms)
+    return api.send(request, timeout_s=timeout_s, retry_s=retry_s)
 
 
 def last_lines(api: FleetClient, name: str, task: int) -> list[str]:
@@ -34,7 +44,7 @@ def last_lines(api: FleetClient, name: str, task: int) -> list[str]:
 
 
 def read_excerpt(api: FleetClient, name: str, task: int) -> list[str]:
-    """Return the end of a task's standard error, or else of its output. Raises what `FleetClient.call` raises."""
+    """Return the end of a task's standard error, or else of its output. Raises what `FleetClient.send` raises."""
     logs = read_logs(api, name, task=task, tail_bytes=_EXCERPT_BYTES)
     if not logs.output:
         return []

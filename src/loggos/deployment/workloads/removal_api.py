@@ -1,4 +1,8 @@
-"""The routes that list what a removal would delete and leave, and that destroy an application."""
+"""Serves the inventory that a user sees before removing a workload or an application, and the call that destroys an application.
+
+*Removing* deletes workloads, releases, secrets and logs, but keeps data such as volumes, buckets and certificates. *Destroying*
+deletes that data too. The inventory lists what goes and what stays. destruction.py carries out a destruction.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.specs.levels import RELEASES_LEVEL
 from loggos.fleet.state.applications import prefix_of, scope_of
 from loggos.fleet.state.removal_commands import DestroyApplication, hosts_of, seeded_databases
-from loggos.fleet.volumes.api import ListVolumes
+from loggos.fleet.volumes.endpoints import ListVolumes
 from loggos.node.api import Call, route_table, serve
 from loggos.node.feature_levels import level_not_active_error
 from loggos.protocols.api.rights import FleetRight
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.volumes.api import VolumeApi
 
+_VOLUME_NOTES: Final = {"deleting": "being deleted", "unreachable": "its node does not respond", "lost": "lost"}  # by state
+# These two stay after every removal of an application.
 _BACKUPS: Final = Item("backups", "", note="those that exist keep its data until they are deleted")
 _CODE: Final = Item("uploaded code and builds", "", note="within 3 hours, the cluster deletes those that nothing else runs")
 
@@ -40,25 +46,24 @@ class RemovalApi:
     def __init__(self, agent: Agent, destroyer: Destroyer, volumes: VolumeApi) -> None:
         self._agent = agent
         self._destroyer = destroyer
-        self._list_volumes = volumes.routes["volume.list"].handler
+        self._volume_api = volumes
         self.routes: Routes = route_table(
             serve(APP_INVENTORY, self._inventory),
             serve(APP_DESTROY, self._destroy),
         )
 
     async def _destroy(self, call: Call, arguments: Destroy) -> None:
-        agent, name = self._agent, arguments.application
+        agent = self._agent
+        name = arguments.application
         machine = agent.machine
         if agent.log.level < RELEASES_LEVEL:
             raise level_not_active_error("`loggos fleet destroy`", RELEASES_LEVEL, agent.log.level)
         if machine.is_being_destroyed(name):
             return
         require_submit(agent, call, prefix_of(name), f"destroy {name[:80]}")
-        buckets = [each.name for each in (await self._destroyer.stored(name)) if each.kind == "bucket"]
-        volumes = {each.workload for each in machine.volumes if scope_of(each.workload) == name}
-        named = {*machine.workloads_by_scope.of(name), *machine.secrets_of(name), *seeded_databases(machine, name), *volumes}
-        for each in sorted(named):  # A grant on the prefix does not override one that denies a name under it.
-            require_submit(agent, call, each, f"destroy {each}")
+        buckets = [item.name for item in (await self._destroyer.stored(name)) if item.kind == "bucket"]
+        for owned in sorted(self._names_under(name)):  # A grant on the prefix does not override one that denies such a name.
+            require_submit(agent, call, owned, f"destroy {owned}")
         for path in buckets:
             require_bucket(agent.access, call, name, name, path.removeprefix("/"))
         command = DestroyApplication(name, call.principal.name)
@@ -67,37 +72,58 @@ class RemovalApi:
             await commit(agent, command)
             agent.access.record_administration(call.principal, "fleet destroy", call.client, application=name, buckets=buckets)
 
+    def _names_under(self, application: str) -> set[str]:
+        """Return the names of an application's workloads and secrets, and of removed workloads that have left data."""
+        machine = self._agent.machine
+        names = {*machine.workloads_by_scope.of(application), *machine.secrets_of(application)}
+        names.update(seeded_databases(machine, application))
+        names.update(volume.workload for volume in machine.volumes if scope_of(volume.workload) == application)
+        return names
+
     async def _inventory(self, call: Call, arguments: Removal) -> Inventory:
-        machine, name = self._agent.machine, arguments.name
-        require(self._agent.access, call, FleetRight.VIEW, name)
-        if not name.endswith("."):
-            return await self._of_workload(call, name)
-        name = scope_of(name)
-        row = machine.destructions.get(name)
-        if row is not None and (machine.is_being_destroyed(name) or self._destroyer.live_nodes(row)):
-            return Inventory(is_busy=True, failure=row.failure)
-        removed = [*self._workloads(call, name), *self._rows(call, name), *await self._logs(name)]
+        require(self._agent.access, call, FleetRight.VIEW, arguments.name)
+        if arguments.name.endswith("."):
+            return await self._of_application(call, scope_of(arguments.name), is_destroyed=arguments.is_destroyed)
+        return await self._of_workload(call, arguments.name)
+
+    async def _of_application(self, call: Call, name: str, *, is_destroyed: bool) -> Inventory:
+        machine = self._agent.machine
+        destruction = machine.destructions.get(name)
+        if destruction is not None and (machine.is_being_destroyed(name) or self._destroyer.live_nodes(destruction)):
+            return Inventory(is_busy=True, failure=destruction.failure)
+        always_goes = [*self._workloads(call, name), *self._releases_and_secrets(call, name), *await self._logs(name)]
         data = [*await self._volumes(call, prefix_of(name)), *await self._data(name)]
-        others = [*await self._foreign_buckets(name, data), *self._neighbours(call, name), _CODE, _BACKUPS]
-        goes, stays = ([*removed, *data], others) if arguments.is_destroyed else (removed, [*data, *others])
-        silent = {each.node for each in machine.nodes if not each.is_live}
-        down = {*(row.pending if row else ()), *(each.node for each in goes if each.node in silent)}
-        return Inventory(tuple(goes), tuple(stays), down_nodes=tuple(sorted(down)))
+        always_stays = [*await self._foreign_buckets(name, data), *self._neighbours(call, name), _CODE, _BACKUPS]
+        if is_destroyed:
+            goes = (*always_goes, *data)
+            stays = tuple(always_stays)
+        else:
+            goes = tuple(always_goes)
+            stays = (*data, *always_stays)
+        dead_nodes = {row.node for row in machine.nodes if not row.is_live}
+        down_nodes = {item.node for item in goes} & dead_nodes
+        if destruction is not None:  # These nodes have yet to delete their part of an earlier destruction.
+            down_nodes.update(destruction.pending)
+        return Inventory(goes, stays, down_nodes=tuple(sorted(down_nodes)))
 
     async def _of_workload(self, call: Call, name: str) -> Inventory:
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         stays = await self._volumes(call, f"{name}/")
-        if machine.secret_version(SEED_PREFIX + name):
+        if machine.secret_version(SEED_PREFIX + name):  # it is or was a database
             stays += await self._directory("archive", archive_bucket(name))
         if workload is None:
             return Inventory(stays=tuple(stays))
         spec = machine.spec_of(workload)
-        stays += await self._directory("bucket", spec.bucket) if spec.bucket else []
-        stays += [*(Item("secret", each.name) for each in spec.secrets), *self._users(call, {name})]
-        return Inventory((replace(_workload_item(spec), note="with its revisions and history"),), tuple(stays))
+        if spec.bucket:
+            stays += await self._directory("bucket", spec.bucket)
+        stays += [Item("secret", secret.name) for secret in spec.secrets]
+        stays += self._dependents(call, {name})
+        itself = replace(_workload_item(spec), note="with its revisions and history")
+        return Inventory(goes=(itself,), stays=tuple(stays))
 
     async def _directory(self, kind: str, bucket: str, note: str = "") -> list[Item]:
+        """Return the item for a bucket's directory in Loggos files, or none if that does not exist."""
         size_bytes = await self._destroyer.size(bucket)
         return [] if size_bytes is None else [Item(kind, f"/{bucket}", size_bytes, note)]
 
@@ -106,52 +132,67 @@ class RemovalApi:
         visible = (each for each in machine.workloads_of(name) if allows(call.principal, FleetRight.VIEW, each.name))
         return [_workload_item(machine.spec_of(each)) for each in visible]
 
-    def _rows(self, call: Call, name: str) -> Iterator[Item]:
+    def _releases_and_secrets(self, call: Call, name: str) -> Iterator[Item]:
         machine = self._agent.machine
         if releases := machine.releases_of(name):
-            yield Item("release" + "s" * (len(releases) > 1), ", ".join(str(each.number) for each in releases))
+            kind = "releases" if len(releases) > 1 else "release"
+            yield Item(kind, ", ".join(str(release.number) for release in releases))
         yield from (Item("secret", each) for each in machine.secrets_of(name) if allows(call.principal, FleetRight.VIEW, each))
 
     async def _logs(self, name: str) -> list[Item]:
         items = [Item("logs and caches", "")] if name in self._agent.machine.applications else []
-        return items + ([Item("topic", log_topic(name))] if await self._destroyer.has_topic(name) else [])
+        if await self._destroyer.has_topic(name):
+            items.append(Item("topic", log_topic(name)))
+        return items
 
     async def _volumes(self, call: Call, target: str) -> list[Item]:
-        listing = await self._list_volumes(call, ListVolumes(target))
-        notes = {"deleting": "being deleted", "unreachable": "its node does not respond", "lost": "lost"}
-        return [Item("volume", each.label, each.used_bytes, notes.get(each.state, ""), each.node) for each in listing.volumes]
+        listing = await self._volume_api.list_volumes(call, ListVolumes(target))
+        return [
+            Item("volume", volume.label, volume.used_bytes, note=_VOLUME_NOTES.get(volume.state, ""), node=volume.node)
+            for volume in listing.volumes
+        ]
 
     async def _data(self, name: str) -> list[Item]:
+        """Return what only a destruction deletes, apart from volumes."""
         machine = self._agent.machine
         items = await self._destroyer.stored(name)
         items += [Item("passwords of", each) for each in seeded_databases(machine, name)]
         hosts = hosts_of(each.spec for each in machine.revisions if each.spec.application == name)
         return items + [Item("certificate", host) for host in await self._destroyer.certified(name, hosts)]
 
-    async def _foreign_buckets(self, name: str, own: list[Item]) -> list[Item]:
+    async def _foreign_buckets(self, name: str, own_data: list[Item]) -> list[Item]:
         """Return the buckets that the application uses, and that are not its own."""
         specs = [each.spec for each in self._agent.machine.revisions if each.spec.bucket]
         items = []
         for bucket in sorted({spec.bucket for spec in specs if spec.application == name}):
-            if all(each.name != f"/{bucket}" for each in own):
-                is_shared = any(spec.bucket == bucket and spec.application != name for spec in specs)
-                unproven = f"it may hold others' data; `loggos fs rm -r /{bucket}` deletes it"
-                items += await self._directory("bucket", bucket, "another workload uses it" if is_shared else unproven)
+            if any(item.name == f"/{bucket}" for item in own_data):
+                continue
+            if any(spec.bucket == bucket and spec.application != name for spec in specs):
+                note = "another workload uses it"
+            else:
+                note = f"it may hold others' data; `loggos fs rm -r /{bucket}` deletes it"
+            items += await self._directory("bucket", bucket, note)
         return items
 
     def _neighbours(self, call: Call, name: str) -> Iterator[Item]:
-        machine = self._agent.machine
-        bases = {each.name: each.environment.base if each.environment else each.name for each in machine.applications}
-        for other in sorted(each for each, base in bases.items() if base == bases.get(name, name) and each != name):
-            if allows(call.principal, FleetRight.VIEW, prefix_of(other)):
-                yield Item("environment", other)
-        yield from self._users(call, set(machine.workloads_by_scope.of(name)))
-        grants = (each for each in self._agent.access.users.grants if each.resource is ResourceType.FLEET)
-        if subjects := sorted({each.subject for each in grants if scope_of(each.name) == name}):
+        """Yield what is related to an application without belonging to it: other environments, dependents and grants."""
+        yield from self._other_environments(call, name)
+        yield from self._dependents(call, set(self._agent.machine.workloads_by_scope.of(name)))
+        grants = (grant for grant in self._agent.access.users.grants if grant.resource is ResourceType.FLEET)
+        if subjects := sorted({grant.subject for grant in grants if scope_of(grant.name) == name}):
             whose = f"of {', '.join(subjects)}" if call.principal.is_unrestricted else "on it"
             yield Item("grants", whose, note="they apply to a later application of this name")
 
-    def _users(self, call: Call, removed: set[str]) -> Iterator[Item]:
+    def _other_environments(self, call: Call, name: str) -> Iterator[Item]:
+        """Yield the other applications that are environments of the same base application, including that base."""
+        bases = {app.name: app.environment.base if app.environment else app.name for app in self._agent.machine.applications}
+        base = bases.get(name, name)
+        for other in sorted(bases):
+            if other != name and bases[other] == base and allows(call.principal, FleetRight.VIEW, prefix_of(other)):
+                yield Item("environment", other)
+
+    def _dependents(self, call: Call, removed: set[str]) -> Iterator[Item]:
+        """Yield the workloads that stay, and that use one of the `removed` workloads."""
         machine = self._agent.machine
         for spec in (machine.spec_of(each) for each in machine.workloads if each.name not in removed):
             if used := sorted(removed.intersection(spec.uses)):

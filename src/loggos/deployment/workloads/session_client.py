@@ -1,4 +1,8 @@
-"""The client of a session: a command that runs on a node, connected to this process's terminal or pipes."""
+"""The client of a session: a command that runs on a node, connected to this process's terminal or pipes.
+
+The client opens the session, polls for its output, and sends its input in chunks. Each call has the offset at which it continues,
+so it can be repeated through another agent. A node ends a session whose client has been silent for SESSION_SILENCE_MS.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +14,22 @@ import threading
 import time
 import tty
 from base64 import b64decode
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from typing import Any, Final
+from typing import Final
 
 from loggos.base.errors import LoggosError, OperationError
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.endpoints.sessions import DB_SESSION, EXEC_CLOSE, EXEC_OPEN, EXEC_READ, EXEC_WRITE, SessionNews
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_SILENCE_MS
 
 RETRY_S: Final = SESSION_SILENCE_MS / 1000  # after which the node has ended the command
 HEARTBEAT_S: Final = RETRY_S / 6  # keeps the session while the reader of its output is slow
 CHECK_S: Final = 0.1  # between two checks of the window's size
-SLOW_START_S: Final = 5.0
+SLOW_START_S: Final = 5.0  # after which a terminal shows why the command has not started
+_STDIN: Final = 0
+_STDOUT: Final = 1
+_STDERR: Final = 2
 
 
 def is_in_foreground(descriptor: int) -> bool:
@@ -50,7 +58,7 @@ class SessionClient:
         workload: str,
         warn: Callable[[str], None],
         has_terminal: bool = False,
-        streams: tuple[int, int] = (0, 1),
+        streams: tuple[int, int] = (_STDIN, _STDOUT),
     ) -> None:
         self._input, self._output = streams
         self._api = api
@@ -61,13 +69,31 @@ class SessionClient:
         self._sender = threading.Thread(target=self._send_input, args=[api.copy()], daemon=True)
         self._closed = threading.Event()
         self._failure: Exception | None = None  # of the sender
-        self._raw_mode = ExitStack()
-        self._notes = {""}
+        self._raw_mode = ExitStack()  # restores the terminal's settings
+        self._notes: set[str] = set()  # those that have been shown
 
-    def open(self, route: str, **arguments: Any) -> None:
-        """Start the command. Raises the errors of `FleetClient.call`."""
-        term = os.environ.get("TERM", "xterm") if self._has_terminal else ""
-        self._api.call_through_election(route, name=self._name, id=self._id, window=self._window(), term=term, **arguments)
+    def open_command(self, command: Sequence[str], *, memory_mib: int = 0) -> None:
+        """Start a command, or a shell if it is empty. Raises the errors of `FleetClient.send`."""
+        request = EXEC_OPEN(
+            name=self._name, id=self._id, command=tuple(command), window=self._window(), term=self._term(), memory_mib=memory_mib
+        )
+        self._api.send_through_election(request)
+
+    def open_database(
+        self, command: Sequence[str] = (), *, role: str = "", is_admin: bool = False, is_tunnel: bool = False
+    ) -> None:
+        """Start a command as a database's `role` or superuser, or the far end of a tunnel. Raises as `open_command` does."""
+        request = DB_SESSION(
+            name=self._name,
+            id=self._id,
+            command=tuple(command),
+            window=self._window(),
+            term=self._term(),
+            role=role,
+            is_admin=is_admin,
+            is_tunnel=is_tunnel,
+        )
+        self._api.send_through_election(request)
 
     def close(self) -> None:
         """End the command, if it still runs."""
@@ -75,43 +101,69 @@ class SessionClient:
         with suppress(termios.error):  # the terminal has hung up
             self._raw_mode.close()
         with suppress(LoggosError):  # the cluster also ends a session whose client is silent
-            self._api.call("exec.close", name=self._name, id=self._id)
+            self._api.send(EXEC_CLOSE(name=self._name, id=self._id))
 
     def follow(self, *, waits_for_node: bool = True) -> int:
-        """Copy the command's output until it ends, and return its exit code. Raises OperationError and the client's errors."""
-        offsets = [0, 0]
+        """Copy the command's output until it ends, and return its exit code. Raises OperationError and the client's errors.
+
+        Unless it `waits_for_node`, it fails as soon as the command's node does not respond.
+        """
+        offsets = (0, 0)
         began_s = time.monotonic()
         while True:
-            reply = self._api.call("exec.read", retry_s=RETRY_S, name=self._name, id=self._id, offsets=offsets)
-            if reply.get("is_cut_off") and not waits_for_node:
-                raise OperationError(reply["note"])
-            if self._sender.ident is None and ("output" in reply or reply.get("is_running")):
+            news = self._api.send(EXEC_READ(name=self._name, id=self._id, offsets=offsets), retry_s=RETRY_S)
+            if news.get("is_cut_off") and not waits_for_node:
+                raise OperationError(news["note"])
+            has_started = "output" in news or news.get("is_running")
+            if has_started and not self._is_attached:
                 self._attach()
-            for stream, data in enumerate(map(b64decode, reply.get("output", ()))):
-                _write_all(2 if stream else self._output, data)
-                offsets[stream] += len(data)
-            is_slow = self._has_terminal and self._sender.ident is None and time.monotonic() - began_s > SLOW_START_S
-            self._note(reply.get("note") or (f"preparing the environment of {self._name}" if is_slow else ""))
-            if reply.get("exit_code") is not None:
-                return int(reply["exit_code"])
+            offsets = self._copy_output(news, offsets)
+            if note := news.get("note"):
+                self._note(note)
+            elif self._has_terminal and not self._is_attached and time.monotonic() - began_s > SLOW_START_S:
+                self._note(f"preparing the environment of {self._name}")
+            if (exit_code := news.get("exit_code")) is not None:
+                return exit_code
             if self._failure is not None:
                 raise OperationError(f"the command is stopped, as its input failed: {self._failure}")
+
+    def _copy_output(self, news: SessionNews, offsets: tuple[int, int]) -> tuple[int, int]:
+        """Write the standard output and error of a reply, and return the offsets at which the two continue."""
+        if not news.get("output"):
+            return offsets
+        stdout, stderr = map(b64decode, news["output"])
+        _write_all(self._output, stdout)
+        _write_all(_STDERR, stderr)
+        stdout_offset, stderr_offset = offsets
+        return stdout_offset + len(stdout), stderr_offset + len(stderr)
+
+    @property
+    def _is_attached(self) -> bool:
+        return self._sender.ident is not None
 
     def _attach(self) -> None:
         """Begin to send input. Until then, Ctrl-C cancels the wait for the command's start."""
         if self._has_terminal:
-            self._raw_mode.callback(termios.tcsetattr, 0, termios.TCSANOW, termios.tcgetattr(0))
-            tty.setraw(0, termios.TCSANOW)
+            self._raw_mode.callback(termios.tcsetattr, _STDIN, termios.TCSANOW, termios.tcgetattr(_STDIN))
+            tty.setraw(_STDIN, termios.TCSANOW)
         self._sender.start()
 
     def _note(self, note: str) -> None:
         if note not in self._notes:
             self._notes.add(note)
             self._warn(note)
-            _write_all(1, b"\r" if self._has_terminal else b"")
+            if self._has_terminal:
+                _write_all(_STDOUT, b"\r")  # In raw mode, a newline does not return to the first column.
 
-    def _window(self) -> tuple[int, ...] | None:
-        return tuple(reversed(os.get_terminal_size(1))) if self._has_terminal else None
+    def _window(self) -> tuple[int, int] | None:
+        """Return the terminal's rows and columns, or None without a terminal."""
+        if not self._has_terminal:
+            return None
+        size = os.get_terminal_size(_STDOUT)
+        return size.lines, size.columns
+
+    def _term(self) -> str:
+        return os.environ.get("TERM", "xterm") if self._has_terminal else ""
 
     def _send_input(self, api: FleetClient) -> None:
         try:
@@ -121,21 +173,25 @@ class SessionClient:
             self._failure = error
 
     def _copy_input(self, api: FleetClient) -> None:
+        """Send input as it arrives. Without input, send an empty chunk when the window changes, and as a heartbeat."""
         offset = 0
         is_last = False
         window = None
         sent_s = time.monotonic()
         while not self._closed.is_set():
             data = b""
-            if select.select([self._input] if is_in_foreground(self._input) and not is_last else [], [], [], CHECK_S)[0]:
+            watched = [self._input] if is_in_foreground(self._input) and not is_last else []
+            readable, _, _ = select.select(watched, [], [], CHECK_S)
+            if readable:
                 data = _read_input(self._input)
                 is_last = not data
             elif window == self._window() and time.monotonic() - sent_s < HEARTBEAT_S:
                 continue
             window = self._window()
-            chunk: dict[str, Any] = {"offset": offset, "data": data, "is_last": is_last, "window": window}
-            while not (self._closed.is_set() or api.call("exec.write", retry_s=RETRY_S, name=self._name, id=self._id, **chunk)):
-                pass  # the agent has waited for the command to read
+            chunk = EXEC_WRITE(name=self._name, id=self._id, offset=offset, data=data, is_last=is_last, window=window)
+            is_accepted = False
+            while not is_accepted and not self._closed.is_set():  # Each time, the agent first waits for the command to read.
+                is_accepted = api.send(chunk, retry_s=RETRY_S)
             offset += len(data)
             sent_s = time.monotonic()
 

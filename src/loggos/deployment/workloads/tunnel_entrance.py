@@ -1,4 +1,10 @@
-"""The near end of `loggos db tunnel`. The other commands on databases start without it, and so without asyncio."""
+"""The end of `loggos db tunnel` on the user's machine. It accepts local connections, and carries them to a database.
+
+The far end is a temporary task on a node, which this process runs as a session. That task first prints a `Login` as a line of
+JSON. From then on, its input and output carry all connections, in the frames of fleet/relay/tunnel.py.
+
+This is a module of its own so that the other commands on databases start without asyncio.
+"""
 
 from __future__ import annotations
 
@@ -21,15 +27,20 @@ from loggos.deployment.workloads.session_client import SessionClient
 from loggos.fleet.relay.tunnel import Login, Tunnel
 
 LOOPBACK: Final = "127.0.0.1"
-CONNECTIONS_MAX: Final = 200  # within the 256 descriptors of macOS, and the memory of a session; further ones wait
+# Open at a time; further connections wait. This fits the 256 descriptors of macOS, and the memory of a session.
+CONNECTIONS_MAX: Final = 200
 
 
 class Entrance:
-    """The calling thread runs the session, and another one the connections."""
+    """Carries the connections that `listener` accepts, through one session after another.
+
+    The calling thread runs the session, and a second thread the connections. A pair of sockets joins the two. `announce` gets the
+    database's local URL and port. If the URL needs a CA certificate, that is written to `ca_file`.
+    """
 
     def __init__(self, listener: socket.socket, ca_file: Path, announce: Callable[[str, int], None]) -> None:
         self.url = ""
-        self.was_open = False  # in the last call of `serve`
+        self.was_open = False  # whether the last call of `serve` got as far as accepting connections
         self._listener = listener
         self._ca_file = ca_file
         self._announce = announce
@@ -39,39 +50,48 @@ class Entrance:
     def serve(self, api: FleetClient, name: str, role: str, warn: Callable[[str], None]) -> str:
         """Carry connections through one session, and return why it has ended. Raises AdminError if it is refused."""
         self.was_open = False
-        ours, theirs = socket.socketpair()
-        carrier = threading.Thread(target=lambda: asyncio.run(self._carry(theirs)), daemon=True)
-        with closing(SessionClient(api, name, warn, streams=(ours.fileno(), ours.fileno()))) as session, ours:
+        session_end, carrier_end = socket.socketpair()
+        carrier = threading.Thread(target=lambda: asyncio.run(self._carry(carrier_end)), daemon=True)
+        session = SessionClient(api, name, warn, streams=(session_end.fileno(), session_end.fileno()))
+        with closing(session), session_end:
             carrier.start()
             is_accepted = False
             try:
-                session.open("db.session", role=role, is_tunnel=True)
+                session.open_database(role=role, is_tunnel=True)
                 is_accepted = True
-                return f"its task has ended with code {session.follow(waits_for_node=False)}"
+                exit_code = session.follow(waits_for_node=False)
+                return f"its task has ended with code {exit_code}"
             except (LoggosError, OSError) as error:
                 if isinstance(error, AdminError) and not is_accepted:
                     raise
                 return str(error)
             finally:
                 with suppress(OSError):
-                    ours.shutdown(socket.SHUT_RDWR)
+                    session_end.shutdown(socket.SHUT_RDWR)  # which ends the carrier
                 carrier.join()
 
     async def _carry(self, stream: socket.socket) -> None:
-        frames, writer = await asyncio.open_connection(sock=stream)
+        """Wait for the far end's login, and then carry connections over `stream` until that is closed."""
+        reader, writer = await asyncio.open_connection(sock=stream)
+
+        def send_frame(frame: bytes) -> None:
+            if not writer.is_closing():
+                writer.write(frame)
+
         try:
             async with asyncio.TaskGroup() as tasks:
-                self._publish(msgspec.json.decode(await frames.readuntil(), type=Login))
-                near = Tunnel(lambda frame: None if writer.is_closing() else writer.write(frame), tasks)
-                tasks.create_task(self._accept(near))
-                await near.receive(frames)
+                first_line = await reader.readuntil()
+                self._publish(msgspec.json.decode(first_line, type=Login))
+                tunnel = Tunnel(send_frame, tasks)
+                tasks.create_task(self._accept(tunnel))
+                await tunnel.receive(reader)
         except* (EOFError, OSError):
-            pass
+            pass  # The session has ended, and `serve` returns why.
         finally:
             writer.transport.abort()
 
     def _publish(self, login: Login) -> None:
-        """Announce the URL, and again whenever it has another password."""
+        """Turn the far end's URL into a local one, and announce it unless it is the same as in the last session."""
         self.was_open = True
         port = self._listener.getsockname()[1]
         url = login.url.replace(login.address, f"{LOOPBACK}:{port}")
@@ -82,10 +102,11 @@ class Entrance:
             self.url = url
             self._announce(url, port)
 
-    async def _accept(self, near: Tunnel) -> None:
-        free = asyncio.Semaphore(CONNECTIONS_MAX)
+    async def _accept(self, tunnel: Tunnel) -> None:
+        free_slots = asyncio.Semaphore(CONNECTIONS_MAX)
         while True:
             with suppress(ConnectionAbortedError):  # the client has given up waiting
                 client, _ = await asyncio.get_running_loop().sock_accept(self._listener)
-                await free.acquire()
-                near.open(partial(asyncio.open_connection, sock=client)).add_done_callback(lambda _: free.release())
+                await free_slots.acquire()
+                connection = tunnel.open(partial(asyncio.open_connection, sock=client))
+                connection.add_done_callback(lambda _: free_slots.release())

@@ -1,9 +1,12 @@
-"""Reads the output of a task whose shim is too old to stamp it, as entries without a time."""
+"""Reads the output of a task whose lines have no times, for log_search.py.
+
+A task's shim, the process that captures its output, stamps each line with a time. The shim of an older release does not, so the
+agents cannot search that output. This module reads it as bytes, and splits it into entries whose time is 0.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from http import HTTPStatus
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -12,22 +15,24 @@ from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.views import LogCursor
 from loggos.fleet.logs.entries import Entry
 from loggos.fleet.runner.log_marks import Mark, Marker
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-READS_MAX: Final = 200  # at a time: enough for the 16 MiB that such a shim keeps, so a task that writes on cannot prolong it
+# The calls of one `read`. They suffice for the 16 MiB that such a shim keeps, and end the read of a task that keeps writing.
+READS_MAX: Final = 200
 
 
 class UnstampedTask:
-    """The position in one task's raw output."""
+    """Reads one task's output, and remembers how far it has got. `notes` tell the user what is missing."""
 
     def __init__(self, api: FleetClient, workload: str, task: int, node: int) -> None:
         self._api = api
         self._workload = workload
         self._task = task
         self._cursor: LogCursor | None = None
-        self._unread = {"stdout": bytearray(), "stderr": bytearray()}
+        self._unread = {"stdout": bytearray(), "stderr": bytearray()}  # received, but not yet returned as entries
         self._node = node
         self.notes: list[str] = []
         self.has_ended = False
@@ -39,19 +44,27 @@ class UnstampedTask:
                 break
         entries = []
         for stream, data in self._unread.items():
-            end = data.rfind(b"\n") + 1 if will_follow and not self.has_ended else len(data)
-            texts = [part.removesuffix(b"\n").decode(errors="backslashreplace") for part in _split(bytes(data[:end]))]
-            entries += [Entry(0, self._task, stream, 0, self._node, self._workload, 0, text) for text in texts]
+            end = len(data)
+            if will_follow and not self.has_ended:
+                end = data.rfind(b"\n") + 1
+            entries += [self._entry(stream, part) for part in _split(bytes(data[:end]))]
             del data[:end]
         return entries
 
+    def _entry(self, stream: str, data: bytes) -> Entry:
+        text = data.removesuffix(b"\n").decode(errors="backslashreplace")
+        return Entry(
+            time_us=0, task=self._task, stream=stream, offset=0, node=self._node, workload=self._workload, release=0, raw=text
+        )
+
     def _read_more(self) -> bool:
+        """Add the next bytes of each stream to `_unread`, and return whether the node has more."""
         try:
             logs = read_logs(self._api, self._workload, self._cursor, task=self._task)
         except AdminError as error:
-            if error.status != HTTPStatus.NOT_FOUND:  # The cluster has just forgotten the task.
+            if error.code is not ErrorCode.NOT_FOUND:
                 raise
-            self.has_ended = True
+            self.has_ended = True  # The cluster has just forgotten the task.
             return False
         self._cursor = logs.cursor
         self.notes = list(logs.cursor.notes)
@@ -64,6 +77,14 @@ class UnstampedTask:
 
 
 def _split(data: bytes) -> Iterator[bytes]:
-    for mark, following in pairwise([*Marker().mark(data, 0, 1), Mark(len(data), False, 0)]):
-        if part := data[mark.offset : following.offset]:
-            yield from [part] if mark.is_one_entry else part.removesuffix(b"\n").split(b"\n")
+    """Split output into entries as a newer shim would: each line is one entry, but so are all lines of a traceback."""
+    marks = Marker().mark(data, 0, 1)  # Only their offsets matter, so any time will do.
+    end = Mark(len(data), False, 0)
+    for mark, following in pairwise([*marks, end]):
+        part = data[mark.offset : following.offset]
+        if not part:
+            continue
+        if mark.is_one_entry:
+            yield part
+        else:
+            yield from part.removesuffix(b"\n").split(b"\n")
