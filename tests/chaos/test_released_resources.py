@@ -8,7 +8,6 @@ import pytest
 
 from loggos.bench.installation import install
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.resources.records import ROUTE
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.host.processes import child_environment
 from loggos.node import ports
@@ -44,7 +43,7 @@ def start(node, python):
 
 def unmeasured_nodes(node):
     with FleetClient(agents=[f"{HOST}:{node.port + ports.FLEET}"]) as agent:
-        return list(agent.call(ROUTE, retry_s=DEADLINE_S)["missing"])
+        return list(agent.call("resources.current", retry_s=DEADLINE_S)["missing"])
 
 
 def check_commands(fleet, python, node):

@@ -1,4 +1,7 @@
-"""The route by which `apply --dry-run` learns whether its workloads would fit."""
+"""Serves "plan.release", by which `apply --dry-run` learns whether its workloads would fit on the cluster's nodes.
+
+capacity/impact/release.py computes the result. This module checks the request, and hides what the user may not view.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ class FitApi:
 
     def __init__(self, context: Agent) -> None:
         self._context = context
-        self._scheduling = asyncio.Lock()
+        self._scheduling = asyncio.Lock()  # the scheduler runs for one call at a time
         self.routes: Routes = route_table(serve(PLAN_RELEASE, self._fit))
 
     async def _fit(self, call: Call, proposal: Proposal) -> ReleaseFit:
@@ -49,25 +52,31 @@ class FitApi:
         return masked(fit, lambda name: name in BUILT_IN or allows(call.principal, FleetRight.VIEW, name))
 
     def _check(self, call: Call, proposal: Proposal) -> None:
+        """Raise ApiError unless the caller may deploy the proposed workloads, and they and their queues are valid."""
         for spec in proposal.specs:
             require(self._context.access, call, FleetRight.DEPLOY, spec.name)
         queues = {queue.name: queue for queue in (*self._context.machine.queues, *proposal.queues)}
         problems = [*map(spec_problem, proposal.specs), *(queue_problem(queue, queues) for queue in proposal.queues)]
         if sum(map(declared_replicas, proposal.specs)) > OPEN_TASKS_MAX:
             problems.append(f"a cluster has at most {OPEN_TASKS_MAX:,} tasks")
-        if problem := next(filter(None, problems), ""):
-            raise ApiError(f"the workloads cannot be placed: {problem}")
+        for problem in problems:
+            if problem:  # an empty string stands for none
+                raise ApiError(f"the workloads cannot be placed: {problem}")
 
 
 def with_proxy(tables: Tables, specs: Sequence[WorkloadSpec]) -> tuple[WorkloadSpec, ...]:
     """Return the specifications with that of the proxy, if applying them would start it."""
     has_proxy = any(built_in(task.workload).serves_routes for task in tables.tasks) or proxy_among(specs)
-    return tuple(specs) if has_proxy or not any(spec.proxied for spec in specs) else (*specs, default_proxy())
+    if not has_proxy and any(spec.proxied for spec in specs):
+        return (*specs, default_proxy())
+    return tuple(specs)
 
 
 def known_members(context: Agent) -> tuple[Member, ...]:
     """Return the cluster's nodes. One counts as down if all of its registered processes are fenced."""
     registrations = list(context.members.registrations)
-    down = {each.node for each in registrations} - {each.node for each in registrations if not each.is_fenced}
+    registered = {registration.node for registration in registrations}
+    live = {registration.node for registration in registrations if not registration.is_fenced}
+    down = registered - live
     nodes = current_nodes(context.config, context.members)
-    return tuple(Member(each.node, each.is_voter, each.node not in down, each.wants_vote) for each in nodes)
+    return tuple(Member(row.node, row.is_voter, is_up=row.node not in down, wants_vote=row.wants_vote) for row in nodes)

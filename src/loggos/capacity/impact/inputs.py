@@ -1,4 +1,8 @@
-"""What the what-if engine is given: the state of a cluster, and a scenario."""
+"""The inputs of the what-if engine, which predicts what an event such as the loss of a node would do to a cluster.
+
+A `Scenario` describes the event, and a `ClusterState` the cluster before it. The other classes are parts of these two.
+capacity/planning/state.py reads the state from a running cluster.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from loggos.fleet.resources.records import Resource
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
 
-ADDED_MAX: Final = 100
+ADDED_MAX: Final = 100  # the nodes that one scenario can add
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -24,10 +28,10 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Copies(msgspec.Struct, frozen=True):
-    """The `count` partitions or blocks that are on the same nodes.
+    """A group of `count` partitions or blocks whose replicas are on the same nodes. `example` names one of them.
 
-    `holders` have all that was acknowledged, and those in `live` serve it. A write needs `needed` of them.
-    With more nodes there would be `missing` more replicas, and a write would need up to `minimum`.
+    The nodes in `holders` have all acknowledged data, and those in `live` also serve it. A write needs `needed` replicas.
+    If the cluster had more nodes, there would be `missing` more replicas, and a write would need up to `minimum`.
     """
 
     kind: Literal["partitions", "blocks"]
@@ -42,7 +46,10 @@ class Copies(msgspec.Struct, frozen=True):
 
 
 class Holdings(msgspec.Struct, frozen=True):
-    """The result of "members/holdings": the nodes, and where the data is. `stores` take blocks, and a file needs some of them."""
+    """The result of "members/holdings": the nodes, and where the data is.
+
+    `stores` are the nodes that accept new blocks. Writing a file needs `stores_needed` of them.
+    """
 
     members: tuple[Member, ...]
     copies: tuple[Copies, ...] = ()
@@ -52,18 +59,18 @@ class Holdings(msgspec.Struct, frozen=True):
 
 
 class Use(msgspec.Struct, frozen=True):
-    """What a service used in its busiest hour: all replicas' CPU and requests in flight, one's memory, and their number."""
+    """What a service used in its busiest hour."""
 
-    cpu_milli: float
-    memory_mib: float = 0.0
-    in_flight: float = 0.0
+    cpu_milli: float  # of all replicas together
+    memory_mib: float = 0.0  # of one replica
+    in_flight: float = 0.0  # the requests in progress at all replicas together
     replicas: int = 0
 
 
 class ConnectionUse(msgspec.Struct, frozen=True):
     """A database's connections at its busiest: those of one replica of each service that uses it, and all `others`."""
 
-    per_replica: dict[str, float]
+    per_replica: dict[str, float]  # by service
     others: float
 
 
@@ -75,13 +82,14 @@ class Miss(msgspec.Struct, frozen=True):
 
 
 class Entrance(msgspec.Struct, frozen=True):
-    """Where a route's host leads, or the `error` of resolving it, or why it is `skipped`.
+    """The nodes to which DNS sends the visitors of a route's host, or the `error` of resolving it, or why it is `skipped`.
 
     `nodes` and `ipv6_nodes` have the node of each IPv4 and IPv6 address, or 0 if it is among the `foreign_addresses`.
     On the `unserved_nodes`, no proxy is known to be ready.
 
-    If the cluster keeps the host's records, visitors avoid a dead machine after `failover_s`, and the records can name the
-    `spare_nodes`. If that `needs_wildcard`, records of the host's own would take precedence, and look the same.
+    If the cluster manages the host's DNS records, visitors avoid a dead machine after `failover_s`, and the records can name the
+    `spare_nodes` instead. `needs_wildcard` means that this holds only if the host is resolved through a wildcard record. Records
+    for the host itself would take precedence, and a lookup cannot tell the two apart.
     """
 
     host: str

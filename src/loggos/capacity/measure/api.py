@@ -1,6 +1,10 @@
-"""The routes of `loggos plan measure`. The agent that a client has reached measures, for as long as that client keeps asking.
+"""Serves `loggos plan measure`, which finds the load that one replica of a service can take.
 
-What a measurement has set up ends without it:
+A live measurement *shifts* more and more of the visitors' requests to one replica. A generated one starts *spares*, which are
+replicas without visitors, and sends requests for the user's paths to them. The agent that the client has reached runs the
+measurement, for as long as that client keeps polling. A `Measuring` row on the log records that it runs.
+
+After a failure, the shift and the spares end by themselves:
 
 | what fails                | the shift                           | the spares                                          |
 |---------------------------|-------------------------------------|-----------------------------------------------------|
@@ -39,7 +43,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.agent.endpoints import Endpoints
 
-CLIENT_SILENCE_S: Final = 6.0
+CLIENT_SILENCE_S: Final = 6.0  # a measurement ends if its client has not polled for this long
 CHECK_S: Final = 0.5  # between checks whether a measurement must end, and the length of a client's poll
 GENERATED_S_MIN: Final = 45.0  # that must be left after a live lower bound, for generated requests to be worth trying
 _EXPECTED: Final = (LoggosError, ApiError, CommandRejectedError)
@@ -50,7 +54,7 @@ class _Running:
 
     def __init__(self, procedure: Procedure, heard_s: float) -> None:
         self.procedure = procedure
-        self.heard_s = heard_s
+        self.heard_s = heard_s  # when its client last polled
         self.result: Measurement | None = None
         self.failure = ""
 
@@ -69,26 +73,24 @@ class MeasureApi:
         )
         answer_gauges(context, endpoints, host)
         answer_reads(context, host)
-        self._is_ending = False
+        self._is_ending = False  # whether the task of `_end_leftovers` runs
         context.on_change.append(self._end_leftovers)
 
     def _now_s(self) -> float:
         return self._context.env.clock.monotonic()
 
     async def _start(self, call: Call, arguments: Measure) -> None:
-        context, machine, name = self._context, self._context.machine, arguments.name
-        if arguments.id in self._running:
+        context = self._context
+        name = arguments.name
+        if arguments.id in self._running:  # the client has repeated its call
             return
         if context.log.level < CAPACITY_LEVEL:
             raise level_not_active_error("`loggos plan measure`", CAPACITY_LEVEL, context.log.level)
-        rows = find_rows(machine, call, name)
-        if not any(split_route(route).host for route in rows.spec.routes):
-            raise ApiError(f"{name} has no HTTP route, so it has no objective to measure against: name a service with one", 409)
-        if (why := why_not_live(machine, name)) and (refusal := _refusal(rows.spec, why, arguments.paths)):
-            raise ApiError(why_changed(machine, name, rows.workload.revision) or refusal, 409)
+        rows = find_rows(context.machine, call, name)
+        self._require_measurable(arguments, rows.spec, rows.workload.revision)
         row = Measuring(name, arguments.id, rows.workload.revision, context.config.id, context.epoch, call.principal.name)
         running = _Running(Procedure(context, row, self._now_s() + arguments.duration_s), self._now_s())
-        self._running = {key: each for key, each in self._running.items() if not _has_ended(each) or self._is_followed(each)}
+        self._forget_ended()
         self._running[row.id] = running
         context.access.record_administration(call.principal, "plan measure", call.client, workload=name, paths=arguments.paths)
         try:
@@ -99,6 +101,24 @@ class MeasureApi:
             raise
         running.heard_s = self._now_s()
         context.env.spawner.spawn(self._run(running, arguments.paths), "measurement")
+
+    def _require_measurable(self, arguments: Measure, spec: WorkloadSpec, revision: int) -> None:
+        """Raise ApiError unless the service can be measured, with its visitors' requests or with generated ones."""
+        machine = self._context.machine
+        name = arguments.name
+        if not any(split_route(route).host for route in spec.routes):
+            raise ApiError(f"{name} has no HTTP route, so it has no objective to measure against: name a service with one", 409)
+        why_not = why_not_live(machine, name)
+        if not why_not:
+            return
+        if refusal := _refusal(spec, why_not, arguments.paths):
+            raise ApiError(why_changed(machine, name, revision) or refusal, 409)
+
+    def _forget_ended(self) -> None:
+        """Drop the measurements that have ended, and whose clients no longer poll."""
+        for measurement_id, running in list(self._running.items()):
+            if _has_ended(running) and not self._is_followed(running):
+                del self._running[measurement_id]
 
     async def _follow(self, call: Call, arguments: OfMeasurement) -> Progress:
         running = self._find(call, arguments)
@@ -114,6 +134,7 @@ class MeasureApi:
             await commit(self._context, EndMeasurement(row.service, row.id))
 
     def _find(self, call: Call, arguments: OfMeasurement) -> _Running:
+        """Return the caller's measurement. Raises NotReadyError if another agent runs it, and ApiError if none does."""
         running = self._running.get(arguments.id)
         row = running.procedure.row if running else self._context.machine.measuring.get(arguments.name)
         if row is None or (row.service, row.id, row.user) != (arguments.name, arguments.id, call.principal.name):
@@ -129,26 +150,31 @@ class MeasureApi:
 
     def why_over(self, running: _Running, leader: int) -> str:
         """Return why a measurement that began under `leader` must end at once, or ""."""
-        context, row = self._context, running.procedure.row
+        context = self._context
+        row = running.procedure.row
         if not self._is_followed(running):
             return "the command has ended"
-        held = context.machine.measuring.get(row.service)
-        if context.log.leader != leader or not context.is_in_touch or held is None or held.id != row.id:
+        recorded = context.machine.measuring.get(row.service)
+        has_lost_row = recorded is None or recorded.id != row.id
+        if context.log.leader != leader or not context.is_in_touch or has_lost_row:
             return "the leader changed, or the measuring node lost contact: measure again when `loggos status` shows no problem"
         if running.procedure.left_s < 0:
             return "its time was up: use a longer --duration"
         return why_changed(context.machine, row.service, row.revision)
 
     async def _run(self, running: _Running, paths: tuple[str, ...]) -> None:
-        context, row = self._context, running.procedure.row
+        """Measure until there is a result or a reason to end, and leave the outcome in `running` for the client."""
+        context = self._context
+        row = running.procedure.row
         leader = context.log.leader
         try:
             async with asyncio.TaskGroup() as group:
                 measuring = group.create_task(self._measure(running.procedure, paths))
-                while not (await asyncio.wait([measuring], timeout=CHECK_S))[0]:
+                while not await _ends_within(measuring, CHECK_S):
                     if why := self.why_over(running, leader):
                         raise MeasurementError(why)
-            if not await commit(context, EndMeasurement(row.service, row.id, measuring.result())):
+            is_stored = await commit(context, EndMeasurement(row.service, row.id, measuring.result()))
+            if not is_stored:
                 raise MeasurementError(f"a rollout of {row.service} has begun")
             running.result = measuring.result()
         except* _EXPECTED as errors:
@@ -159,6 +185,7 @@ class MeasureApi:
         self._end_leftovers()
 
     async def _measure(self, procedure: Procedure, paths: tuple[str, ...]) -> Measurement:
+        """Measure with the visitors' requests. If those cannot be used or are too few, generate requests for `paths`."""
         await procedure.watch_usual()
         try:
             result = await LiveMeasurement(procedure).run()
@@ -169,7 +196,7 @@ class MeasureApi:
         else:
             if paths and not result.is_lower_bound:
                 procedure.notes.append("The visitors' requests were enough, so --path was not used.")
-            if not result.is_lower_bound or not paths or why_no_spare(procedure.spec) or procedure.left_s < GENERATED_S_MIN:
+            if not result.is_lower_bound or not _can_generate(procedure, paths):
                 return result
             procedure.lines.append(
                 f"A replica takes at least {rate(result.requests_per_s)}, which is all that the visitors send."
@@ -180,10 +207,12 @@ class MeasureApi:
     def _leftovers(self) -> list[Measuring]:
         """Return this agent's rows that no measurement needs. A proposal with an unknown outcome can leave one."""
         context = self._context
-        own = [row for row in context.machine.measuring if (row.node, row.epoch) == (context.config.id, context.epoch)]
-        return [row for row in own if row.id not in self._running or _has_ended(self._running[row.id])]
+        own_rows = [row for row in context.machine.measuring if (row.node, row.epoch) == (context.config.id, context.epoch)]
+        return [row for row in own_rows if row.id not in self._running or _has_ended(self._running[row.id])]
 
     def _end_leftovers(self) -> None:
+        """Remove the `_leftovers` from the log in a background task, unless such a task runs already."""
+
         async def end() -> None:
             while rows := self._leftovers():
                 if await self._context.propose(EndMeasurement(rows[0].service, rows[0].id)) is None:
@@ -193,6 +222,16 @@ class MeasureApi:
         if not self._is_ending and self._leftovers():
             self._is_ending = True
             self._context.env.spawner.spawn(end(), "end measurements")
+
+
+async def _ends_within(task: asyncio.Task[Measurement], timeout_s: float) -> bool:
+    done, _ = await asyncio.wait([task], timeout=timeout_s)
+    return bool(done)
+
+
+def _can_generate(procedure: Procedure, paths: tuple[str, ...]) -> bool:
+    """Return whether there are paths to request, a spare is safe, and enough time is left."""
+    return bool(paths) and not why_no_spare(procedure.spec) and procedure.left_s >= GENERATED_S_MIN
 
 
 def _has_ended(running: _Running) -> bool:

@@ -1,4 +1,7 @@
-"""The route that returns one service's headroom. It needs the right to view only that service."""
+"""Serves a service's headroom: its load when it is busy, compared with what its replicas can take.
+
+This module reads the service's history, and estimate.py computes the result. A caller needs the right to view only that service.
+"""
 
 from __future__ import annotations
 
@@ -40,31 +43,49 @@ class HeadroomApi:
         if not rows.spec.routes:
             raise ApiError(f"{rows.name} has no route, so the proxy counts no requests for it: name a service with a route")
         replicas = sum(task.is_published for task in rows.live_tasks) if rows.spec.is_on_every_node else rows.workload.replicas
-        query = Query("service", (rows.name,), METRICS, since_s=RECENT_SAMPLES * context.section.sample_s)
+        steps, missing = await self._read_steps(call, rows.name)
+        measurement = context.machine.measurements.get(rows.name)
+        measured_revision = rows.revisions.get(measurement.revision) if measurement else None
+        measured_spec = measured_revision.spec if measured_revision else None
+        revision = _first_alike(list(rows.revisions.values()), rows.revisions[rows.workload.revision])
+        headroom = await context.env.loop.run_in_executor(
+            None, headroom_of, revision, replicas, steps, measurement, measured_spec
+        )
+        unready = self._unready_dependency(rows.name) if headroom.is_saturated else ""
+        if unready:  # Requests that wait for the other service look like a queue.
+            why = f"It uses {unready}, which has no ready replica, so its requests say nothing about its capacity."
+            return Headroom(service=rows.name, basis="unknown", replicas=replicas, load_per_s=headroom.load_per_s, evidence=why)
+        caveats = "".join(f" The requests through node {node} are not counted: {why}." for node, why in missing.items())
+        return replace(headroom, evidence=headroom.evidence + caveats)
+
+    async def _read_steps(self, call: Call, name: str) -> tuple[list[Step], dict[int, str]]:
+        """Return a service's last week, which ends in single samples, and why each missing node is not included in those."""
+        query = Query("service", (name,), METRICS, since_s=RECENT_SAMPLES * self._context.section.sample_s)
         recent = await self._history.query(call, query)
         week = await self._history.query(call, replace(query, since_s=WEEK_S, step_s=WEEK_STEP_S))
-        steps = [one for one in _steps(week) if one.time_s + one.seconds <= recent.start_s] + _steps(recent)
-        measurement = context.machine.measurements.get(rows.name)
-        measured = rows.revisions.get(measurement.revision) if measurement else None
-        revision = _first_alike(list(rows.revisions.values()), rows.revisions[rows.workload.revision])
-        found = await context.env.loop.run_in_executor(
-            None, headroom_of, revision, replicas, steps, measurement, measured.spec if measured else None
-        )
-        lacking = "".join(f" The requests through node {node} are not counted: {why}." for node, why in recent.missing.items())
-        for used in used_services(context.machine, rows.name):  # requests that wait for it look like a queue
-            if found.is_saturated and not any(task.is_published for task in context.machine.open_tasks_of(used)):
-                why = f"It uses {used}, which has no ready replica, so its requests say nothing about its capacity."
-                return Headroom(service=rows.name, basis="unknown", replicas=replicas, load_per_s=found.load_per_s, evidence=why)
-        return replace(found, evidence=found.evidence + lacking)
+        earlier = [step for step in _steps(week) if step.time_s + step.seconds <= recent.start_s]
+        return earlier + _steps(recent), recent.missing
+
+    def _unready_dependency(self, name: str) -> str:
+        """Return a service that this one uses and that has no ready replica, or ""."""
+        machine = self._context.machine
+        for used in used_services(machine, name):
+            if not any(task.is_published for task in machine.open_tasks_of(used)):
+                return used
+        return ""
 
 
 def _steps(history: History) -> list[Step]:
-    return steps_of({one.metric: one.points for one in history.series}, history.step_s)
+    return steps_of({series.metric: series.points for series in history.series}, history.step_s)
 
 
 def _first_alike(revisions: list[Revision], current: Revision) -> Revision:
-    """Return `current` with the time since which replicas have behaved like its own, so that a new count loses no history."""
-    for earlier in sorted((one for one in revisions if one.number < current.number), key=lambda one: -one.number):
+    """Return `current`, backdated to the first of the revisions just before it whose replicas behave in the same way.
+
+    An estimate uses only the history since a revision's time. A change of the number of replicas must not discard that history.
+    """
+    preceding = [revision for revision in revisions if revision.number < current.number]
+    for earlier in sorted(preceding, key=lambda revision: revision.number, reverse=True):
         if behaviour_of(earlier.spec) != behaviour_of(current.spec):
             break
         current = replace(current, wall_ms=earlier.wall_ms)

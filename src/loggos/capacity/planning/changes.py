@@ -1,4 +1,7 @@
-"""The old and new values of a dry run, and where the history contradicts the new ones."""
+"""Tells the user of `apply --dry-run` how each workload would change, and warns if its history contradicts the new values.
+
+For example, it warns of a new memory limit that is below the peak which the workload has reached.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ from loggos.capacity.planning.headroom_client import RETRY_S
 from loggos.capacity.planning.sizing import PERCENTILE, Sizing
 from loggos.capacity.planning.usage import read_sizing
 from loggos.client.admin_api import AdminError
+from loggos.fleet.api.endpoints.workloads import FLEET_SHOW
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.views import Applied, Details, Difference
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
@@ -35,23 +39,45 @@ class WorkloadChange(msgspec.Struct, frozen=True):
 
 
 def read_changes(api: FleetClient, specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadChange]:
-    """Return the changes to those existing workloads that the user may view."""
+    """Return the changes to those existing workloads that the user may view. `applied` is the dry run's result for `specs`."""
     by_name = {spec.name: spec for spec in specs}
     changes = []
-    for each in applied:
-        if each.action in ("created", "unchanged") or each.name not in by_name:
+    for result in applied:
+        if result.action in ("created", "unchanged") or result.name not in by_name:
             continue
-        with suppress(AdminError):
-            details = msgspec.convert(api.call("fleet.show", retry_s=RETRY_S, name=each.name), Details)
-            old = replace(details.spec, count=details.status.wanted) if details.spec.kind is Kind.SERVICE else details.spec
-            # The agent fills in the versions of secrets, so the file's differ from the stored ones in any case.
-            new = replace(old, **{field: getattr(by_name[each.name], field) for field in {"count", *each.changed} - {"secrets"}})
-            changes.append(WorkloadChange(each.name, list(differences(old, new)), []))
-            headroom = read_headroom(api, each.name) if old.routes and new.routes else None
-            sizing = read_sizing(api, old)
-            peak_mib = sizing.peak_memory_mib if new.resources.memory_mib < old.resources.memory_mib else None
-            changes[-1] = replace(changes[-1], warnings=list(contradictions(old, new, sizing, headroom)), peak_mib=peak_mib)
+        try:
+            details = api.send(FLEET_SHOW(name=result.name), retry_s=RETRY_S)
+        except AdminError:
+            continue
+        old = _running_spec(details)
+        new = _with_changed_fields(old, by_name[result.name], result.changed)
+        change = WorkloadChange(result.name, list(differences(old, new)), warnings=[])
+        with suppress(AdminError):  # The differences are shown also if the history cannot be read.
+            change = _with_warnings(api, change, old, new)
+        changes.append(change)
     return changes
+
+
+def _running_spec(details: Details) -> WorkloadSpec:
+    """Return a workload's specification. That of a service gets its present number of replicas as `count`."""
+    if details.spec.kind is Kind.SERVICE:
+        return replace(details.spec, count=details.status.wanted)
+    return details.spec
+
+
+def _with_changed_fields(old: WorkloadSpec, proposed: WorkloadSpec, changed: Sequence[str]) -> WorkloadSpec:
+    # The agent fills in the versions of secrets, so the file's differ from the stored ones in any case.
+    fields = {"count", *changed} - {"secrets"}
+    return replace(old, **{field: getattr(proposed, field) for field in fields})
+
+
+def _with_warnings(api: FleetClient, change: WorkloadChange, old: WorkloadSpec, new: WorkloadSpec) -> WorkloadChange:
+    """Read the workload's history, and add what it says about the change."""
+    headroom = read_headroom(api, change.workload) if old.routes and new.routes else None
+    sizing = read_sizing(api, old)
+    lowers_memory = new.resources.memory_mib < old.resources.memory_mib
+    peak_mib = sizing.peak_memory_mib if lowers_memory else None
+    return replace(change, warnings=list(contradictions(old, new, sizing, headroom)), peak_mib=peak_mib)
 
 
 def with_peaks(state: ClusterState, changes: Sequence[WorkloadChange]) -> ClusterState:
@@ -60,19 +86,49 @@ def with_peaks(state: ClusterState, changes: Sequence[WorkloadChange]) -> Cluste
 
 
 def contradictions(old: WorkloadSpec, new: WorkloadSpec, sizing: Sizing, headroom: Headroom | None) -> Iterator[str]:
-    """Yield a clause for each value of `new` that what was seen of `old` speaks against. `old.count` replicas run."""
-    resources = new.resources
-    if sizing.peak_memory_mib and resources.memory_mib < sizing.peak_memory_mib:
+    """Yield a warning for each value of `new` that is too low for the use measured with `old.count` replicas of `old`."""
+    yield from _too_little_memory(new, sizing)
+    yield from _too_little_cpu(old, new, sizing)
+    if headroom is not None:
+        yield from _too_few_replicas(old, new, headroom)
+
+
+def _replicas_max(old: WorkloadSpec, new: WorkloadSpec) -> int:
+    """Return the most replicas that the workload could have after the change."""
+    if new.autoscale:
+        return new.autoscale.replicas_max
+    return old.count if new.is_on_every_node else new.count
+
+
+def _too_little_memory(new: WorkloadSpec, sizing: Sizing) -> Iterator[str]:
+    memory_mib = new.resources.memory_mib
+    if sizing.peak_memory_mib and memory_mib < sizing.peak_memory_mib:
         peak = f"its peak of {sizing.peak_memory_mib:,} MiB"
-        yield f"memory = {resources.memory_mib}MiB is below {peak}, so it would be killed: keep more than the peak"
-    most = new.autoscale.replicas_max if new.autoscale else old.count if new.is_on_every_node else new.count
-    if sizing.percentile_cpu_milli and resources.cpu_limit_milli:
-        used_milli = sizing.percentile_cpu_milli * (old.count / most if new.routes and most else 1)
-        if resources.cpu_limit_milli < used_milli:
-            used = f"the {used_milli / 1000:.2f} cores that a replica would use (p{PERCENTILE})"
-            yield f"cpu_limit = {resources.cpu_limit_milli / 1000:g} is below {used}, so it would be throttled: raise the limit"
-    if headroom is not None and headroom.load_per_s and (needed := headroom.replicas_for(headroom.load_per_s) or 0) > most:
-        if headroom.is_lower_bound and most >= old.count:
-            return
-        need = f"{'may need' if headroom.is_lower_bound else 'needs'} {counted(needed, 'replica')} ({headroom.basis})"
-        yield f"its load of {rate(headroom.load_per_s)} {need}, and it would have {most}: keep more replicas"
+        yield f"memory = {memory_mib}MiB is below {peak}, so it would be killed: keep more than the peak"
+
+
+def _too_little_cpu(old: WorkloadSpec, new: WorkloadSpec, sizing: Sizing) -> Iterator[str]:
+    limit_milli = new.resources.cpu_limit_milli
+    if not sizing.percentile_cpu_milli or not limit_milli:
+        return
+    used_milli: float = sizing.percentile_cpu_milli
+    replicas = _replicas_max(old, new)
+    if new.routes and replicas:  # The same requests would be spread over another number of replicas.
+        used_milli *= old.count / replicas
+    if limit_milli < used_milli:
+        used = f"the {used_milli / 1000:.2f} cores that a replica would use (p{PERCENTILE})"
+        yield f"cpu_limit = {limit_milli / 1000:g} is below {used}, so it would be throttled: raise the limit"
+
+
+def _too_few_replicas(old: WorkloadSpec, new: WorkloadSpec, headroom: Headroom) -> Iterator[str]:
+    if not headroom.load_per_s:
+        return
+    replicas = _replicas_max(old, new)
+    needed = headroom.replicas_for(headroom.load_per_s) or 0
+    if needed <= replicas:
+        return
+    if headroom.is_lower_bound and replicas >= old.count:
+        return  # A replica may take more than is known, and the service would have no fewer than it has now.
+    verb = "may need" if headroom.is_lower_bound else "needs"
+    need = f"{verb} {counted(needed, 'replica')} ({headroom.basis})"
+    yield f"its load of {rate(headroom.load_per_s)} {need}, and it would have {replicas}: keep more replicas"

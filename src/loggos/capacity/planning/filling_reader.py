@@ -1,78 +1,106 @@
-"""Reads the history from which the time until full is computed."""
+"""Reads the history from which filling.py computes when a disk, a node's memory or a volume will be full.
+
+A *part* is something that takes up a node's disk or memory, such as a volume. Its series belongs to the scope "node".
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
-from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.endpoints import PLAN_INPUTS
 from loggos.capacity.planning.filling import NODE_METRICS, Filling, node_fillings, volume_fillings, volume_keys, what_grows
 from loggos.capacity.planning.trend import DAY_S, HISTORY_S, HOUR_S, MINUTE_S
 from loggos.capacity.planning.usage import RECENT_SAMPLES, Points, Usage
 from loggos.client.admin_api import AdminError
-from loggos.fleet.history.endpoints import History
+from loggos.fleet.history.endpoints import HISTORY_QUERY, History, Query
+from loggos.fleet.history.merge import Point
 from loggos.fleet.history.parts import PART
 from loggos.fleet.history.series import Key
-from loggos.fleet.volumes.views import VolumeListing, VolumeView
+from loggos.fleet.volumes.endpoints import VOLUME_LIST
+from loggos.fleet.volumes.views import VolumeView
 from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
+COARSE_S: Final = 2 * DAY_S  # the span that is read in steps of 5 minutes
 FINE_S: Final = 40 * MINUTE_S  # the span that is read in single minutes
 NAMES_MAX: Final = 100  # of one query, whose points are limited
 PART_STEPS: Final = 6  # of a trend's window, of which the first and the last are compared
+_ALL_NODES: Final = ("",)  # as the names to read; the query then has no names, and so selects all
+
+
+class _Cached(NamedTuple):
+    """The result of reading `names` at the time `read_s`."""
+
+    read_s: int
+    names: Sequence[str]
+    points: Points
 
 
 class TrendHistory:
-    """Reads weeks in hours, 2 days in steps of 5 minutes, and FINE_S in minutes. It keeps the first two between calls."""
+    """Reads HISTORY_S in hours, COARSE_S in steps of 5 minutes, and FINE_S in minutes. It caches the first two between calls."""
 
     def __init__(self) -> None:
-        self._kept: dict[int, tuple[int, Sequence[str], Points]] = {}  # by step: when, and for which names, it was read
-        self._sample_s = 0
+        self._cache: dict[int, _Cached] = {}  # by the length of a step
+        self._sample_s = 0  # the agents' interval between samples, which the first reply gives
 
     def of_nodes(self, api: FleetClient) -> Usage:
-        """Return the history of all nodes. Raises what `FleetClient.call` raises."""
-        return self._read(api, [""], NODE_METRICS)
+        """Return the history of all nodes. Raises what `FleetClient.send` raises."""
+        return self._read(api, _ALL_NODES, NODE_METRICS)
 
     def of_volumes(self, api: FleetClient, volumes: Sequence[VolumeView]) -> Usage:
-        """Return the history of volumes. Raises what `FleetClient.call` raises."""
+        """Return the history of volumes. Raises what `FleetClient.send` raises."""
         return self._read(api, [key.name for volume in volumes for key in volume_keys(volume)], (PART,))
 
-    def _read(self, api: FleetClient, names: Sequence[str], metrics: Sequence[str]) -> Usage:
-        usage = Usage(msgspec.convert(api.call("plan.inputs"), PlanInputs))
-        now_s = usage.inputs.now_s
+    def _read(self, api: FleetClient, names: Sequence[str], metrics: tuple[str, ...]) -> Usage:
+        usage = Usage(api.send(PLAN_INPUTS()))
 
-        def read(since_s: int, step_s: int, kept_s: int) -> Points:
-            read_s, kept_names, points = self._kept.pop(step_s, (0, (), {}))
-            if kept_names != names or not 0 <= now_s - read_s < kept_s:
-                read_s, points = now_s, {}
-                for start in range(0, len(names), NAMES_MAX):
-                    some = list(filter(None, names[start : start + NAMES_MAX]))
-                    if history := _query(api, names=some, metrics=metrics, since_s=since_s, step_s=step_s):
-                        points.update(_points(history))
-                        usage.missing.update(history.missing)
-                        self._sample_s = history.sample_s
-            if not usage.missing:
-                self._kept[step_s] = (read_s, names, points)
-            return points
+        def read(*, since_s: int, step_s: int, age_s_max: int) -> Points:
+            now_s = usage.inputs.now_s
+            cached = self._cache.pop(step_s, None)
+            if cached is None or cached.names != names or not 0 <= now_s - cached.read_s < age_s_max:
+                query = Query("node", metrics=metrics, since_s=since_s, step_s=step_s)
+                cached = _Cached(now_s, names, self._query_in_batches(api, query, names, usage.missing))
+            if not usage.missing:  # A result that lacks a node's share is not used again.
+                self._cache[step_s] = cached
+            return cached.points
 
-        usage.hourly = read(HISTORY_S, HOUR_S, HOUR_S)
+        usage.hourly = read(since_s=HISTORY_S, step_s=HOUR_S, age_s_max=HOUR_S)
         fine_s = min(FINE_S, RECENT_SAMPLES * self._sample_s)
-        coarse, fine = read(2 * DAY_S, 5 * MINUTE_S, fine_s // 2), read(fine_s, MINUTE_S, 0)
+        # The fine points must reach back to where the cached coarse ones end.
+        coarse = read(since_s=COARSE_S, step_s=5 * MINUTE_S, age_s_max=fine_s // 2)
+        fine = read(since_s=fine_s, step_s=MINUTE_S, age_s_max=0)
         for key in {*coarse, *fine}:
-            own = fine.get(key, [])
-            usage.recent[key] = [point for point in coarse.get(key, ()) if not own or point.time_s < own[0].time_s] + own
+            usage.recent[key] = _joined(coarse.get(key, []), fine.get(key, []))
         return usage
 
+    def _query_in_batches(self, api: FleetClient, query: Query, names: Sequence[str], missing: dict[int, str]) -> Points:
+        """Return the points of `query` for all `names`, and add the nodes that did not respond to `missing`."""
+        points: Points = {}
+        for start in range(0, len(names), NAMES_MAX):
+            batch = tuple(name for name in names[start : start + NAMES_MAX] if name)
+            if history := _query(api, replace(query, names=batch)):
+                points.update(_points(history))
+                missing.update(history.missing)
+                self._sample_s = history.sample_s
+        return points
 
-def _query(api: FleetClient, **arguments: Any) -> History | None:
-    """Return the history of the scope "node", or None if the agent is of a release that records no parts."""
+
+def _joined(coarse: list[Point], fine: list[Point]) -> list[Point]:
+    """Return the fine points, preceded by the coarse ones from before their start."""
+    if not fine:
+        return list(coarse)
+    return [point for point in coarse if point.time_s < fine[0].time_s] + fine
+
+
+def _query(api: FleetClient, query: Query) -> History | None:
+    """Return the result of a query, or None if the agent is of a release that records no parts."""
     try:
-        return msgspec.convert(api.call("history.query", scope="node", **arguments), History, str_keys=True)
+        return api.send(HISTORY_QUERY.request(query))
     except AdminError as error:
         if error.code is ErrorCode.UNKNOWN_METRIC:
             return None
@@ -80,26 +108,26 @@ def _query(api: FleetClient, **arguments: Any) -> History | None:
 
 
 def _points(history: History) -> Points:
-    return {Key(one.scope, one.name, one.metric): one.points for one in history.series}
+    return {Key(series.scope, series.name, series.metric): series.points for series in history.series}
 
 
 def explained(api: FleetClient, filling: Filling) -> Filling:
-    """Return a node's disk or memory with what grows in it. Raises what `FleetClient.call` raises."""
+    """Return a node's disk or memory with what grows in it. Raises what `FleetClient.send` raises."""
     if filling.trend is None:
         return filling
     window_s = filling.trend.window_s
-    history = _query(api, metrics=(filling.kind, PART), since_s=window_s, step_s=window_s // PART_STEPS)
+    history = _query(api, Query("node", metrics=(filling.kind, PART), since_s=window_s, step_s=window_s // PART_STEPS))
     return replace(filling, grows=what_grows(filling, _points(history))) if history else filling
 
 
 def read_volumes(api: FleetClient) -> Sequence[VolumeView]:
-    """Return the volumes with their present use. Raises what `FleetClient.call` raises."""
-    return msgspec.convert(api.call("volume.list"), VolumeListing).volumes
+    """Return the volumes with their present use. Raises what `FleetClient.send` raises."""
+    return api.send(VOLUME_LIST()).volumes
 
 
 def read_fillings(api: FleetClient) -> list[Filling]:
-    """Return every disk, memory and volume, those that are full first at the start. Raises what `FleetClient.call` raises."""
-    found = [explained(api, each) for each in node_fillings(TrendHistory().of_nodes(api))]
+    """Return every disk, memory and volume, in the order in which they fill up. Raises what `FleetClient.send` raises."""
+    fillings = [explained(api, filling) for filling in node_fillings(TrendHistory().of_nodes(api))]
     if volumes := read_volumes(api):
-        found += volume_fillings(TrendHistory().of_volumes(api, volumes), volumes)
-    return sorted(found, key=lambda each: each.trend.until_s if each.trend else float("inf"))
+        fillings += volume_fillings(TrendHistory().of_volumes(api, volumes), volumes)
+    return sorted(fillings, key=lambda filling: filling.trend.until_s if filling.trend else float("inf"))

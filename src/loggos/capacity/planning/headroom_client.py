@@ -1,26 +1,30 @@
-"""Asks an agent for a service's headroom. Every command of `loggos fleet` imports this, so it must stay light."""
+"""Asks an agent for a service's headroom: how much more load the service can take.
+
+Every command of `loggos fleet` imports this module, so it must stay light.
+"""
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
+from loggos.capacity.measure.endpoints import SERVICE_HEADROOM
 from loggos.client.admin_api import AdminError
-from loggos.fleet.state.headroom import ROUTE, Headroom
+from loggos.fleet.state.headroom import Headroom
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 RETRY_S: Final = 10.0  # long enough to find another agent
+# The agent is of an earlier release, the service has been removed, or an update has removed its routes.
+_NO_HEADROOM: Final = (ErrorCode.UNKNOWN_ENDPOINT, ErrorCode.NOT_FOUND, ErrorCode.INVALID)
 
 
 def ask_headroom(api: FleetClient, name: str) -> Headroom | None:
-    """Return a service's headroom, or None if the agent lacks the route or the service. Raises what `FleetClient.call` raises."""
+    """Return a service's headroom, or None if the agent cannot compute one. Raises what `FleetClient.send` raises."""
     try:
-        return msgspec.convert(api.call(ROUTE, retry_s=RETRY_S, name=name), Headroom)
+        return api.send(SERVICE_HEADROOM(name=name), retry_s=RETRY_S)
     except AdminError as error:
-        if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST):  # the latter: an update has removed its routes
+        if error.code not in _NO_HEADROOM:
             raise
         return None

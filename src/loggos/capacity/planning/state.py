@@ -1,4 +1,8 @@
-"""Gathers what the what-if engine needs to know about a cluster."""
+"""Gathers what the what-if engine in capacity/impact/ needs to know about a cluster.
+
+The engine plans for busy times, so the use of a service is that of its busiest hour in the last week. Its use in the latest
+minutes counts like one more hour.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +10,10 @@ from collections.abc import Callable
 from statistics import median_low
 from typing import TYPE_CHECKING, Final
 
-import msgspec
+from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
+from loggos.capacity.impact.endpoints import MEMBERS_HOLDINGS
 from loggos.capacity.impact.inputs import ClusterState, ConnectionUse, Holdings, Miss, Use
 from loggos.capacity.planning.entrances import read_entrances
 from loggos.capacity.planning.headroom import headrooms
@@ -20,20 +25,23 @@ if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
     from loggos.client.fleet.api import FleetClient
 
-COVERED_MIN_S: Final = 60  # of an hour; in less, the start of a replica would pass for its use
-LATEST_MIN_S: Final = 20  # of samples; their median leaves out a start
+COVERED_MIN_S: Final = 60  # an hour needs samples for this long, or the start of a replica would pass for its usual use
+LATEST_MIN_S: Final = 20  # the latest minutes need samples for this long, so that their median leaves out a start
+_MIB: Final = 1 << 20
 OWN_CONNECTIONS: Final = 4  # to a database: two of Patroni, the probe's, and that of its test commit
+
+ByTime = dict[int, float]  # values by Unix time in seconds
 
 
 def read_state(fleet: FleetClient, admin: Callable[[], AdminClient]) -> ClusterState:
-    """Read a cluster's state. Raises what `FleetClient.call` raises."""
+    """Read a cluster's state. Raises what `FleetClient.send` raises."""
     return state_of(read_usage(fleet), read_holdings(admin))
 
 
 def read_holdings(admin: Callable[[], AdminClient]) -> Holdings | None:
     """Return where the data is, or None if the nodes are older, have no admin port, or do not let the user describe them."""
     try:
-        return msgspec.convert(admin().call("members/holdings"), Holdings)
+        return admin().send(MEMBERS_HOLDINGS())
     except (LoggosError, OSError):
         return None
 
@@ -41,65 +49,108 @@ def read_holdings(admin: Callable[[], AdminClient]) -> Holdings | None:
 def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
     """Return the state of a cluster, with each service's use in its busiest hour of the last week, or in the latest minutes."""
     inputs = usage.inputs
-    use = {}
-    for name in services_of(inputs.tables):
-        cpu, memory, replicas, in_flight = (_use(usage, name, metric) for metric in ("cpu", "memory", "replicas", "in_flight"))
-        if cpu:
-            own_mib = max((used / max(replicas[at], 1) / (1 << 20) for at, used in memory.items() if replicas.get(at)), default=0)
-            most = round(max(replicas.values(), default=0))
-            use[name] = Use(1000 * max(cpu.values()), own_mib, max(in_flight.values(), default=0), most)
-    batch_milli = 1000 * _of_all_tasks(usage, "task_cpu") - sum(each.cpu_milli for each in use.values())
-    batch_mib = _of_all_tasks(usage, "task_memory") / (1 << 20) - sum(each.memory_mib * each.replicas for each in use.values())
-    members = holdings.members if holdings is not None else inputs.members
-    misses = {each.service: Miss(each.summary, bool(each.burn)) for each in usage.standings if each.state == "missed"}
-    batch = Use(max(batch_milli, 0), max(batch_mib, 0))
-    state = ClusterState(inputs.tables, members, holdings, use, batch, headrooms(usage), misses)
-    state = msgspec.structs.replace(state, taken=taken_from_offers(usage), connections=_connections(usage))
-    scarce = tuple(each for each in usage.resources.resources if each.is_lasting)
-    return msgspec.structs.replace(state, is_current=inputs.is_current, missing=tuple(usage.missing), scarce=scarce)
+    use = {name: busiest for name in services_of(inputs.tables) if (busiest := _busiest_use(usage, name))}
+    missed = [standing for standing in usage.standings if standing.state == "missed"]
+    return ClusterState(
+        tables=inputs.tables,
+        members=holdings.members if holdings is not None else inputs.members,
+        holdings=holdings,
+        use=use,
+        batch=_batch_use(usage, use),
+        headrooms=headrooms(usage),
+        misses={standing.service: Miss(standing.summary, is_grave=bool(standing.burn)) for standing in missed},
+        taken=taken_from_offers(usage),
+        connections=_connections(usage),
+        is_current=inputs.is_current,
+        missing=tuple(usage.missing),
+        scarce=tuple(resource for resource in usage.resources.resources if resource.is_lasting),
+    )
 
 
 def with_entrances(state: ClusterState) -> ClusterState:
     """Return the state with where its routes' hosts lead. This asks DNS, for a bounded time."""
-    return msgspec.structs.replace(state, entrances=read_entrances(state.tables))
+    return replace(state, entrances=read_entrances(state.tables))
+
+
+def _busiest_use(usage: Usage, name: str) -> Use | None:
+    """Return the highest use of each resource by a service, or None if its CPU has not been measured."""
+    cpu = _use(usage, name, "cpu")
+    if not cpu:
+        return None
+    replicas = _use(usage, name, "replicas")
+    memory = _use(usage, name, "memory")
+    replica_bytes = [used / max(replicas[time_s], 1) for time_s, used in memory.items() if replicas.get(time_s)]
+    return Use(
+        cpu_milli=1000 * max(cpu.values()),
+        memory_mib=max((used / _MIB for used in replica_bytes), default=0),
+        in_flight=max(_use(usage, name, "in_flight").values(), default=0),
+        replicas=round(max(replicas.values(), default=0)),
+    )
+
+
+def _batch_use(usage: Usage, services: dict[str, Use]) -> Use:
+    """Return what all tasks together have used beyond the use of the `services`."""
+    services_milli = sum(use.cpu_milli for use in services.values())
+    services_mib = sum(use.memory_mib * use.replicas for use in services.values())
+    batch_milli = 1000 * _of_all_tasks(usage, "task_cpu") - services_milli
+    batch_mib = _of_all_tasks(usage, "task_memory") / _MIB - services_mib
+    return Use(cpu_milli=max(batch_milli, 0), memory_mib=max(batch_mib, 0))
 
 
 def _connections(usage: Usage) -> dict[str, ConnectionUse]:
     """Return the use of each database's connections, if those of a service were measured."""
-    found = {}
-    for name, users in database_users(usage.inputs.tables).items():
-        total = _use(usage, name, "connections")
-        others = dict(total)
+    by_database = {}
+    for database, services in database_users(usage.inputs.tables).items():
+        total = _use(usage, database, "connections")
+        others = dict(total)  # those that no measured service accounts for
         per_replica = {}
-        for user in users:
-            replicas = _use(usage, user, "replicas")
-            measured = _use(usage, user, REPLICA_CONNECTIONS)
-            # The metric is that of the database to which a replica has the most connections, which may be another.
-            own = {at: min(count, total[at] / max(replicas.get(at, 0), 1)) for at, count in measured.items() if at in total}
-            for at, count in own.items():
-                others[at] -= count * replicas.get(at, 0)
-            if own:
-                per_replica[user] = max(own.values())
+        for service in services:
+            replicas = _use(usage, service, "replicas")
+            of_replica = _replica_connections(_use(usage, service, REPLICA_CONNECTIONS), replicas, total)
+            for time_s, count in of_replica.items():
+                others[time_s] -= count * replicas.get(time_s, 0)
+            if of_replica:
+                per_replica[service] = max(of_replica.values())
         if per_replica:
-            found[name] = ConnectionUse(per_replica, max(median_low(others.values()), OWN_CONNECTIONS))
-    return found
+            by_database[database] = ConnectionUse(per_replica, others=max(median_low(others.values()), OWN_CONNECTIONS))
+    return by_database
 
 
-def _hours(usage: Usage, key: Key) -> dict[int, float]:
+def _replica_connections(measured: ByTime, replicas: ByTime, total: ByTime) -> ByTime:
+    """Return the connections of one replica of a service to a database that has `total` connections.
+
+    What is `measured` are the connections to the database to which a replica has the most, which may be another database. So
+    the result is limited to an equal share of the total.
+    """
+    connections = {}
+    for time_s, count in measured.items():
+        if time_s in total:
+            share = total[time_s] / max(replicas.get(time_s, 0), 1)
+            connections[time_s] = min(count, share)
+    return connections
+
+
+def _hours(usage: Usage, key: Key) -> ByTime:
+    """Return the hourly means of a series in the last week, without the hours that have too few samples."""
     recent = (point for point in usage.hourly.get(key, ()) if point.time_s >= usage.inputs.now_s - RECENT_S)
     return {point.time_s: point.mean for point in recent if point.covered_s >= COVERED_MIN_S}
 
 
-def _use(usage: Usage, name: str, metric: str) -> dict[int, float]:
+def _use(usage: Usage, name: str, metric: str) -> ByTime:
     """Return a service's hourly means, and its latest use. The mean of the present hour hides a service that began late in it."""
     now_s = usage.inputs.now_s
-    ready = {point.time_s for point in usage.recent.get(Key("service", name, "replicas"), ()) if point.mean}
+    times_with_replicas = {point.time_s for point in usage.recent.get(Key("service", name, "replicas"), ()) if point.mean}
     points = usage.recent.get(Key("service", name, metric), ())
-    latest = [point.mean for point in points if point.time_s in ready and point.time_s >= now_s - LATEST_S]
+    latest = [point.mean for point in points if point.time_s in times_with_replicas and point.time_s >= now_s - LATEST_S]
     hours = _hours(usage, Key("service", name, metric))
-    return hours | {now_s: median_low(latest)} if len(latest) * usage.sample_s >= LATEST_MIN_S else hours
+    if len(latest) * usage.sample_s >= LATEST_MIN_S:
+        hours[now_s] = median_low(latest)
+    return hours
 
 
 def _of_all_tasks(usage: Usage, metric: str) -> float:
-    by_node = [_hours(usage, key) for key in usage.hourly if (key.scope, key.metric) == ("node", metric)]
-    return max((sum(each.get(time_s, 0) for each in by_node) for one in by_node for time_s in one), default=0)
+    """Return the sum of a metric over all nodes, in the hour in which that sum was highest."""
+    by_node = [_hours(usage, key) for key in usage.hourly if key.scope == "node" and key.metric == metric]
+    times = {time_s for hours in by_node for time_s in hours}
+    totals = [sum(hours.get(time_s, 0) for hours in by_node) for time_s in times]
+    return max(totals, default=0)

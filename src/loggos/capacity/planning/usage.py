@@ -1,17 +1,13 @@
-"""Reads what a capacity plan is made from."""
+"""Reads what a capacity plan is made from: the fleet's tables, and the history of what its nodes and services have used."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from loggos.capacity.api.endpoints import HISTORY_DAYS, PlanInputs
+from loggos.capacity.api.endpoints import HISTORY_DAYS, PLAN_INPUTS, PlanInputs
 from loggos.capacity.api.forecasts import DAY_S
 from loggos.capacity.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
 from loggos.capacity.planning.headroom_client import RETRY_S, ask_headroom
@@ -19,28 +15,32 @@ from loggos.capacity.planning.resources_client import ask_resources
 from loggos.capacity.planning.sizing import Sizing, sizing_of
 from loggos.capacity.planning.sizing_history import read_history
 from loggos.client.admin_api import AdminError
-from loggos.fleet.history.endpoints import History
-from loggos.fleet.history.merge import Point, Series
+from loggos.fleet.history.endpoints import HISTORY_QUERY, History, Query
+from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import REPLICA_CONNECTIONS, Key
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.objectives.standing import Standing, Standings
+from loggos.fleet.objectives.endpoints import OBJECTIVES_STANDING
+from loggos.fleet.objectives.standing import Standing
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.resources.records import Resources
 from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 HOUR_S: Final = 3_600
 NODE_METRICS: Final = ("task_cpu", "task_memory", "disk", "disk_total")
+# What programs outside Loggos, and the host of a virtual machine, take from a node. They are read for OUTSIDE_S.
 OUTSIDE_METRICS: Final = ("cpu_total", "foreign_cpu", "steal", "memory_total", "foreign_memory")
 OUTSIDE_S: Final = 7 * DAY_S
+WHOLE_HISTORY_S: Final = HISTORY_DAYS * DAY_S
 SERVICE_METRICS: Final = ("cpu", "memory", "replicas", "requests", "in_flight")
 RECENT_METRICS: Final = (*SERVICE_METRICS, "errors", "latency_p50", "latency_p99")
 CONNECTION_METRICS: Final = ("connections", REPLICA_CONNECTIONS)
-RECENT_S: Final = 7 * DAY_S  # within which the busiest hour counts
-LATEST_S: Final = 300  # whose use counts like that of an hour
+RECENT_S: Final = 7 * DAY_S  # a service's busiest hour is looked for within this span
+LATEST_S: Final = 300  # the use in this span up to the present counts like that of a whole hour
 
 Points = dict[Key, list[Point]]
 
@@ -66,8 +66,11 @@ class Usage:
 def services_of(tables: Tables) -> dict[str, WorkloadSpec]:
     """Return the latest specification of each service that has replicas, sorted by name."""
     active = {(task.workload, task.revision) for task in tables.tasks if task.is_active}
-    revisions = sorted((one for one in tables.revisions if (one.workload, one.number) in active), key=lambda one: one.number)
-    return dict(sorted({one.workload: one.spec for one in revisions if one.spec.kind is Kind.SERVICE}.items()))
+    latest: dict[str, WorkloadSpec] = {}
+    for revision in sorted(tables.revisions, key=lambda revision: revision.number):
+        if (revision.workload, revision.number) in active and revision.spec.kind is Kind.SERVICE:
+            latest[revision.workload] = revision.spec
+    return dict(sorted(latest.items()))
 
 
 def database_users(tables: Tables) -> dict[str, list[str]]:
@@ -85,50 +88,69 @@ def replica_counts(tables: Tables) -> Counter[str]:
 
 
 def read_usage(api: FleetClient, *, with_services: bool = True) -> Usage:
-    """Read the fleet's tables and history. Raises what `FleetClient.call` raises."""
-    usage = Usage(msgspec.convert(api.call("plan.inputs", retry_s=RETRY_S), PlanInputs))
-
-    def query(**arguments: Any) -> Points:
-        history = msgspec.convert(api.call("history.query", retry_s=RETRY_S, **arguments), History, str_keys=True)
-        usage.missing.update(history.missing)
-        usage.sample_s = history.sample_s
-        return _by_key(history.series)
-
-    whole = {"since_s": HISTORY_DAYS * DAY_S, "step_s": HOUR_S}
-    usage.hourly.update(query(scope="node", metrics=NODE_METRICS, **whole))
-    try:
-        usage.hourly.update(query(scope="node", metrics=OUTSIDE_METRICS, since_s=OUTSIDE_S, step_s=HOUR_S))
-        usage.recent.update(query(scope="node", metrics=OUTSIDE_METRICS, since_s=LATEST_S))
-    except AdminError as error:
-        if error.status != HTTPStatus.BAD_REQUEST:  # an agent of 0.23 does not know these metrics
-            raise
+    """Read the fleet's tables and history. Raises what `FleetClient.send` raises."""
+    usage = Usage(api.send(PLAN_INPUTS(), retry_s=RETRY_S))
+    _add_nodes(api, usage)
     if not with_services:
         return usage
     usage.resources = ask_resources(api) or Resources()
-    try:
-        found = api.call("objectives.standing", retry_s=RETRY_S)
-        usage.standings = msgspec.convert(found, Standings, str_keys=True).services
-    except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
+    usage.standings = _read_standings(api)
     for name, spec in services_of(usage.inputs.tables).items():  # one at a time, because a query's points are limited
-        if spec.routes and (headroom := ask_headroom(api, name)):
-            usage.headrooms[name] = headroom
-        usage.hourly.update(query(scope="service", names=[name], metrics=SERVICE_METRICS, **whole))
-        since_s = RECENT_SAMPLES * usage.sample_s if Key("service", name, "requests") in usage.hourly else LATEST_S
-        usage.recent.update(query(scope="service", names=[name], metrics=RECENT_METRICS, since_s=since_s))
-    for name, users in database_users(usage.inputs.tables).items():
-        of_database = {"scope": "service", "names": [name, *users], "metrics": CONNECTION_METRICS}
+        _add_service(api, usage, name, has_routes=bool(spec.routes))
+    for database, users in database_users(usage.inputs.tables).items():
         with suppress(AdminError):  # an agent of Loggos 0.23 rejects the metric
-            usage.hourly.update(query(**of_database, since_s=RECENT_S, step_s=HOUR_S))
-            usage.recent.update(query(**of_database, since_s=LATEST_S))
+            _add_connections(api, usage, (database, *users))
     return usage
 
 
+def _read_points(api: FleetClient, usage: Usage, query: Query) -> Points:
+    """Return the points of a query. Note in `usage` which nodes did not respond, and how often the agents sample."""
+    history = api.send(HISTORY_QUERY.request(query), retry_s=RETRY_S)
+    usage.missing.update(history.missing)
+    usage.sample_s = history.sample_s
+    return _by_key(history)
+
+
+def _add_nodes(api: FleetClient, usage: Usage) -> None:
+    usage.hourly |= _read_points(api, usage, Query("node", metrics=NODE_METRICS, since_s=WHOLE_HISTORY_S, step_s=HOUR_S))
+    try:
+        usage.hourly |= _read_points(api, usage, Query("node", metrics=OUTSIDE_METRICS, since_s=OUTSIDE_S, step_s=HOUR_S))
+        usage.recent |= _read_points(api, usage, Query("node", metrics=OUTSIDE_METRICS, since_s=LATEST_S))
+    except AdminError as error:
+        if error.code is not ErrorCode.UNKNOWN_METRIC:  # an agent of 0.23 does not know these metrics
+            raise
+
+
+def _read_standings(api: FleetClient) -> list[Standing]:
+    try:
+        return api.send(OBJECTIVES_STANDING(), retry_s=RETRY_S).services
+    except AdminError as error:
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT:
+            raise
+        return []
+
+
+def _add_service(api: FleetClient, usage: Usage, name: str, *, has_routes: bool) -> None:
+    headroom = ask_headroom(api, name) if has_routes else None
+    if headroom is not None:
+        usage.headrooms[name] = headroom
+    usage.hourly |= _read_points(api, usage, Query("service", (name,), SERVICE_METRICS, since_s=WHOLE_HISTORY_S, step_s=HOUR_S))
+    has_requests = Key("service", name, "requests") in usage.hourly
+    since_s = RECENT_SAMPLES * usage.sample_s if has_requests else LATEST_S
+    usage.recent |= _read_points(api, usage, Query("service", (name,), RECENT_METRICS, since_s=since_s))
+
+
+def _add_connections(api: FleetClient, usage: Usage, names: tuple[str, ...]) -> None:
+    """Add the numbers of connections of a database and of the services that use it."""
+    usage.hourly |= _read_points(api, usage, Query("service", names, CONNECTION_METRICS, since_s=RECENT_S, step_s=HOUR_S))
+    usage.recent |= _read_points(api, usage, Query("service", names, CONNECTION_METRICS, since_s=LATEST_S))
+
+
 def read_sizing(api: FleetClient, spec: WorkloadSpec) -> Sizing:
-    """Return the advice on a workload's reservation. Raises what `FleetClient.call` raises."""
-    return sizing_of(spec, *read_history(api, spec, with_nodes=True))
+    """Return the advice on a workload's reservation. Raises what `FleetClient.send` raises."""
+    history = read_history(api, spec, with_nodes=True)
+    return sizing_of(spec, history.series, history.step_s, history.missing, history.setting)
 
 
-def _by_key(series: Iterable[Series]) -> Points:
-    return {Key(one.scope, one.name, one.metric): one.points for one in series}
+def _by_key(history: History) -> Points:
+    return {Key(series.scope, series.name, series.metric): series.points for series in history.series}

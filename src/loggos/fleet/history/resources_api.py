@@ -1,4 +1,7 @@
-"""The route that returns the use, the limit and the wait of each resource."""
+"""Serves the use, the limit and the waiting time of each resource, such as a node's CPU or a workload's memory.
+
+The agent that is called gathers the recent samples of all agents, and recent.py turns them into resources.
+"""
 
 from __future__ import annotations
 
@@ -37,36 +40,46 @@ class ResourcesApi:
 async def read_resources(context: Agent) -> Resources:
     """Return the resources of all nodes and workloads. A node of an earlier release counts as missing."""
     replies, missing = await ask_all(context, lambda node: context.ask(node, RECENT, True, Recent))
-    found = resources_of(replies, missing)
-    resources = tuple(_with_consumer(context.machine, each) for each in found.resources)
-    return replace(found, resources=resources, needs=needs_of(context.machine))
+    measured = resources_of(replies, missing)
+    resources = tuple(_with_consumer(context.machine, resource) for resource in measured.resources)
+    return replace(measured, resources=resources, needs=needs_of(context.machine))
 
 
 def _with_consumer(machine: FleetStateMachine, resource: Resource) -> Resource:
+    """If the resource is a queue of jobs that keeps growing, return it with the service that takes those jobs."""
     if not (resource.is_scarce and KINDS[resource.kind].must_grow):
         return resource
     return replace(resource, consumer=consumer_of(map(machine.spec_of, machine.workloads), resource.owner, resource.part))
 
 
 def needs_of(machine: FleetStateMachine) -> dict[str, Needs]:
-    """Return what each workload that has a task on a node depends on."""
+    """Return, for each workload that has a task on a node, the services that it uses and the nodes that it runs on."""
     needs: dict[str, Needs] = {}
     for row in machine.nodes:
         for task in machine.tasks_on(row.node):
             known = needs.get(task.workload, Needs())
             uses = {*known.uses, *machine.spec_of(task).uses}
-            needs[task.workload] = Needs(tuple(sorted(uses)), tuple(sorted({*known.nodes, row.node})))
+            needs[task.workload] = Needs(uses=tuple(sorted(uses)), nodes=tuple(sorted({*known.nodes, row.node})))
     return needs
 
 
 def visible_to(principal: Principal, found: Resources) -> Resources:
     """Return the resources of the nodes and of the workloads that a user may view. Only administrators see processes' names."""
     visible: list[Resource] = []
-    for each in found.resources:
-        if not each.is_of_node and not allows(principal, FleetRight.VIEW, each.owner):
+    for resource in found.resources:
+        if not resource.is_of_node and not allows(principal, FleetRight.VIEW, resource.owner):
             continue
-        user = each.user
-        is_own_workload = user is not None and user.kind == "workload" and allows(principal, FleetRight.VIEW, user.name)
-        visible.append(each if principal.is_unrestricted or is_own_workload else replace(each, user=None))
-    needs = {name: each for name, each in found.needs.items() if allows(principal, FleetRight.VIEW, name)}
+        if _may_see_main_user(principal, resource):
+            visible.append(resource)
+        else:
+            visible.append(replace(resource, user=None))
+    needs = {name: needed for name, needed in found.needs.items() if allows(principal, FleetRight.VIEW, name)}
     return replace(found, resources=tuple(visible), needs=needs)
+
+
+def _may_see_main_user(principal: Principal, resource: Resource) -> bool:
+    """Return whether the caller may learn which workload or process uses most of a resource."""
+    if principal.is_unrestricted:
+        return True
+    main_user = resource.user
+    return main_user is not None and main_user.kind == "workload" and allows(principal, FleetRight.VIEW, main_user.name)

@@ -1,11 +1,15 @@
-"""The route that judges each routed service against its objective, from all nodes' histories and probes."""
+"""Serves each routed service's standing: whether it meets its objective.
+
+The agent that is called asks all agents for the requests that their proxies have counted, and for the results of their probes. It
+adds these up to the `Evidence` of each service, which evidence.py judges.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -29,9 +33,11 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.machine.state_machine import FleetStateMachine
 
-FINE_STEP_S: Final = 10
+FINE_STEP_S: Final = 10  # the shortest step in which the latest minutes are read
+_FINEST: Final = 0  # the positions among the history's resolutions, like HOURLY
+_COARSE: Final = 1
 _METRICS: Final = ("requests", "errors", "refused", "delayed", *MISS_METRICS)
-_USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")
+_USUAL_METRICS: Final = ("requests", "errors", "abandoned", "left", "hanging")  # show how many requests usually get no response
 
 
 class ObjectivesApi:
@@ -49,34 +55,41 @@ class ObjectivesApi:
 
 def selections(names: Sequence[str], now_s: int, sample_s: int) -> tuple[Selection, Selection, Selection]:
     """Return what to ask each node: an earlier week by the hour, HISTORY_S in coarse steps, and 5 to 10 minutes in fine ones."""
-    coarse_s = resolutions(sample_s)[1].step_s
+    coarse_step_s = resolutions(sample_s)[_COARSE].step_s
+    fine_step_s = max(sample_s, FINE_STEP_S)
     settled_s = now_s - 1 - (now_s - 1) % sample_s  # all nodes have stored their samples up to here
-    border_s = settled_s - settled_s % coarse_s - coarse_s
-    earlier_s = (border_s - HISTORY_S) // HOUR_S * HOUR_S
+    fine_start_s = settled_s - settled_s % coarse_step_s - coarse_step_s
+    coarse_start_s = fine_start_s - HISTORY_S
+    hourly_end_s = coarse_start_s // HOUR_S * HOUR_S
+    services = tuple(names)
     return (
-        Selection("service", tuple(names), _USUAL_METRICS, HOURLY, earlier_s - USUAL_S, earlier_s, HOUR_S),
-        Selection("service", tuple(names), _METRICS, 1, border_s - HISTORY_S, border_s, coarse_s),
-        Selection("service", tuple(names), _METRICS, 0, border_s, settled_s, max(sample_s, FINE_STEP_S)),
+        Selection("service", services, _USUAL_METRICS, HOURLY, start_s=hourly_end_s - USUAL_S, end_s=hourly_end_s, step_s=HOUR_S),
+        Selection("service", services, _METRICS, _COARSE, start_s=coarse_start_s, end_s=fine_start_s, step_s=coarse_step_s),
+        Selection("service", services, _METRICS, _FINEST, start_s=fine_start_s, end_s=settled_s, step_s=fine_step_s),
     )
 
 
 class RecordedRequests:
-    """The sum of the nodes' pages. Counts need no weights, so a node that was away leaves only its own requests out."""
+    """Adds up the requests in the pages of the nodes' histories. If a node was away, only its own requests are missing."""
 
     def __init__(self) -> None:
+        # By service, and then by the start and end of a step: the count of each metric.
         self._sums: dict[str, dict[tuple[int, int], Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
-        self._sampled_s = Counter[int]()
-        self._is_timed: dict[str, dict[int, bool]] = defaultdict(dict)  # in each node's last step
-        self._with_queue: set[str] = set()
+        self._sampled_s = Counter[int]()  # by node: the time that its samples cover, without the hourly steps
+        # By service and node: whether the node's proxy counted slow requests in its last step.
+        self._is_timed: dict[str, dict[int, bool]] = defaultdict(dict)
+        self._with_queue: set[str] = set()  # the services for which a proxy has counted a queue
 
     def add(self, node: int, step_s: int, page: Page) -> None:
         """Add a page, which follows the node's earlier ones."""
+        is_recent = step_s < HOUR_S
         for step in page.steps:
-            self._sampled_s[node] += round(step.seconds) if step_s < HOUR_S else 0
+            if is_recent:
+                self._sampled_s[node] += round(step.seconds)
             timed = {page.keys[row.series].name for row in step.rows if page.keys[row.series].metric == "slow"}
             for row in step.rows:
                 _, name, metric = page.keys[row.series]
-                if step_s < HOUR_S:
+                if is_recent:
                     self._is_timed[name][node] = name in timed
                 if metric == "refused":
                     self._with_queue.add(name)
@@ -86,57 +99,94 @@ class RecordedRequests:
     def evidence(
         self, name: str, probes: dict[int, Probed], release_times: Sequence[tuple[int, str]] = (), created_s: int = 0
     ) -> Evidence:
-        """Return all that is known about a service. Steps that end by `created_s` are those of a removed one of its name."""
+        """Return all that is known about a service. Steps that end by `created_s` belong to an earlier service of this name."""
         steps: list[Step] = []
         earlier: list[Step] = []
         for (start_s, end_s), sums in sorted(self._sums[name].items()):
             if end_s <= created_s:
                 continue
-            statuses = {status: sums[metric] for metric, status in STATUS_METRICS.items() if metric in sums}
-            requests, unanswered = sums["requests"] + sums["hanging"], sums["abandoned"] + sums["hanging"]
-            counts = Counts(requests, sums["errors"], sums["slow"], unanswered, statuses, sums["refused"], sums["delayed"])
-            (steps if end_s - start_s < HOUR_S else earlier).append(Step(start_s, end_s, counts, sums["left"]))
+            step = Step(start_s, end_s, _counts_of(sums), sums["left"])
+            if end_s - start_s < HOUR_S:
+                steps.append(step)
+            else:
+                earlier.append(step)
         untimed = tuple(node for node, is_timed in self._is_timed[name].items() if not is_timed)
         covered_s = max(self._sampled_s.values(), default=0)
         return Evidence(steps, covered_s, probes, untimed, release_times, earlier=earlier, has_queue=name in self._with_queue)
 
 
+def _counts_of(sums: Counter[str]) -> Counts:
+    """Return the counts of one step. A hanging request has not ended, so the metric "requests" does not include it."""
+    return Counts(
+        requests=sums["requests"] + sums["hanging"],
+        errors=sums["errors"],
+        slow=sums["slow"],
+        unanswered=sums["abandoned"] + sums["hanging"],
+        statuses={status: sums[metric] for metric, status in STATUS_METRICS.items() if metric in sums},
+        refused=sums["refused"],
+        delayed=sums["delayed"],
+    )
+
+
 def _release_times(machine: FleetStateMachine, spec: WorkloadSpec) -> list[tuple[int, str]]:
+    """Return the Unix time and the name of each release of a service's application, or else of each of its own revisions."""
     if spec.application:
         releases = machine.releases_of(spec.application)
-        return [(each.wall_ms // 1000, f"release {each.number} of {spec.application}") for each in releases]
-    return [(each.wall_ms // 1000, f"revision {each.number}") for each in machine.revisions if each.workload == spec.name]
+        return [(release.wall_ms // 1000, f"release {release.number} of {spec.application}") for release in releases]
+    revisions = [revision for revision in machine.revisions if revision.workload == spec.name]
+    return [(revision.wall_ms // 1000, f"revision {revision.number}") for revision in revisions]
+
+
+class _NodeShare(NamedTuple):
+    """What one node has recorded."""
+
+    pages: list[tuple[int, Page]]  # each with the length of its steps in seconds
+    probes: dict[str, Probed]  # by service
+
+
+async def _read_share(context: Agent, node: int, specs: Sequence[WorkloadSpec], now_s: int) -> _NodeShare:
+    pages = []
+    for selection in selections([spec.name for spec in specs], now_s, context.section.sample_s):
+        while selection.start_s:  # the last page has 0 as `next_s`
+            page = await context.ask(node, READ, selection, Page)
+            pages.append((selection.step_s, page))
+            selection = msgspec.structs.replace(selection, start_s=page.next_s)
+    probed = [spec.name for spec in specs if _has_probe(spec)]
+    probes = await context.ask(node, PROBES, probed, dict[str, Probed]) if probed else {}
+    return _NodeShare(pages, probes)
+
+
+def _has_probe(spec: WorkloadSpec) -> bool:
+    return bool(spec.objective and spec.objective.probe)
+
+
+def _evidence_of(
+    machine: FleetStateMachine, spec: WorkloadSpec, recorded: RecordedRequests, shares: dict[int, _NodeShare]
+) -> Evidence:
+    probes = {node: share.probes[spec.name] for node, share in shares.items() if spec.name in share.probes}
+    application = machine.applications.get(spec.application)
+    created_s = application.created_wall_ms // 1000 if application else 0
+    evidence = recorded.evidence(spec.name, probes, _release_times(machine, spec), created_s)
+    could_have_probe = not all(split_route(route).port for route in spec.routes)  # a route with a port is not HTTP
+    lacks_probe = could_have_probe and not _has_probe(spec)
+    return evidence._replace(lacks_probe=lacks_probe, is_in_maintenance=is_in_maintenance(machine, spec))
 
 
 async def read_standings(context: Agent, names: Sequence[str]) -> Standings:
     """Return the standing of each of the named services that has an objective."""
     now_s = context.env.clock.wall_ms() // 1000
     specs = [spec for spec in served_specs(context.machine) if spec.name in names]
-    probed = [spec.name for spec in specs if spec.objective and spec.objective.probe]
-
-    async def read(node: int) -> tuple[list[tuple[int, Page]], dict[str, Probed]]:
-        pages = []
-        for selection in selections([spec.name for spec in specs], now_s, context.section.sample_s):
-            while selection.start_s:
-                pages.append((selection.step_s, await context.ask(node, READ, selection, Page)))
-                selection = msgspec.structs.replace(selection, start_s=pages[-1][1].next_s)
-        return pages, await context.ask(node, PROBES, probed, dict[str, Probed]) if probed else {}
-
-    replies, missing = await ask_all(context, read) if specs else ({}, {})
+    if not specs:
+        return Standings(now_s, services=[])
+    shares, missing = await ask_all(context, lambda node: _read_share(context, node, specs, now_s))
     recorded = RecordedRequests()
-    for node, (pages, _) in replies.items():
-        for step_s, page in pages:
+    for node, share in shares.items():
+        for step_s, page in share.pages:
             recorded.add(node, step_s, page)
             await asyncio.sleep(0)  # the agent's heartbeats and leases must not wait for many services
     standings = []
     for spec in specs:
-        probes = {node: verdicts[spec.name] for node, (_, verdicts) in replies.items() if spec.name in verdicts}
-        application = context.machine.applications.get(spec.application)
-        created_s = application.created_wall_ms // 1000 if application else 0
-        evidence = recorded.evidence(spec.name, probes, _release_times(context.machine, spec), created_s)
-        lacks_probe = spec.name not in probed and not all(split_route(route).port for route in spec.routes)
-        evidence = evidence._replace(missing=tuple(missing), lacks_probe=lacks_probe)
-        evidence = evidence._replace(is_in_maintenance=is_in_maintenance(context.machine, spec))
+        evidence = _evidence_of(context.machine, spec, recorded, shares)._replace(missing=tuple(missing))
         standings.append(standing_of(spec.name, goal_of(spec), evidence, now_s))
         await asyncio.sleep(0)
     return Standings(now_s, standings, missing)

@@ -1,4 +1,8 @@
-"""A service's standing against its objective. Every command, page and problem shows this one result."""
+"""A service's standing: whether it meets its objective at present. Every command, page and problem shows this one result.
+
+A request *misses* the objective if it fails, is too slow, or gets no response. The objective allows a share of such requests,
+which is the error budget. A *probe* is a request that the agents send themselves, to judge a service without visitors too.
+"""
 
 from __future__ import annotations
 
@@ -28,20 +32,22 @@ class Counts(msgspec.Struct, frozen=True):
 
     @property
     def missed(self) -> int:
-        """The requests that were not good."""
+        """The number of requests that missed the objective."""
         return min(self.errors + self.slow + self.unanswered, self.requests)
 
     @property
     def is_due_to_queue(self) -> bool:
         """Whether the proxies' queues explain most of the misses."""
-        too_late = min(self.slow + self.unanswered, max(self.delayed - self.refused, 0))
-        return 2 * (self.refused + too_late) > self.missed
+        admitted_after_waiting = max(self.delayed - self.refused, 0)
+        late_from_waiting = min(self.slow + self.unanswered, admitted_after_waiting)
+        return self.refused + late_from_waiting > self.missed / 2
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a routed service's visitors are served at present. Times are Unix times, or 0.
 
-    `state` is "met" or "missed" only on evidence. `burn` is set while a miss is grave enough for a problem to begin.
+    `state` is "met" or "missed" only on evidence. `burn` says how fast the error budget is spent. It is set only
+    while that is fast enough for the cluster to report a problem.
     """
 
     service: str
@@ -51,20 +57,20 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     burn: Burn = ""
     since_s: int = 0  # when the present miss began
     since_step_s: int = 0  # by how much later it may have begun, since older history has longer steps
-    release: str = ""  # that was the latest then, such as "release 7 of shop, applied 2 min earlier"
+    release: str = ""  # the latest when the miss began, such as "release 7 of shop, applied 2 min earlier"
     failing_nodes: tuple[int, ...] = ()  # through whose proxies the probe fails, while it succeeds through another
     recovered_s: int = 0  # when the last miss ended
-    is_recovering: bool = False  # it is missed, but the requests of the last minute or more have kept it
+    is_recovering: bool = False  # the objective is missed, but the requests of the last minute or more have met it
     is_clean: bool = False  # the history has six hours, and no request missed the objective in them
-    needs_probe: bool = False  # it has none, and too few visitors for a prompt alert
+    needs_probe: bool = False  # the service has no probe, and too few visitors for a prompt alert
     has_queue: bool = False  # a proxy has counted its queue in the last six hours; otherwise `refused` and `delayed` are unknown
-    is_overloaded: bool = False  # it is missed mostly because requests waited for a replica, or were refused
+    is_overloaded: bool = False  # the objective is missed mostly because requests waited for a replica, or were refused
     last_5m: Counts = Counts()  # of visitors
     last_hour: Counts = Counts()
 
 
 class Standings(msgspec.Struct, frozen=True):
-    """The result of "objectives.standing". `missing` says for each node that is not included why."""
+    """The result of "objectives.standing". `missing` has the reason for each node whose requests are not included."""
 
     time_s: int
     services: list[Standing]

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 
 from loggos.fleet.resources.kinds import KINDS
-
-ROUTE: Final = "resources.current"
 
 
 class User(msgspec.Struct, frozen=True):

@@ -8,7 +8,6 @@ from typing import Final, Literal
 
 import msgspec
 
-ROUTE: Final = "service.headroom"
 PLANNED_SHARE: Final = 0.9  # of the capacity; the rest covers the error of a measurement
 LIMITS: Final = {
     "cpu": "the CPU that a replica can use",
