@@ -20,6 +20,8 @@ from loggos import __version__
 from loggos.bench import report, rounds, workspace
 from loggos.client.fleet.api import FleetClient
 from loggos.databases.postgres.programs import DatabaseError, find_programs, run
+from loggos.fleet.api.endpoints.workloads import FLEET_SHOW
+from loggos.fleet.api.views import TaskView
 from loggos.fleet.runner.cgroups import own_directories
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster
@@ -56,15 +58,15 @@ def _await_archive(url: str) -> None:
 
 
 def _measure(api: FleetClient, share: float, repeats: int, result: report.BenchReport) -> None:
-    def tasks_of(name: str) -> list[dict[str, str]]:
-        return list(api.call("fleet.show", retry_s=30, name=name)["tasks"])
+    def tasks_of(name: str) -> tuple[TaskView, ...]:
+        return api.send(FLEET_SHOW(name=name), retry_s=30).tasks
 
-    client = psutil.Process(int(tasks_of("client")[-1]["pid"]))
+    client = psutil.Process(tasks_of("client")[-1].pid)
     runner = client.parents()[1]
     variables = client.environ()
     stable = variables["DATABASE_URL"]
     address = urlsplit(stable).netloc.rpartition("@")[2]
-    direct = stable.replace(address, next(task["address"] for task in tasks_of("db") if task["is_primary"]))
+    direct = stable.replace(address, next(task.address for task in tasks_of("db") if task.is_primary))
     _pgbench(stable, "--initialize", "--quiet", f"--scale={CLIENTS}")
     _await_archive(direct)
     relay = next(child for child in runner.children() if child.name() == "loggos-relay")

@@ -10,8 +10,9 @@ import pytest
 
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
-from loggos.client.membership import call_repeatable
+from loggos.client.membership import send_repeatable
 from loggos.node.feature_levels import NEWEST_LEVEL
+from loggos.node.membership.endpoints import MEMBERS_JOIN
 from loggos.security.basic_auth import format_basic
 from loggos.security.join_tokens import parse_token
 from loggos.security.profile import Profile, load_profile, node_profile
@@ -122,6 +123,6 @@ def test_the_ca_is_rotated_on_three_nodes(tmp_path):
         wait_for(lambda: "CA was replaced" in str(webhdfs(cluster, both, with_token)), "the delegation token is refused")
         request = {"secret": join_token.secret, "claim": "machine", "address": both.consoles[0]}
         with pytest.raises(AdminError, match="issued before the cluster's CA was replaced"):
-            call_repeatable(AdminClient(both.consoles, both), "members/join", **request)
+            send_repeatable(AdminClient(both.consoles, both), MEMBERS_JOIN(**request))
         for number in (1, 2, 3):
             assert not [name for name, data in files_in(cluster.data / f"node{number}").items() if b"PRIVATE KEY" in data]

@@ -30,6 +30,7 @@ from loggos.host import loop
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.processes import cpu_seconds, process_tree
 from loggos.local.launcher_process import LauncherProcess, up_command
+from loggos.protocols.api.users import GRANTS_CHANGE, USERS_ADD
 from loggos.security.grants import Grant, Operation, ResourceType
 from loggos.security.profile import Profile, load_profile
 
@@ -75,9 +76,10 @@ def running_system(data: Path, base_port: int, *, is_secure: bool) -> Iterator[S
 
 def _add_user(admin: Profile) -> Profile:
     api = AdminClient(admin.consoles, admin)
-    secret = api.call("users/add", name="bench")["secret"]
+    secret = api.send(USERS_ADD(name="bench"))["secret"]
     prefixes = {ResourceType.ZNODE: ZNODE, ResourceType.FILE: "/bench", ResourceType.TOPIC: "bench"}
-    api.call("grants/change", add=[Grant("user:bench", kind, prefix, Operation.ALL, True) for kind, prefix in prefixes.items()])
+    grants = tuple(Grant("user:bench", kind, prefix, Operation.ALL, True) for kind, prefix in prefixes.items())
+    api.send(GRANTS_CHANGE(add=grants))
     return replace(admin, user="bench", secret=secret)
 
 
@@ -226,7 +228,8 @@ def run(options: workspace.SuiteOptions) -> BenchReport:
     with workspace.directory(options.data, report) as home, ExitStack() as stack:
         report.facts["systems"] = f"Loggos {__version__}: `loggos up` and `loggos up --secure`"
         report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} rounds in turns, after a warm-up"
-        plain = stack.enter_context(running_system(home / "plain", port := free_base_port(), is_secure=False))
+        port = free_base_port()
+        plain = stack.enter_context(running_system(home / "plain", port, is_secure=False))
         secured = stack.enter_context(running_system(home / "secured", free_base_port([port]), is_secure=True))
         try:
             report.tables.append(_cpu_table(plain, secured, options))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import Annotated
 
 from typer import Argument
 
 from loggos.cli.connection import AdminOptions
 from loggos.cli.framework import JsonOption, command_group
 from loggos.cli.tables import show
+from loggos.protocols.api.access_keys import ACCESS_KEYS_CREATE, ACCESS_KEYS_LIST, ACCESS_KEYS_REVOKE, ListedKey
 
 access_key_app = command_group("Manage the access keys of S3 clients.")
 
@@ -27,7 +28,7 @@ def create(
 
     Example: loggos access-key create alice
     """
-    key = admin.secured_client().call("access-keys/create", user=user)
+    key = admin.secured_client().send(ACCESS_KEYS_CREATE(user=user))
     variables = f"AWS_ACCESS_KEY_ID={key['access_key_id']}\nAWS_SECRET_ACCESS_KEY={key['secret_access_key']}"
     print(json.dumps(key) if as_json else variables)
 
@@ -42,7 +43,7 @@ def ls(
 
     Example: loggos access-key ls
     """
-    keys = admin.secured_client().call("access-keys/list", user=user)
+    keys = admin.secured_client().send(ACCESS_KEYS_LIST(user=user))
     if as_json:
         print(json.dumps({"access_keys": keys}))
         return
@@ -56,7 +57,7 @@ def revoke(admin: AdminOptions, key_id: Annotated[str, Argument(metavar="ID", he
 
     Example: loggos access-key revoke LGAKEXAMPLE234567ABC
     """
-    revoked = admin.secured_client().call("access-keys/revoke", access_key_id=key_id)
+    revoked = admin.secured_client().send(ACCESS_KEYS_REVOKE(access_key_id=key_id))
     print(f"Revoked access key {key_id} of {revoked['user']}.")
 
 
@@ -64,7 +65,7 @@ def _time(ms: int) -> str:
     return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def _note(key: dict[str, Any]) -> str:
+def _note(key: ListedKey) -> str:
     if not key["is_readable"]:
         return "cannot be decrypted: revoke it"
     if key["task_ended_ms"]:

@@ -27,6 +27,7 @@ from loggos.cli.probe import require_service
 from loggos.cli.s3_settings import S3_CLIENTS, S3Access
 from loggos.client.resolver.probe import node_configuration, parse_cluster
 from loggos.client.resolver.target import Source
+from loggos.protocols.api.access_keys import ACCESS_KEYS_CREATE, ACCESS_KEYS_LIST
 from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 from loggos.security.private_files import write_private
 from loggos.security.profile import Profile, load_profile, location_beside
@@ -227,7 +228,9 @@ def _hadoop(target: Target) -> str:
     for address in written.addresses:
         host = split_address(address)[0]
         with suppress(OSError, ValueError):  # Hadoop does not look up a host name
-            if ipaddress.ip_address(host) and target.distrust(address, name := socket.gethostbyaddr(host)[0]):
+            ipaddress.ip_address(host)  # raises ValueError for a host name
+            name = socket.gethostbyaddr(host)[0]
+            if target.distrust(address, name):
                 warn(f"Hadoop reaches {host} as {name}, which its certificate lacks: add the printed property to core-site.xml")
     lines = (
         f"# hdfs dfs -ls swebhdfs://{written.addresses[0]}/",
@@ -253,12 +256,13 @@ def _secured_s3(target: Target, admin: AdminOptions) -> S3Access:
     endpoint = f"https://{target.addresses('webhdfs')[0]}"
     ca_file = target.ca_file()
     api = admin.client()
-    valid = [key["access_key_id"] for key in api.call("access-keys/list", user=target.profile.user) if key["is_readable"]]
+    keys = api.send(ACCESS_KEYS_LIST(user=target.profile.user))
+    valid = [each["access_key_id"] for each in keys if each["is_readable"]]
     with suppress(OSError, ValueError):
         key_id, secret = (target.directory / _ACCESS_KEY_FILE).read_text().split()
         if key_id in valid:
             return S3Access(endpoint, key_id, secret, ca_file)
-    key = api.call("access-keys/create")
+    key = api.send(ACCESS_KEYS_CREATE())
     access = S3Access(endpoint, key["access_key_id"], key["secret_access_key"], ca_file)
     target.write(_ACCESS_KEY_FILE, f"{access.key_id} {access.secret}\n")
     return access

@@ -6,8 +6,9 @@ import json
 import os
 import re
 import sys
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
+import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
@@ -16,6 +17,8 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
+from loggos.protocols.api.erasure import ERASE_FILE, ERASE_FIND, ERASE_KEY, ERASE_LOGS, Erasure, Remnant
+from loggos.protocols.api.members import MEMBERS_LIST
 
 erase_app = command_group("Erase a key, a deleted file or an application's logs from the disks of all nodes.")
 
@@ -47,13 +50,12 @@ def erase_key(
     encoded = _read_key(key, is_hex=is_hex)
     api = admin.client()
     confirm(f"This permanently erases all values of the key ({len(encoded)} bytes) from topic {topic}.", yes=yes)
-    erasure = api.call("erase/key", topic=topic, key=encoded, timeout_s=ERASURE_TIMEOUT_S)
+    erasure = api.send(ERASE_KEY(topic=topic, key=encoded), timeout_s=ERASURE_TIMEOUT_S)
     for message in tables_left_out(api, topic):
         advice = "" if tables_checked else ". If no table holds a value of the key, add --tables-checked"
-        erasure["remains"].append({"kind": "table", "message": message + advice, "is_on_nodes": not tables_checked})
-        erasure["is_complete"] &= tables_checked
-    if erasure["partitions"]:
-        done = f"Deleted the key in partition {', '.join(map(str, erasure['partitions']))} of {topic}."
+        erasure = _with_remnant(erasure, Remnant("table", message + advice, is_on_nodes=not tables_checked))
+    if erasure.partitions:
+        done = f"Deleted the key in partition {', '.join(map(str, erasure.partitions))} of {topic}."
     else:
         done = f"Found no value of the key on the leaders of {topic}."
     _report(erasure, [done], "a value of the key", as_json=as_json)
@@ -81,12 +83,12 @@ def erase_file(
         raise ConfigError("the path is not valid UTF-8, so no file can have had it") from None
     api = admin.client()
     if not yes:
-        copies = api.call("erase/find", path=path, timeout_s=FIND_TIMEOUT_S)
+        copies = api.send(ERASE_FIND(path=path), timeout_s=FIND_TIMEOUT_S)
         lines = [f"This permanently deletes {copy}" for copy in copies] or [f"The trash has no copy of {path}."]
         confirm(*lines, "All blocks that hold bytes of deleted files will be rewritten.")
-    erasure = api.call("erase/file", path=path, snapshots_checked=snapshots_checked, timeout_s=ERASURE_TIMEOUT_S)
-    lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"The trash has no copy of {path}."]
-    lines.append(f"Found bytes of deleted files in {erasure['repacked_blocks']} shared block(s).")
+    erasure = api.send(ERASE_FILE(path=path, snapshots_checked=snapshots_checked), timeout_s=ERASURE_TIMEOUT_S)
+    lines = [f"Deleted {copy}" for copy in erasure.deleted] or [f"The trash has no copy of {path}."]
+    lines.append(f"Found bytes of deleted files in {erasure.repacked_blocks} shared block(s).")
     _report(erasure, lines, f"bytes of a file that was deleted at {path}", as_json=as_json)
 
 
@@ -105,20 +107,22 @@ def erase_logs(
     """
     from loggos.client.fleet.api import FleetClient
     from loggos.erasure.tables import tables_left_out
+    from loggos.fleet.api.endpoints.log_search import FLEET_ERASE_LOGS
     from loggos.security.log_topics import log_topic
 
     if not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", application):
         raise ConfigError("that is not an application's name: list them with `loggos fleet ls`")
     api = admin.client()
-    hosts = ",".join(member["zookeeper"] for member in api.call("members/list") if member["zookeeper"])
+    hosts = ",".join(member.zookeeper for member in api.send(MEMBERS_LIST()) if member.zookeeper)
     confirm(f"This permanently erases all logs of the application {application}.", yes=yes)
     with FleetClient(hosts, api.profile) as fleet:  # first, or the nodes would copy their lines into the topic again
-        failed = fleet.call("fleet.erase_logs", name=f"{application}.", timeout_s=FIND_TIMEOUT_S)["failed"]
-    erasure = api.call("erase/logs", name=application, timeout_s=ERASURE_TIMEOUT_S)
-    remains = [("node", f"node {node} may still have its own lines, and would copy them into the topic again") for node in failed]
-    remains += [("table", message) for message in tables_left_out(api, log_topic(application), "its lines")]
-    erasure["remains"] += [{"kind": kind, "message": message, "is_on_nodes": True} for kind, message in remains]
-    erasure["is_complete"] &= not remains
+        failed = fleet.send(FLEET_ERASE_LOGS(name=f"{application}."), timeout_s=FIND_TIMEOUT_S)["failed"]
+    erasure = api.send(ERASE_LOGS(name=application), timeout_s=ERASURE_TIMEOUT_S)
+    for node in failed:
+        message = f"node {node} may still have its own lines, and would copy them into the topic again"
+        erasure = _with_remnant(erasure, Remnant("node", message))
+    for message in tables_left_out(api, log_topic(application), "its lines"):
+        erasure = _with_remnant(erasure, Remnant("table", message))
     done = f"Deleted the logs of {application}. Backups hold no logs."
     _report(erasure, [done], f"what {application} has printed so far", as_json=as_json)
 
@@ -137,14 +141,20 @@ def _read_key(argument: str, *, is_hex: bool) -> bytes:
         raise ConfigError("the key is not hexadecimal: with --hex, write two digits for each byte, such as 00ff2a") from None
 
 
-def _report(erasure: dict[str, Any], lines: list[str], what: str, *, as_json: bool) -> None:
+def _with_remnant(erasure: Erasure, remnant: Remnant) -> Erasure:
+    """Return the result of an erasure with something that the command has found to remain."""
+    is_complete = erasure.is_complete and not remnant.is_on_nodes
+    return msgspec.structs.replace(erasure, is_complete=is_complete, remains=(*erasure.remains, remnant))
+
+
+def _report(erasure: Erasure, lines: list[str], what: str, *, as_json: bool) -> None:
     """Print the result of an erasure. Raises CommandError if it is incomplete."""
-    if erasure["is_complete"]:
-        keeper = next((each["kind"] for each in erasure["remains"] if each["kind"] in ("snapshot", "table")), "")
+    if erasure.is_complete:
+        keeper = next((each.kind for each in erasure.remains if each.kind in ("snapshot", "table")), "")
         lines.append(f"No node's data directory holds {what}{f', unless a {keeper} keeps it' if keeper else ''}.")
     for title, is_on_nodes in (("Not erased:", True), ("What else remains:", False)):
-        messages = [f"  - {each['message']}" for each in erasure["remains"] if each["is_on_nodes"] == is_on_nodes]
+        messages = [f"  - {each.message}" for each in erasure.remains if each.is_on_nodes == is_on_nodes]
         lines += [title, *messages] if messages else []
-    print(json.dumps(erasure) if as_json else "\n".join(map(escape_controls, lines)))
-    if not erasure["is_complete"]:
+    print(json.dumps(msgspec.to_builtins(erasure)) if as_json else "\n".join(map(escape_controls, lines)))
+    if not erasure.is_complete:
         raise CommandError(Situation.NEGATIVE_RESULT, "the erasure is incomplete: resolve what it names, and run it again")

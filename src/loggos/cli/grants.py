@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from http import HTTPStatus
 from typing import Annotated, Any
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.cli.connection import AdminOptions
@@ -24,6 +22,8 @@ from loggos.client.grants import (
     public_source,
     unknown_user,
 )
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.users import GRANTS_CHANGE, GRANTS_LIST, GRANTS_PUBLIC, USERS_LIST
 from loggos.security.grants import WILDCARD, Grant
 
 Subject = Annotated[str, Argument(metavar="WHO", help="A user, role:ROLE, or * for every user")]
@@ -73,10 +73,10 @@ def grant(
     """
     grants = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = admin.secured_client()
-    users = api.call("users/list")
+    users = api.send(USERS_LIST())
     if (name := unknown_user(grants[0].subject, users)) is not None:
         raise Situation.NOT_FOUND.error(kind="user", name=name, command="loggos user ls")
-    api.call("grants/change", add=grants)
+    api.send(GRANTS_CHANGE(add=tuple(grants)))
     for warning in grant_warnings(who, grants[0].subject, users):
         warn(warning)
     _show("granted", grants)
@@ -100,11 +100,11 @@ def revoke(
     """
     named = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = admin.secured_client()
-    existing = msgspec.convert(api.call("grants/list"), list[Grant])
+    existing = api.send(GRANTS_LIST())
     removed = grants_to_revoke(existing, named, operations or ())
     if not removed:
         raise CommandError(Situation.NOT_FOUND, f"{who} has no such grant. List what exists with `loggos grants`")
-    api.call("grants/change", remove=removed)
+    api.send(GRANTS_CHANGE(remove=tuple(removed)))
     _show("revoked", removed)
     if not deny and grants_still_allow([each for each in existing if each not in removed], removed):
         warn(f"another grant of {who} still allows this: see `loggos grants`")
@@ -117,11 +117,11 @@ def list_grants(admin: AdminOptions, only_public: OnlyPublic = False, as_json: J
     Example: loggos grants
     """
     api = admin.client() if only_public else admin.secured_client()
-    grants = [] if only_public else msgspec.convert(api.call("grants/list"), list[Grant])
+    grants = [] if only_public else api.send(GRANTS_LIST())
     try:
-        public = api.call("grants/public")
+        public = api.send(GRANTS_PUBLIC())
     except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT:
             raise
         public = []  # Nothing can be made public while a node runs an earlier release.
     if api.profile is None:

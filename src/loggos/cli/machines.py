@@ -118,7 +118,7 @@ def setup(
 
 
 def _describe_loss(machine: RemoteMachine, node: int) -> list[str]:
-    data = find_member(list_members(machine), node)["data"]
+    data = find_member(list_members(machine), node).data
     loss = describe_loss(data) if data else ""
     return [f"Node {node} has the last copy of {loss}, which will be lost permanently."] if loss else []
 
@@ -145,7 +145,7 @@ def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, a
         result = {"cluster": first.cluster, "context": context, "profile": str(profile), "machines": described}
         print(json.dumps({**result, "warnings": warnings}))
     else:
-        up = sum(each["is_connected"] for each in members)
+        up = sum(each.is_connected for each in members)
         print(f"Cluster {first.cluster!r} has {counted(len(members), 'node')}, of which {up} {'is' if up == 1 else 'are'} up.")
         print(f"Commands on this computer use it, as the context {context}. Keep a copy of its profile: {_short(profile)}")
     if unfit := [each.destination for each in machines if any(found.verdict == "failed" for found in findings[each])]:
@@ -178,7 +178,7 @@ def upgrade(
                 upgrading.upgrade({by_destination[each.destination]: each for each in outdated}, wheel)
         nodes = {by_destination[each.destination]: each.node for each in facts if each.node}
         named = {node.id for node in nodes.values()}
-        others = [each["node"] for each in await_members(nodes) if each["node"] not in named]
+        others = [each.node for each in await_members(nodes) if each.node not in named]
     for node in others:
         warn(f"the machine of node {node} was not named. The feature level rises only once that node is upgraded too")
     if as_json:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
+import msgspec
 from typer import Argument, Exit, Option
 
 from loggos.base.errors import ConfigError
@@ -26,9 +27,8 @@ from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.handover import wait_for_drain, wait_for_maintenance
 from loggos.client.membership import (
     TOKEN_MINUTES_MAX,
-    Member,
+    MemberWithData,
     avoiding,
-    call_repeatable,
     describe_held,
     describe_loss,
     describe_remaining,
@@ -39,8 +39,24 @@ from loggos.client.membership import (
     loss_advice,
     member_id,
     removal_obstacle,
+    send_repeatable,
     shown_join_command,
     voter_warnings,
+)
+from loggos.protocols.api.members import (
+    MEMBERS_CANCEL_DRAIN,
+    MEMBERS_DRAIN,
+    MEMBERS_LIST,
+    MEMBERS_MAINTAIN,
+    MEMBERS_MAINTENANCE,
+    MEMBERS_PREFER,
+    MEMBERS_PROGRESS,
+    MEMBERS_REMOVE,
+    MEMBERS_REVOKE_TOKENS,
+    MEMBERS_TOKEN,
+    Drain,
+    Invitation,
+    MemberView,
 )
 
 members_app = command_group(
@@ -66,10 +82,10 @@ class MemberOptions(AdminOptions):
 
     config_dir: NodeDirOption = None
 
-    def connect(self) -> tuple[AdminClient, list[Member]]:
+    def connect(self) -> tuple[AdminClient, list[MemberView]]:
         """Return a client of the admin API, and the cluster's nodes."""
         api = self.client() if self.config_dir is None else self.node_client(self.config_dir)
-        members = api.call("members/list")
+        members = api.send(MEMBERS_LIST())
         self.refresh_profile(api)
         return api, members
 
@@ -79,12 +95,12 @@ class MemberOptions(AdminOptions):
             refresh_profile(api, self.profile, is_forced=is_forced)
 
 
-def _row(member: Member) -> tuple[str, ...]:
-    data = member["data"]
-    counts = (str(data["partitions"]), str(data["held_blocks"])) if data else ("", "")
-    role = "leader" if member["is_leader"] else member["role"]
-    zone = member.get("full_zone") or member["zone"]
-    return (str(member["node"]), member["address"], role, describe_state(member), zone, *counts)
+def _row(member: MemberWithData) -> tuple[str, ...]:
+    data = member.data
+    counts = (str(data.partitions), str(data.held_blocks)) if data else ("", "")
+    role = "leader" if member.is_leader else member.role
+    zone = member.full_zone or member.zone
+    return (str(member.node), member.address, role, describe_state(member), zone, *counts)
 
 
 @members_app.command()
@@ -94,22 +110,30 @@ def ls(admin: MemberOptions, as_json: JsonOption = False) -> None:
     Example: loggos members ls
     """
     api, members = admin.connect()
-    has_leader = any(member["is_leader"] for member in members)
+    has_leader = any(member.is_leader for member in members)
     warnings = voter_warnings(members) if has_leader else ["the cluster has no leader, so this is one node's view"]
+    listed = []
     for member in members:
-        member["data"] = call_repeatable(api, "members/progress", **member_id(member)) if has_leader else None
+        data = send_repeatable(api, MEMBERS_PROGRESS.request(member_id(member))) if has_leader else None
+        listed.append(MemberWithData(**msgspec.structs.asdict(member), data=data))
+        if data is None or len(members) == 1:
+            continue
         # Every volume is on one node, also those of a service that replicates its data.
-        if member["data"] and len(members) > 1 and (loss := describe_loss({**member["data"], "lost_volumes": ()})):
-            warnings.append(f"node {member['node']} has the only copy of {loss}")
+        if loss := describe_loss(msgspec.structs.replace(data, lost_volumes=())):
+            warnings.append(f"node {member.node} has the only copy of {loss}")
     if as_json:
-        print(json.dumps({"members": members, "warnings": warnings}))
+        print(_as_json({"members": listed, "warnings": warnings}))
         return
-    show("members", ("node", "address", "role", "state", "zone", "partitions", "blocks"), [_row(member) for member in members])
+    show("members", ("node", "address", "role", "state", "zone", "partitions", "blocks"), [_row(member) for member in listed])
     for warning in warnings:
         warn(warning)
 
 
-def _print_join_command(issued: dict[str, Any], as_json: bool) -> None:
+def _as_json(value: object) -> str:
+    return json.dumps(msgspec.to_builtins(value))
+
+
+def _print_join_command(issued: Invitation, as_json: bool) -> None:
     print(json.dumps({**issued, "command": join_command(issued)}) if as_json else shown_join_command(issued))
 
 
@@ -129,10 +153,10 @@ def token(
     """
     api, _ = admin.connect()
     if revoke_all:
-        result = call_repeatable(api, "members/revoke-tokens")
+        result = send_repeatable(api, MEMBERS_REVOKE_TOKENS())
         print(json.dumps(result) if as_json else f"Revoked {result['revoked']} unused join tokens.")
     else:
-        _print_join_command(call_repeatable(api, "members/token", lifetime_ms=expires_minutes * 60_000), as_json)
+        _print_join_command(send_repeatable(api, MEMBERS_TOKEN(lifetime_ms=expires_minutes * 60_000)), as_json)
 
 
 @members_app.command()
@@ -152,24 +176,24 @@ def maintain(
     """
     api, members = admin.connect()
     member = find_member(members, node)
-    if "is_in_maintenance" not in member:
+    if member.is_in_maintenance is msgspec.UNSET:
         raise CommandError(Situation.REJECTED, "maintenance needs Loggos 0.8 or later on all nodes: finish the upgrade first")
     api = avoiding(api, members, member)
-    call_repeatable(api, "members/maintain", **member_id(member), cancel=cancel)
+    send_repeatable(api, MEMBERS_MAINTAIN(node=member.node, joined=member.joined, cancel=cancel))
     if wait and not cancel:
         progress = wait_for_maintenance(api, member, warn)
     else:
-        progress = call_repeatable(api, "members/maintenance", **member_id(member))
+        progress = send_repeatable(api, MEMBERS_MAINTENANCE.request(member_id(member)))
     if as_json:
-        print(json.dumps(progress))
-    elif cancel and member["is_in_maintenance"]:
+        print(_as_json(progress))
+    elif cancel and member.is_in_maintenance:
         print(f"The maintenance of node {node} has ended.")
     elif cancel:
         print(f"Node {node} was not in maintenance.")
     else:
-        state = "has handed over what it can" if progress["is_done"] else "is handing over its work"
+        state = "has handed over what it can" if progress.is_done else "is handing over its work"
         print(f"Node {node} is in maintenance, and {state}. End that with `loggos members maintain {node} --cancel`.")
-    for warning in progress["warnings"]:
+    for warning in progress.warnings:
         warn(warning)
 
 
@@ -189,16 +213,16 @@ def prefer(
     if bool(zone) == cancel:
         raise ConfigError("give either a zone or --cancel: `loggos status` shows the zones, and which one is preferred")
     api, members = admin.connect()
-    if "is_in_maintenance" not in members[0]:
+    if members[0].is_in_maintenance is msgspec.UNSET:
         raise CommandError(Situation.REJECTED, "a preferred zone needs a release after 0.7.0: finish the upgrade first")
-    preference = call_repeatable(api, "members/prefer", zone=zone or "")
+    preference = send_repeatable(api, MEMBERS_PREFER(zone=zone or ""))
     if as_json:
-        print(json.dumps(preference))
+        print(_as_json(preference))
     elif cancel:
         print("Leaders prefer no zone.")
     else:
-        print(f"Leaders prefer zone {preference['zone']}. They move there once a node is ready: see `loggos status`.")
-    for warning in preference["warnings"]:
+        print(f"Leaders prefer zone {preference.zone}. They move there once a node is ready: see `loggos status`.")
+    for warning in preference.warnings:
         warn(warning)
 
 
@@ -223,15 +247,15 @@ def drain(
     member = find_member(members, node)
     api = avoiding(api, members, member)
     if cancel:
-        api.call("members/cancel-drain", **member_id(member))
+        api.send(MEMBERS_CANCEL_DRAIN.request(member_id(member)))
     else:
-        call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication)
+        send_repeatable(api, MEMBERS_DRAIN(node=member.node, joined=member.joined, reduce_replication=reduce_replication))
     progress = wait_for_drain(api, member, lambda each: cancel or not wait or is_empty(each), warn)
-    state = "draining" if progress["is_draining"] else "not draining"
-    data = describe_remaining(progress) if progress["is_draining"] else describe_held(progress)
-    print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {data}.")
-    if progress["is_draining"] and progress.get("lost_volumes"):
-        warn(f"volumes do not move, so {volume_obstacle(node, progress['lost_volumes'])}")
+    state = "draining" if progress.is_draining else "not draining"
+    data = describe_remaining(progress) if progress.is_draining else describe_held(progress)
+    print(_as_json(progress) if as_json else f"Node {node} is {state}, and holds {data}.")
+    if progress.is_draining and progress.lost_volumes:
+        warn(f"volumes do not move, so {volume_obstacle(node, progress.lost_volumes)}")
 
 
 @members_app.command()
@@ -259,24 +283,25 @@ def remove(
         holds = show_removal(api, members, node, as_json=as_json)
     if obstacle := removal_obstacle(members, member):
         raise CommandError(Situation.REJECTED, obstacle)
-    is_in_profile = member["console"] in api.consoles
+    is_in_profile = member.console in api.consoles
     api = avoiding(api, members, member)
-    request = {**member_id(member), "reduce_replication": reduce_replication, "accept_loss": accept_loss}
-    call_repeatable(api, "members/drain", **request, dry_run=True)
-    progress = call_repeatable(api, "members/progress", **member_id(member))
-    if progress.get("lost_volumes") and not accept_loss:
-        raise CommandError(Situation.REJECTED, volume_obstacle(node, progress["lost_volumes"]))
+    request = Drain(member.node, member.joined, reduce_replication=reduce_replication, accept_loss=accept_loss)
+    send_repeatable(api, MEMBERS_DRAIN.request(msgspec.structs.replace(request, dry_run=True)))
+    progress = send_repeatable(api, MEMBERS_PROGRESS.request(member_id(member)))
+    if progress.lost_volumes and not accept_loss:
+        raise CommandError(Situation.REJECTED, volume_obstacle(node, progress.lost_volumes))
     if dry_run:
         raise Exit(0 if holds else 1)
     state = describe_state(member)
-    lines = [f"Node {node} at {member['address']} ({member['role']}, {state}) holds {describe_held(progress)}."]
-    if accept_loss and (loss := describe_loss(progress)):
+    lines = [f"Node {node} at {member.address} ({member.role}, {state}) holds {describe_held(progress)}."]
+    loss = describe_loss(progress)
+    if accept_loss and loss:
         lines.append(f"It has the last copy of {loss}. What it cannot hand over is lost permanently.")
     warnings = voter_warnings([each for each in members if each is not member])
     confirm(*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings), yes=yes)
 
-    call_repeatable(api, "members/drain", **request)
-    progress = wait_for_drain(api, member, lambda each: each["can_remove"], warn)
+    send_repeatable(api, MEMBERS_DRAIN.request(request))
+    progress = wait_for_drain(api, member, lambda each: each.can_remove, warn)
     _remove_drained(api, member)
     admin.refresh_profile(api, is_forced=is_in_profile)
     if loss := describe_loss(progress):
@@ -284,16 +309,16 @@ def remove(
     if api.profile is not None:
         warnings.append(key_warning(node))
     done = f"Removed node {node}. It stops by itself. `sudo loggos uninstall --purge` on its machine deletes its files."
-    print(json.dumps({"removed": node, "data": progress, "warnings": warnings}) if as_json else done)
+    print(_as_json({"removed": node, "data": progress, "warnings": warnings}) if as_json else done)
     for warning in warnings:
         warn(warning)
 
 
-def _remove_drained(api: AdminClient, member: Member) -> None:
+def _remove_drained(api: AdminClient, member: MemberView) -> None:
     try:
-        call_repeatable(api, "members/remove", **member_id(member))
+        send_repeatable(api, MEMBERS_REMOVE.request(member_id(member)))
     except AdminError as error:
-        hint = f"The node stays drained; `loggos members drain {member['node']} --cancel` undoes that"
+        hint = f"The node stays drained; `loggos members drain {member.node} --cancel` undoes that"
         raise CommandError(Situation.REJECTED, f"{error}. {hint}") from None
 
 
@@ -316,9 +341,11 @@ def replace(
     api, members = admin.connect()
     member = find_member(members, node)
     api = avoiding(api, members, member)
-    if accept_loss and (loss := describe_loss(progress := call_repeatable(api, "members/progress", **member_id(member)))):
-        confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes=yes)
-        warn(f"the last copy of {loss} is lost when the machine joins; then {loss_advice(progress)}")
-    request = {"lifetime_ms": expires_minutes * 60_000, "replaces": member_id(member), "accept_loss": accept_loss}
-    _print_join_command(call_repeatable(api, "members/token", **request), as_json)
+    if accept_loss:
+        progress = send_repeatable(api, MEMBERS_PROGRESS.request(member_id(member)))
+        if loss := describe_loss(progress):
+            confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes=yes)
+            warn(f"the last copy of {loss} is lost when the machine joins; then {loss_advice(progress)}")
+    request = MEMBERS_TOKEN(lifetime_ms=expires_minutes * 60_000, replaces=member_id(member), accept_loss=accept_loss)
+    _print_join_command(send_repeatable(api, request), as_json)
     warn(f"run this on the machine that replaces node {node}; {key_warning(node)}")

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation, warn
 from loggos.client.admin_api import AdminClient
-from loggos.client.membership import Member, call_repeatable, with_addresses
+from loggos.client.membership import send_repeatable, with_addresses
+from loggos.protocols.api.members import MemberView
+from loggos.protocols.api.security import SECURITY_CLIENT_SETTINGS
 from loggos.security.profile import load_advertised_profile, read_profile
 
+AnyMember = TypeVar("AnyMember", bound=MemberView)
 
-def find_member(members: Sequence[Member], node: int) -> Member:
+
+def find_member(members: Sequence[AnyMember], node: int) -> AnyMember:
     """Return the member with this id. Raises CommandError if there is none."""
     for member in members:
-        if member["node"] == node:
+        if member.node == node:
             return member
     raise Situation.NOT_FOUND.error(kind="node", name=node, command="loggos members ls")
 
@@ -27,7 +32,7 @@ def refresh_profile(api: AdminClient, path: Path, *, is_forced: bool = False) ->
     load balancer, is changed only if `is_forced`.
     """
     profile = load_advertised_profile(path)
-    current = with_addresses(profile, call_repeatable(api, "security/client-settings")["nodes"], is_forced=is_forced)
+    current = with_addresses(profile, send_repeatable(api, SECURITY_CLIENT_SETTINGS())["nodes"], is_forced=is_forced)
     if current != read_profile(path):
         try:
             current.save(path.resolve())

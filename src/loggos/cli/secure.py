@@ -6,10 +6,10 @@ import json
 import ssl
 import time
 from collections import Counter
-from http import HTTPStatus
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
+import msgspec
 from msgspec.structs import replace
 from typer import Argument, Option
 
@@ -27,10 +27,24 @@ from loggos.cli.framework import (
 )
 from loggos.cli.options import SECONDS, as_typed, confirm
 from loggos.cli.tables import show
-from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.admin_api import AdminClient, AdminError, Result
 from loggos.client.membership import with_addresses
 from loggos.client.resolver.listeners import zookeeper_addresses
 from loggos.client.resolver.target import Source
+from loggos.protocols.api.endpoint import Endpoint
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import Right
+from loggos.protocols.api.security import (
+    SECURITY_CLIENT_SETTINGS,
+    SECURITY_ENFORCE,
+    SECURITY_FINISH_ROTATION,
+    SECURITY_RENEW_TASKS,
+    SECURITY_START_ROTATION,
+    SECURITY_STATUS,
+    NodeSecurity,
+    OutdatedTask,
+    Step,
+)
 from loggos.security.profile import PROFILE_BYTES_MAX, Profile, load_advertised_profile, load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import client_context
@@ -72,55 +86,62 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
 
     Example: loggos secure status --profile admin.profile
     """
-    nodes = admin.secured_client().call("security/status")
+    nodes = admin.secured_client().send(SECURITY_STATUS())
     if as_json:
-        print(json.dumps({"nodes": nodes}))
+        print(json.dumps({"nodes": msgspec.to_builtins(nodes)}))
     else:
         _show_status(nodes)
 
 
-def _show_status(nodes: list[dict[str, Any]]) -> None:
+def _show_status(nodes: list[NodeSecurity]) -> None:
     rows = []
     for node in nodes:
         authorities = " ".join(fingerprint[:_FINGERPRINT_CHARS_SHOWN] for fingerprint in node["authorities"])
         rows.append((str(node["node"]), node["mode"], authorities))
     show("nodes", ("node", "security", "trusted CAs"), rows)
     clients = [
-        (str(node["node"]), client["host"], client["target"], client["problem"], str(client["connections"]))
+        (str(node["node"]), client.host, client.target, client.problem, str(client.connections))
         for node in nodes
         for client in node["unsecured_clients"]
     ]
     if clients:
         print()
         show("unsecured clients", ("node", "client", "to", "problem", "connections"), clients)
-    tasks = [
-        (str(each["node"]), str(each["task"]), each["workload"]) for node in nodes for each in node.get("outdated_tasks", ())
-    ]
+    tasks = [(str(each.node), str(each.task), each.workload) for node in nodes for each in node.get("outdated_tasks", ())]
     if tasks:
         print()
         show("tasks that lack a profile or a CA", ("node", "task", "workload"), tasks)
 
 
-def _take_step(api: AdminClient, route: str, wait_s: float, *, force: bool) -> Any:
+def _take_step(api: AdminClient, endpoint: Endpoint[Right, ..., Step, Result], wait_s: float, *, force: bool) -> Result:
     """Make a call that cuts outdated tasks off, after waiting for them. The cluster refuses it if any is left."""
-    shown: list[dict[str, Any]] = []
-    deadline_s = 0.0
+    step = Step(force=force)
     try:
-        while (tasks := api.call("security/renew-tasks")) and not force:
-            if tasks != shown:
-                counts = Counter((each["workload"], "to end" if each["is_batch"] else "to be replaced") for each in tasks)
-                warn("waiting for tasks: " + ", ".join(f"{count} of {name} {what}" for (name, what), count in counts.items()))
-                shown = tasks
-                deadline_s = time.monotonic() + wait_s
-            if time.monotonic() >= deadline_s:
-                break
-            time.sleep(_POLL_S)
+        _await_outdated_tasks(api, wait_s, force=force)
     except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT:
             raise
         warn("the node runs an older release, which does not check for outdated tasks: restart the fleet's tasks yourself")
-        return api.call(route, timeout_s=ROTATION_TIMEOUT_S)
-    return api.call(route, timeout_s=ROTATION_TIMEOUT_S, force=force)
+        step = Step()  # that release would reject `force`
+    return api.send(endpoint.request(step), timeout_s=ROTATION_TIMEOUT_S)
+
+
+def _await_outdated_tasks(api: AdminClient, wait_s: float, *, force: bool) -> None:
+    """Have the outdated tasks replaced. Unless `force`, wait until none is left, or until none has ended for `wait_s`."""
+    shown: list[OutdatedTask] = []
+    deadline_s = 0.0
+    while True:
+        tasks = api.send(SECURITY_RENEW_TASKS())
+        if not tasks or force:
+            return
+        if tasks != shown:
+            counts = Counter((each.workload, "to end" if each.is_batch else "to be replaced") for each in tasks)
+            warn("waiting for tasks: " + ", ".join(f"{count} of {name} {what}" for (name, what), count in counts.items()))
+            shown = tasks
+            deadline_s = time.monotonic() + wait_s
+        if time.monotonic() >= deadline_s:
+            return
+        time.sleep(_POLL_S)
 
 
 @secure_app.command()
@@ -139,10 +160,10 @@ def enforce(
     """
     api = admin.secured_client()
     if not yes:
-        _show_status(api.call("security/status"))
-    api.call("security/enforce", dry_run=True)
+        _show_status(api.send(SECURITY_STATUS()))
+    api.send(SECURITY_ENFORCE(dry_run=True))
     confirm("", "This shuts out all clients without TLS or a user, permanently.", yes=yes)
-    _take_step(api, "security/enforce", wait, force=force)
+    _take_step(api, SECURITY_ENFORCE, wait, force=force)
     print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
 
 
@@ -164,11 +185,11 @@ def rotate_ca(
     """
     api = admin.secured_client()
     if finish:
-        api.call("security/finish-rotation", timeout_s=ROTATION_TIMEOUT_S, dry_run=True)
+        api.send(SECURITY_FINISH_ROTATION(dry_run=True), timeout_s=ROTATION_TIMEOUT_S)
         confirm("Clients that do not trust the next CA will be unable to connect.", yes=yes)
-        settings = _take_step(api, "security/finish-rotation", wait, force=force)
+        settings = _take_step(api, SECURITY_FINISH_ROTATION, wait, force=force)
     else:
-        settings = api.call("security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
+        settings = api.send(SECURITY_START_ROTATION(), timeout_s=ROTATION_TIMEOUT_S)
     if admin.profile is not None and admin.secrets is None and api.profile is not None:
         _save(load_advertised_profile(admin.profile), settings["ca"], admin.profile)
     if finish:
@@ -201,7 +222,7 @@ def update_profile(
         # The resolver could not ask a node whose CA the profile lacks.
         cluster = cluster.at(zookeeper_addresses(cluster.hosts, loaded))
     api = AdminClient(address.replace(",", " ").split() or admin_addresses(cluster, loaded), loaded)
-    settings = api.call("security/client-settings")
+    settings = api.send(SECURITY_CLIENT_SETTINGS())
     is_forced = bool(address) or cluster.source is Source.ARGUMENT
     _save(with_addresses(load_advertised_profile(profile), settings["nodes"], is_forced=is_forced), settings["ca"], profile)
     print(f"Updated {profile}.")

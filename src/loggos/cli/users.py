@@ -18,6 +18,8 @@ from loggos.cli.framework import JsonOption, cluster_rules, command_group
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient
 from loggos.client.membership import blank_profile, with_addresses, workloads_notice
+from loggos.protocols.api.security import SECURITY_CLIENT_SETTINGS
+from loggos.protocols.api.users import USERS_ADD, USERS_LIST, USERS_REMOVE, USERS_RETIRE, USERS_ROTATE, USERS_SET_ROLES
 from loggos.security.profile import Profile, load_advertised_profile
 
 user_app = command_group("Manage the users of a secured cluster, and write their profiles.")
@@ -45,7 +47,7 @@ def add(admin: AdminOptions, name: UserName, roles: Roles = None, output: Output
     if os.path.lexists(path):
         raise ConfigError(f"{path} already exists: name another file with --output")
     blank = _blank_profile(api, name, path)
-    replace(blank, secret=api.call("users/add", name=name, roles=roles or [])["secret"]).save(path.resolve())
+    replace(blank, secret=api.send(USERS_ADD(name=name, roles=tuple(roles or ())))["secret"]).save(path.resolve())
     _report(name, path, as_json)
     if api.profile is not None and api.profile.ssh:
         warn(f'{path} lacks your key ssh: outside the private network, its user adds a line such as ssh = "USER@MACHINE"')
@@ -58,7 +60,7 @@ def ls(admin: AdminOptions, as_json: JsonOption = False) -> None:
 
     Example: loggos user ls
     """
-    users = admin.secured_client().call("users/list")
+    users = admin.secured_client().send(USERS_LIST())
     if as_json:
         print(json.dumps({"users": users}))
         return
@@ -79,7 +81,7 @@ def rm(admin: AdminOptions, name: UserName) -> None:
 
     Example: loggos user rm alice
     """
-    removal = admin.secured_client().call("users/remove", name=name)
+    removal = admin.secured_client().send(USERS_REMOVE(name=name))
     print(f"Removed user {name}. {workloads_notice(removal)}".rstrip())
 
 
@@ -105,17 +107,17 @@ def rotate(
         raise ConfigError("--finish creates no secret: leave out --keep-old and --output")
     api = admin.secured_client()
     if finish:
-        removed = api.call("users/retire", name=name)["removed"]
+        removed = api.send(USERS_RETIRE(name=name))["removed"]
         print(json.dumps({"removed": removed}) if as_json else f"Old secrets of {name} removed: {removed}.")
         return
     is_own = admin.secrets is None and api.profile is not None and api.profile.user == name
     path = _profile_path(name, output or (admin.profile if is_own else None))
     blank = _blank_profile(api, name, path)
     # The caller's own secret stays valid until the next one is saved, so that a lost response or a full disk locks nobody out.
-    rotation = api.call("users/rotate", name=name, keep_old=keep_old, keep_own=is_own)
+    rotation = api.send(USERS_ROTATE(name=name, keep_old=keep_old, keep_own=is_own))
     replace(blank, secret=rotation["secret"]).save(path.resolve())  # a symbolic link's target must not keep the old secret
     if is_own and not keep_old:
-        api.call("users/retire", name=name)
+        api.send(USERS_RETIRE(name=name))
     if rotation.get("revoked_access_keys"):
         warn(f"the access keys of {name} were revoked too: replace them with `loggos access-key create {name}`")
     _report(name, path, as_json)
@@ -128,7 +130,7 @@ def set_roles(admin: AdminOptions, name: UserName, roles: Roles = None) -> None:
 
     Example: loggos user set-roles alice --role analysts --role billing
     """
-    admin.secured_client().call("users/set-roles", name=name, roles=roles or [])
+    admin.secured_client().send(USERS_SET_ROLES(name=name, roles=tuple(roles or ())))
     print(f"Roles of {name}: {', '.join(roles or ['none'])}.")
 
 
@@ -150,7 +152,7 @@ def _blank_profile(api: AdminClient, name: str, path: Path) -> Profile:
     profile of this user and cluster, because it may hold the only copy of a secret.
     """
     assert api.profile is not None
-    settings = api.call("security/client-settings")
+    settings = api.send(SECURITY_CLIENT_SETTINGS())
     blank = blank_profile(api.profile, name, settings)
     if not os.path.lexists(path):
         return blank

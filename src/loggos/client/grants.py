@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
+from loggos.protocols.api.users import ListedUser, PublicPattern
 from loggos.security.grants import ADMIN_ROLE, CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, Principal, ResourceType
 
 JOB_LEDGERS: Final = "/loggos/jobs"
@@ -161,27 +162,27 @@ def _words(operations: Sequence[str]) -> list[str]:
     return [word.strip().lower().replace("-", "_") for each in operations for word in each.split(",")]
 
 
-def unknown_user(subject: str, users: Sequence[Mapping[str, Any]]) -> str | None:
-    """Return the user that a grant's subject names, if it is not among `users`, the result of the call `users/list`."""
+def unknown_user(subject: str, users: Sequence[ListedUser]) -> str | None:
+    """Return the user that a grant's subject names, if it is not among `users`."""
     kind, _, name = subject.partition(":")
     is_known = name == WILDCARD or any(user["name"] == name for user in users)
     return name if kind == "user" and not is_known else None
 
 
-def grant_warnings(who: str, subject: str, users: Sequence[Mapping[str, Any]]) -> list[str]:
+def grant_warnings(who: str, subject: str, users: Sequence[ListedUser]) -> list[str]:
     """Return the reasons why a grant to `subject`, which the administrator has named `who`, has no effect."""
     kind, _, name = subject.partition(":")
     warnings = []
     if kind == "role" and not any(name in user["roles"] for user in users):
         warnings.append(f"no user has the role {name} yet")
-    roles = [name] if kind == "role" else next((user["roles"] for user in users if user["name"] == name), [])
+    roles = (name,) if kind == "role" else next((user["roles"] for user in users if user["name"] == name), ())
     if ADMIN_ROLE in roles:
         warnings.append(f"this grant has no effect on {who}, because the role {ADMIN_ROLE} may do everything")
     return warnings
 
 
-def public_source(row: Mapping[str, Any]) -> str:
+def public_source(row: PublicPattern) -> str:
     """Return in words what has made a row of the route `grants/public` public."""
     if row["source"] == "object ACLs":
         return "only objects with the ACL public-read"
-    return f"{row['source']} of {', '.join(row['workloads'])}" if row["workloads"] else str(row["source"])
+    return f"{row['source']} of {', '.join(row['workloads'])}" if row["workloads"] else row["source"]

@@ -19,6 +19,7 @@ import msgspec
 from loggos.client.admin_api import AdminClient
 from loggos.client.locking.node_names import CURATOR_LATCH, CURATOR_WRITE, NodeNaming, holders_among, in_order, parse_node_name
 from loggos.client.recipes.semaphore import LAYOUTS, lease_number
+from loggos.protocols.api.coordination import COORDINATION_CHILDREN, COORDINATION_QUEUES
 from loggos.protocols.lock_delay import LockLoss, is_placeholder, placeholder_ends_ms
 
 DESCRIBED_MAX: Final = 50  # locks per call of the admin API, which accepts 200 paths
@@ -131,7 +132,7 @@ class DescribedLocks(msgspec.Struct, frozen=True):
 
 def find_locks(api: AdminClient, search: str = "") -> FoundLocks:
     """Return the locks in use that the user may read, and whose paths contain `search`."""
-    found = api.call("coordination/queues", search=search)
+    found = api.send(COORDINATION_QUEUES(search=search))
     return locks_of_queues(found["queues"], is_complete=found["is_complete"], is_costly=found["is_costly"])
 
 
@@ -163,8 +164,10 @@ def describe_locks(api: AdminClient, paths: Sequence[str]) -> DescribedLocks:
     listings: dict[str, Listing] = {}
     is_current = True
     for start in range(0, max(len(paths), 1), DESCRIBED_MAX):  # one call even for no paths, to learn `is_current`
-        result = api.call("coordination/children", paths=queue_paths(paths[start : start + DESCRIBED_MAX]))
-        listings |= msgspec.convert(result["listings"], dict[str, Listing])
+        result = api.send(COORDINATION_CHILDREN(paths=tuple(queue_paths(paths[start : start + DESCRIBED_MAX]))))
+        for path, listing in result["listings"].items():
+            children = tuple(QueueEntry(**child) for child in listing["children"])
+            listings[path] = Listing(listing["data"], children, listing["unlisted"])
         is_current &= result["is_current"]
     return DescribedLocks([lock_state(path, listings) for path in paths], is_current)
 

@@ -10,6 +10,7 @@ from loggos.analytics.tables.summary import describe
 from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient
 from loggos.client.cluster import connect
+from loggos.protocols.api.members import MEMBERS_LIST
 
 _PLACES: Final = "(also in _misfits, _raw, earlier snapshots, and the files of an unfinished widening or rebuild)"
 
@@ -17,8 +18,8 @@ _PLACES: Final = "(also in _misfits, _raw, earlier snapshots, and the files of a
 def tables_left_out(api: AdminClient, topic: str, what: str = "values of the key") -> Iterator[str]:
     """Yield a message for each table that is a copy of the topic, or of which that cannot be ruled out."""
     try:
-        members = api.call("members/list")  # With --console, this need not be the cluster that --cluster names.
-        hosts = ",".join(member["zookeeper"] for member in members if member["zookeeper"])
+        members = api.send(MEMBERS_LIST())  # With --console, this need not be the cluster that --cluster names.
+        hosts = ",".join(member.zookeeper for member in members if member.zookeeper)
         with connect(hosts, profile=api.profile or False) as cluster:
             pointers = Pointers(cluster)
             for name in pointers.names():

@@ -1,4 +1,8 @@
-"""The first start of a cluster's first node, in a child of `loggos init`, which creates the administrator and join tokens."""
+"""The first start of a new cluster.
+
+`loggos init` runs the cluster's first node in a child process. While that node runs, the command creates the administrator's
+profile, and the join tokens for the next machines.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from typing import Final
 
 from loggos.base.errors import ConfigError, ExitCode, OperationError
 from loggos.client.admin_api import AdminClient
-from loggos.client.membership import call_repeatable, join_command
+from loggos.client.membership import join_command, send_repeatable
 from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.local.child_node import ChildNode
 from loggos.local.node_files import INIT_PENDING, NodeFiles
@@ -20,6 +24,7 @@ from loggos.local.node_settings import as_seen_locally
 from loggos.local.reconfiguration import move_in_profile
 from loggos.local.security import ensure_admin_profile
 from loggos.node.config import NodeConfig
+from loggos.protocols.api.members import MEMBERS_TOKEN
 
 _JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
 
@@ -30,7 +35,7 @@ def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool
 
     Leaving the block, or a signal such as SIGTERM, stops the node.
     """
-    lifeline, lifeline_writer = os.pipe()
+    lifeline, lifeline_writer = os.pipe()  # The node stops once the writing end closes, so it cannot outlive this process.
 
     def run(report_to: int) -> int:
         os.close(lifeline_writer)
@@ -40,7 +45,7 @@ def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool
     child = ChildNode(config)
     child.fork(run)
     os.close(lifeline)
-    handlers = {number: signal.signal(number, lambda *_: sys.exit(ExitCode.OK)) for number in stop_signals()}
+    former_handlers = {number: signal.signal(number, lambda *_: sys.exit(ExitCode.OK)) for number in stop_signals()}
     try:
         while child.is_starting:
             for warning in child.read_messages():
@@ -55,13 +60,14 @@ def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool
                 os.kill(child.pid, signal.SIGTERM)
                 wait_for_exit(child)
         os.close(lifeline_writer)
-        for number, handler in handlers.items():
+        for number, handler in former_handlers.items():
             signal.signal(number, handler)
 
 
 def wait_for_exit(child: ChildNode) -> int:
     """Wait until the node's process has ended, and return its exit code. A signal counts as a failure."""
-    code = os.waitstatus_to_exitcode(os.waitpid(child.pid, 0)[1])
+    _, wait_status = os.waitpid(child.pid, 0)
+    code = os.waitstatus_to_exitcode(wait_status)
     child.pid = 0
     return code if code >= 0 else ExitCode.FAILED
 
@@ -70,8 +76,8 @@ def issue_credentials(files: NodeFiles, config: NodeConfig) -> list[str]:
     """Write the administrator's profile, and return commands with which other machines join. The node must be running."""
     local = as_seen_locally(config)
     profile = ensure_admin_profile([local], files.admin_profile)
-    move_in_profile(files.admin_profile, local, config)
+    move_in_profile(files.admin_profile, local, config)  # the saved profile gets the addresses that other machines use
     api = AdminClient(profile.consoles, profile)
-    commands = [join_command(call_repeatable(api, "members/token")) for _ in range(_JOIN_COMMANDS)]
-    files.write(INIT_PENDING, None)
+    commands = [join_command(send_repeatable(api, MEMBERS_TOKEN())) for _ in range(_JOIN_COMMANDS)]
+    files.write(INIT_PENDING, None)  # deletes the marker of an unfinished `loggos init`
     return commands

@@ -8,6 +8,8 @@ Until the third step nothing has changed in the cluster, so a mistyped address l
 
 A machine that is already a member needs no token. The address is its *seed*: its node looks for the other members there while it
 cannot reach a majority. So the node at that address need not run yet.
+
+In this module, `admin` is the host and the admin port of the node that the operator has named.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, OperationError
 from loggos.client.admin_api import CALL_TIMEOUT_S, AdminClient
 from loggos.client.errors import ConnectError
-from loggos.client.membership import call_repeatable
+from loggos.client.membership import send_repeatable
 from loggos.client.transport import API_PATH, RESPONSE_ERRORS, open_connection, send
 from loggos.host.child import lock_holders
 from loggos.local.founder import FOUNDER, check_no_data
@@ -40,7 +42,7 @@ from loggos.local.reconfiguration import update_config
 from loggos.local.relocation import RESTART_LOCK, SEED_FILE
 from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, Ports, is_loopback, parse_address, parse_ip, read
-from loggos.node.membership.endpoints import Admission
+from loggos.node.membership.endpoints import MEMBERS_AUTHORITIES, MEMBERS_JOIN, MEMBERS_PROBE, Admission, JoinRequest, ProbeResult
 from loggos.node.membership.saved_members_store import SecretsRecordStore
 from loggos.node.ports import ADMIN, PEER
 from loggos.security.join_tokens import ANOTHER_TOKEN, JoinToken
@@ -79,7 +81,7 @@ def ensure_member(
 ) -> NodeConfig:
     """Add this machine to the cluster at `admin` unless it has joined already, and return its node's configuration."""
     check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # before the token is spent
-    if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
+    if files.is_configured and (token is None or _has_joined_with(files, token)):
         return _rejoin(files, machine, admin, warn)
     if token is None:
         raise ConfigError("the join token is missing: give it after the address, with --token-file, or in LOGGOS_JOIN_TOKEN")
@@ -108,10 +110,13 @@ def save_seed(config: NodeConfig, admin: tuple[str, int], warn: Callable[[str], 
         raise ConfigError("this node was not set up by `init` or `join`: correct the addresses in its configuration instead")
     host, port = admin
     directory = SecretsDirectory(config.security.secrets)
+    # A node has either the standard ports, or ports at fixed offsets from one base port.
     peer_port = STANDARD_PEER_PORT if port == Ports().console else port - ADMIN + PEER
     directory.write(SEED_FILE, join_address(host, peer_port).encode())
     record = SecretsRecordStore(directory.path, config.id).read()
-    if host in (config.own_address[0], *(parse_address(each.address)[0] for each in (record.members if record else ()))):
+    members = record.members if record else ()
+    known_hosts = {config.own_address[0], *(parse_address(member.address)[0] for member in members)}
+    if host in known_hosts:
         return
     try:
         fetch_authority(admin, directory.authorities()[0].fingerprint)
@@ -143,16 +148,24 @@ def enrol(
     draft = validated(table, files)
     check_ports_free(draft)
     make_data_directory(files.data)
+    # The claim identifies this machine to the cluster, so that only it can repeat an interrupted join with the same token.
     claim = files.read(JOIN_CLAIM) or secrets.token_hex(_CLAIM_BYTES)
     files.write(JOIN_CLAIM, claim)
     addresses = (join_address(*admin),)
-    api = AdminClient(addresses, _JoinerProfile((), addresses, "", "", ca))
-    request = {"secret": token.secret, "claim": claim, "address": draft.address}
-    if _probe(api, draft, {**request, "former": _former_membership(files)})["is_member"]:
+    api = AdminClient(addresses, _JoinerProfile(cluster=(), consoles=addresses, user="", secret="", ca=ca))
+    probe = JoinRequest(token.secret, claim, draft.address, former=_former_membership(files))
+    if _probe(api, draft, probe)["is_member"]:
         warn("the token is not used, because this machine is still a member: its node copies its data from the others")
         return _rejoin(files, machine, admin, warn)
-    admission = msgspec.convert(call_repeatable(api, "members/join", **request, wants_vote=wants_vote), Admission)
+    admission = send_repeatable(api, MEMBERS_JOIN(token.secret, claim, draft.address, wants_vote=wants_vote))
+    return _save_admission(files, table, admission, token)
 
+
+def _save_admission(files: NodeFiles, table: dict[str, Any], admission: Admission, token: JoinToken) -> NodeConfig:
+    """Write the secrets and the configuration of a machine that has joined, and return the latter.
+
+    `table` has the machine's own settings, to which the cluster's are added.
+    """
     table |= {"cluster": admission.cluster, "id": admission.record.node, "consensus": admission.consensus}
     table = with_cluster_settings(table, admission.sections)
     if not admission.is_enforced:
@@ -163,7 +176,7 @@ def enrol(
     SecretsRecordStore(str(files.secrets), config.id).write(admission.record)
     files.write_config(table)
     files.write(JOIN_DONE, _digest(token))
-    files.write(JOIN_CLAIM, None)
+    files.write(JOIN_CLAIM, None)  # None deletes the file
     files.write(INIT_PENDING, None)
     return config
 
@@ -178,6 +191,10 @@ def _former_membership(files: NodeFiles) -> tuple[int, int, int] | None:
     except ConfigError:  # joining again is the way to replace a damaged file
         return None
     return None if record is None else (record.cluster_id, record.node, record.joined)
+
+
+def _has_joined_with(files: NodeFiles, token: JoinToken) -> bool:
+    return files.read(JOIN_DONE) == _digest(token)
 
 
 def _digest(token: JoinToken) -> str:
@@ -198,22 +215,21 @@ def fetch_authority(admin: tuple[str, int], fingerprint: str) -> tuple[str, str]
     Return it as PEM, with the local IP address of that connection. The server is not verified yet, so it is sent no secret.
     Raises ConnectError, or OperationError if the node has no such CA.
     """
-    address = join_address(*admin)
+    host, port = admin
+    address = join_address(host, port)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     try:
         connection = open_connection(address, context)
     except OSError as error:
-        hint = "" if isinstance(error, ssl.SSLError) else ": check the address, that its node runs, and any firewall"
-        if hint and parse_ip(admin[0]) and not is_loopback(admin[0]) and not is_public(admin[0]):
-            hint += ". The address is private, so this machine must be on the same network"
+        hint = "" if isinstance(error, ssl.SSLError) else _unreachable_hint(host)
         raise ConnectError(f"cannot connect to {address}: {describe_connect_error(error)}{hint}") from None
     try:
         with closing(connection):
             own_host = connection.sock.getsockname()[0]
-            response = send(connection, API_PATH + "members/authorities", b"{}", "", CALL_TIMEOUT_S)
-            certificates = msgspec.json.decode(response.read(_CERTIFICATES_BYTES_MAX), type=list[bytes])
+            response = send(connection, API_PATH + MEMBERS_AUTHORITIES.name, b"{}", "", CALL_TIMEOUT_S)
+            certificates = msgspec.json.decode(response.read(_CERTIFICATES_BYTES_MAX), type=MEMBERS_AUTHORITIES.reply)
     except RESPONSE_ERRORS:
         hint = "use the address that `loggos members token` prints"
         raise ConnectError(f"{address} does not respond like the admin port of a secured node: {hint}") from None
@@ -224,14 +240,23 @@ def fetch_authority(admin: tuple[str, int], fingerprint: str) -> tuple[str, str]
     raise OperationError(f"{reason}: check the address, or {ANOTHER_TOKEN}")
 
 
-def _probe(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> dict[str, Any]:
+def _unreachable_hint(host: str) -> str:
+    """Return the advice that ends the error for a host that accepts no connection."""
+    hint = ": check the address, that its node runs, and any firewall"
+    is_private = parse_ip(host) and not is_loopback(host) and not is_public(host)
+    if is_private:
+        hint += ". The address is private, so this machine must be on the same network"
+    return hint
+
+
+def _probe(api: AdminClient, config: NodeConfig, request: JoinRequest) -> ProbeResult:
     """Check that the cluster can connect to this joining machine's node-to-node port, and return the cluster's response.
 
     Raises OperationError if the cluster reaches another machine at that address.
     """
     family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
     with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:
-        response: dict[str, Any] = call_repeatable(api, "members/probe", **request)
+        response = send_repeatable(api, MEMBERS_PROBE.request(request))
         expected = response["sent"].encode()
         server.settimeout(_PROBE_WAIT_S)
         with suppress(TimeoutError):

@@ -13,9 +13,9 @@ from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
-from loggos.client.membership import Member
 from loggos.fleet.agent.config import fleet_section
-from loggos.fleet.api.views import Details, Logs, NodeDetails, Submission
+from loggos.fleet.api.endpoints.logs import FLEET_LOGS
+from loggos.fleet.api.endpoints.workloads import FLEET_APPLY, FLEET_NODE, FLEET_SHOW, FLEET_STOP
 from loggos.fleet.fleet_file.values import parse_constraint
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.specs.bounds import AMOUNT_MAX
@@ -23,6 +23,7 @@ from loggos.fleet.specs.workloads import TRIAL, Kind, WorkloadSpec
 from loggos.local.installation import StartError
 from loggos.local.systemctl import JOURNAL
 from loggos.node.config import NodeConfig
+from loggos.protocols.api.members import MEMBERS_LIST, MemberView
 from loggos.security.profile import node_profile
 from loggos.security.secrets_directory import SecretsDirectory
 
@@ -44,14 +45,14 @@ class OwnNode:
         secrets = SecretsDirectory(config.security.secrets)
         self.api = AdminClient(addresses, node_profile(secrets, (config.client_address,), addresses))
 
-    def member(self) -> Member | None:
+    def member(self) -> MemberView | None:
         """Return the node's entry in the list of members, or None if it finds no leader within a few seconds."""
         deadline = time.monotonic() + _LEADER_WAIT_S
         while time.monotonic() < deadline:
             with suppress(ConnectError, OutcomeUnknown):
-                for member in self.api.call("members/list"):
-                    if member["node"] == self.config.id and member["is_caught_up"] is not None:
-                        return dict(member)
+                for member in self.api.send(MEMBERS_LIST()):
+                    if member.node == self.config.id and member.is_caught_up is not None:
+                        return member
             time.sleep(_POLL_S)
         return None
 
@@ -60,18 +61,18 @@ class OwnNode:
         member = self.member()
         if member is None:
             return "the node waits for a quorum: start the other nodes"
-        if member["is_draining"] or member["is_in_maintenance"]:
+        if member.is_draining or member.is_in_maintenance is True:
             return "the node is drained or in maintenance: see `loggos members ls`"
         spec = self._trial_spec()
         with FleetClient(self.config.client_address, self.api.profile) as fleet:
             try:
-                refusals = msgspec.convert(fleet.call("fleet.apply", retry_s=_TRIAL_S, specs=[spec]), Submission).refusals
+                refusals = fleet.send(FLEET_APPLY(specs=(spec,)), retry_s=_TRIAL_S).refusals
                 obstacle = refusals[0].reason if refusals else self._follow(fleet, spec.name)
             except LoggosError as error:  # the task stays, which keeps the other machines from restarting
                 reason = str(error).rstrip(".")
                 raise StartError(f"the node is installed, but its trial task failed: {reason}. See `{JOURNAL}`") from None
             with suppress(LoggosError):
-                fleet.call("fleet.stop", retry_s=_LEADER_WAIT_S, name=spec.name)
+                fleet.send(FLEET_STOP(name=spec.name), retry_s=_LEADER_WAIT_S)
         return obstacle
 
     def _trial_spec(self) -> WorkloadSpec:
@@ -91,20 +92,20 @@ class OwnNode:
     def _follow(self, fleet: FleetClient, name: str) -> str:
         deadline = time.monotonic() + _TRIAL_S
         while True:
-            status = msgspec.convert(fleet.call("fleet.show", retry_s=_TRIAL_S, name=name), Details).status
+            status = fleet.send(FLEET_SHOW(name=name), retry_s=_TRIAL_S).status
             if status.state == "succeeded":
                 return ""
             if status.state == "pending" and self._is_full(fleet, name):
                 return "other tasks have reserved all of the node's resources"
             if status.state == "failed" or time.monotonic() > deadline:
-                output = msgspec.convert(fleet.call("fleet.logs", name=name), Logs).output
+                output = fleet.send(FLEET_LOGS(name=name)).output
                 last_line = b"".join(each.data for each in output).decode(errors="replace").splitlines()[-1:]
                 raise StartError(" ".join([status.cause.what if status.cause else f"It is {status.state}.", *last_line]))
             time.sleep(_POLL_S)
 
     def _is_full(self, fleet: FleetClient, trial: str) -> bool:
         try:
-            node = msgspec.convert(fleet.call("fleet.node", retry_s=_TRIAL_S, node=self.config.id), NodeDetails)
+            node = fleet.send(FLEET_NODE(node=self.config.id), retry_s=_TRIAL_S)
         except AdminError:  # the node has not made its offer yet
             return False
         others = [task for task in node.tasks if task.workload != trial]

@@ -12,16 +12,18 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Final
+from typing import Final
 
 import loggos
 from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.membership import Member, member_id
+from loggos.client.membership import member_id
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.members import MEMBERS_LIST, MEMBERS_PROGRESS, MEMBERS_RESTART, MemberView
+from loggos.protocols.api.security import KnownNodes
 
 _POLL_S: Final = 2.0
-_NOT_FOUND: Final = 404
 _INTERNAL_ERROR: Final = 500
 _LOCK: Final = "/loggos/restart"
 _NO_WORKING_API: Final = (
@@ -66,7 +68,7 @@ class RestartTurn:
     def release(self) -> None:
         """End the node's turn, if it has the turn."""
         try:
-            self._api.call("members/restart", node=self._node, release=True)
+            self._api.send(MEMBERS_RESTART(node=self._node, release=True))
         except LoggosError as error:
             self._report(f"the next machine's restart may wait until this one's turn expires: {error}")
 
@@ -89,11 +91,12 @@ class RestartTurn:
     def _obstacles(self) -> Sequence[str]:
         with _unless_api_is_broken():
             return self._obstacles_from(self._api)
-        others = [each for each in self._api.read_page("/directory")["nodes"] if each["id"] != self._node]
+        directory: KnownNodes = self._api.read_page("/directory")
+        others = [entry for entry in directory["nodes"] if entry["id"] != self._node]
         if not others:
             self._report(f"without node {self._node}, the cluster is unavailable, because it has no other node")
             return ()
-        for console in filter(None, (each["addresses"]["console"] for each in others)):
+        for console in filter(None, (entry["addresses"]["console"] for entry in others)):
             with _unless_api_is_broken(), suppress(ConnectError):
                 return self._obstacles_from(self._api.at([console]))
         return [_NO_WORKING_API]
@@ -101,35 +104,35 @@ class RestartTurn:
     def _obstacles_from(self, api: AdminClient) -> Sequence[str]:
         if (reasons := self._ask(api)) is not None:
             return reasons
-        members = api.call("members/list")
-        others = [each for each in members if each["node"] != self._node]
+        members = api.send(MEMBERS_LIST())
+        others = [each for each in members if each.node != self._node]
         if others and not self._take_lock(members):
             return ["another machine is restarting"]
-        if behind := [each["node"] for each in others if not _is_healthy(api, each)]:
+        if behind := [each.node for each in others if not _is_healthy(api, each)]:
             return [f"node {node} is down or catching up" for node in behind]
         for each in others:
             with _unless_api_is_broken():
-                if (reasons := self._ask(api.at([each["console"]]))) is not None:
+                if (reasons := self._ask(api.at([each.console]))) is not None:
                     return reasons
         return ()
 
     def _ask(self, api: AdminClient) -> Sequence[str] | None:
         """Return why the turn is not granted, which is nothing if it is, or None if that node runs 0.7.0."""
         try:
-            turn: dict[str, Any] = api.call("members/restart", node=self._node)
+            turn = api.send(MEMBERS_RESTART(node=self._node))
         except AdminError as error:
-            if error.status == _NOT_FOUND:
+            if error.code is ErrorCode.UNKNOWN_ENDPOINT:
                 return None
             raise
-        if not turn["granted"]:
-            return turn["reasons"] or ["the cluster has not granted the turn"]
-        for warning in turn["warnings"]:
+        if not turn.granted:
+            return turn.reasons or ["the cluster has not granted the turn"]
+        for warning in turn.warnings:
             self._report(warning)
         return ()
 
-    def _take_lock(self, members: Sequence[Member]) -> bool:
+    def _take_lock(self, members: Sequence[MemberView]) -> bool:
         if self._lock is None:
-            hosts = ",".join(each["zookeeper"] for each in members if each["zookeeper"])
+            hosts = ",".join(each.zookeeper for each in members if each.zookeeper)
             with suppress(loggos.LockTimeout), ExitStack() as stack:
                 cluster = stack.enter_context(loggos.connect(hosts, profile=self._api.profile))
                 stack.enter_context(cluster.lock(_LOCK, timeout=_POLL_S))
@@ -147,6 +150,6 @@ def _unless_api_is_broken() -> Iterator[None]:
             raise
 
 
-def _is_healthy(api: AdminClient, member: Member) -> bool:
-    is_current = member["is_connected"] and member["is_caught_up"]
-    return bool(is_current) and not api.call("members/progress", **member_id(member))["is_down"]
+def _is_healthy(api: AdminClient, member: MemberView) -> bool:
+    is_current = member.is_connected and member.is_caught_up
+    return bool(is_current) and not api.send(MEMBERS_PROGRESS.request(member_id(member))).is_down

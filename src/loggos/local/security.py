@@ -14,6 +14,7 @@ from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.node.config import NodeConfig
+from loggos.protocols.api.users import USERS_ADD, USERS_LIST, USERS_RETIRE, USERS_ROTATE
 from loggos.security.grants import ADMIN_ROLE
 from loggos.security.profile import Profile, load_profile, node_profile
 from loggos.security.secrets_directory import SecretsDirectory
@@ -63,17 +64,17 @@ def _working_secret(as_node: Profile, path: Path) -> str:
     """
     try:
         profile = replace(as_node, user=ADMIN_USER, secret=load_profile(path).secret)
-        AdminClient(profile.consoles, profile).call("users/list")
+        AdminClient(profile.consoles, profile).send(USERS_LIST())
     except (ConfigError, AdminError):
         return ""
     return profile.secret
 
 
 def _fresh_secret(api: AdminClient) -> str:
-    if any(user["name"] == ADMIN_USER for user in api.call("users/list")):
+    if any(user["name"] == ADMIN_USER for user in api.send(USERS_LIST())):
         # A rotation in steps keeps the access keys that a restore has brought back. It needs room for one more secret.
-        api.call("users/retire", name=ADMIN_USER)
-        secret = str(api.call("users/rotate", name=ADMIN_USER, keep_old=True)["secret"])
-        api.call("users/retire", name=ADMIN_USER)
+        api.send(USERS_RETIRE(name=ADMIN_USER))
+        secret = api.send(USERS_ROTATE(name=ADMIN_USER, keep_old=True))["secret"]
+        api.send(USERS_RETIRE(name=ADMIN_USER))
         return secret
-    return str(api.call("users/add", name=ADMIN_USER, roles=[ADMIN_ROLE])["secret"])
+    return api.send(USERS_ADD(name=ADMIN_USER, roles=(ADMIN_ROLE,)))["secret"]

@@ -1,8 +1,11 @@
 """Switches this machine's node to the version of Loggos that runs this process, for `loggos upgrade`.
 
-The link of versions.py changes only during the node's turn to restart, and while none of its processes runs. Going back after a
-failure is left to remote/steps.sh, because it must not depend on the version that has failed. That script acts only on the last
-word that this module has recorded, so a crash can neither count as a success nor stop a node out of turn:
+A symbolic link selects the version that the node runs (versions.py). The link changes only while none of the node's processes
+runs, and during the node's *turn*: the time for which the cluster has agreed to do without it (restart_turn.py).
+
+Going back to the former version after a failure is left to the script remote/steps.sh, because it must not depend on the version
+that has failed. This module records its progress as one word in a file. The script acts only on the last word, so a crash can
+neither count as a success nor stop a node out of turn:
 
     unchanged    nothing was stopped; steps.sh records this beforehand
     no_turn      the cluster could not spare the node
@@ -21,11 +24,10 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
-import msgspec
-
 from loggos.base.errors import ConfigError, LoggosError, OperationError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Listing, Status
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST
+from loggos.fleet.api.views import Status
 from loggos.local import installation, installed_node, versions
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import as_seen_locally
@@ -35,10 +37,11 @@ from loggos.local.systemctl import NODE, RUNNER, show, stop
 from loggos.local.units import Units
 
 _PROGRESS: Final = Path("/run/loggos-switch")
-# The laptop asks again and again, so that a node does not restart long after its owner has interrupted the upgrade.
+# The wait for the turn is short, and `loggos upgrade` repeats the switch after "no_turn". So a node does not restart long after
+# its owner has interrupted the upgrade.
 _TURN_S: Final = 20.0
-_SECOND_TURN_S: Final = 120.0
-_LISTING_S: Final = 60.0
+_SECOND_TURN_S: Final = 120.0  # the wait for the turn in which to go back
+_LISTING_S: Final = 60.0  # for how long a failed request for the list of services is repeated
 _SERVICES_S: Final = 600.0  # enough for a standby to catch up, and for a slow application to start
 _POLL_S: Final = 2.0
 _FAULTY_STATES: Final = ("degraded", "unknown", "failed")
@@ -73,17 +76,16 @@ class Switch:
             self._after_failure()
             return
         if not is_up:
-            self._turn.release()  # of an earlier switch that has failed
+            self._turn.release()  # an earlier switch that has failed may still have the turn
         _record("switched")
 
     def _restart(self, *, is_up: bool) -> None:
-        if not versions.FORMER.is_symlink():  # otherwise the version that runs may have broken some services
-            ready = [each.name for each in _services(self._node) if each.state == "ready"] if is_up else []
-            installation.write_public(versions.READY_SERVICES, "\n".join(ready))
+        """Stop the node, point the link at this version, start the node, and wait until it and the services work."""
+        self._save_ready_services(is_up=is_up)
         versions.remember_former()
         self._has_stopped = True
         _record("may_go_back")
-        stop(RUNNER, NODE, RUNNER)  # a node in a crash loop starts its runner again
+        stop(RUNNER, NODE, RUNNER)  # the runner twice, because a node in a crash loop starts it again
         versions.activate(Path(sys.prefix))
         units = Units(self._files.config, self._config, os.geteuid())  # only after `activate`, to name Python by the link
         installed_node.restart_in_turn(self._files, units, self._directory, self._report, keep_tasks=False)
@@ -93,8 +95,20 @@ class Switch:
             return  # the cluster may need the other machines' switches for its quorum
         _await_services(self._node, set(versions.READY_SERVICES.read_text().split()), self._report)
 
+    def _save_ready_services(self, *, is_up: bool) -> None:
+        """Write down which services are ready, because those must be ready again after the restart."""
+        if versions.FORMER.is_symlink():
+            return  # An earlier switch is unfinished. Its list stays, because the version that runs may have broken services.
+        services = _services(self._node) if is_up else []
+        ready = [service.name for service in services if service.state == "ready"]
+        installation.write_public(versions.READY_SERVICES, "\n".join(ready))
+
     def _after_failure(self) -> None:
-        """Going back stops the node again, and another node may have failed since the turn was granted."""
+        """Release the turn if the node was never stopped. Otherwise record whether steps.sh may go back to the former version.
+
+        Going back stops the node again, and another node may have failed since the turn was granted. So a node that is a working
+        member needs another turn.
+        """
         if not self._has_stopped:
             self._turn.release()
         elif self._node.member() is not None:
@@ -111,11 +125,12 @@ def _services(node: OwnNode) -> list[Status]:
     if "fleet" not in node.config.services:
         return []
     with FleetClient(node.config.client_address, node.api.profile) as fleet:
-        listing = msgspec.convert(fleet.call("fleet.list", retry_s=_LISTING_S), Listing)
+        listing = fleet.send(FLEET_LIST(), retry_s=_LISTING_S)
     return [each for each in listing.workloads if each.kind == "service"]
 
 
 def _await_services(node: OwnNode, names: set[str], report: Callable[[str], None]) -> None:
+    """Wait until none of the named services is faulty. Raises OperationError after _SERVICES_S."""
     deadline = time.monotonic() + _SERVICES_S
     reported = ""
     while faulty := [each for each in _services(node) if each.name in names and each.state in _FAULTY_STATES]:

@@ -118,7 +118,10 @@ class _Connection(asyncio.Protocol):
             return
         try:
             self._http.receive_data(data)
-            while not self._is_answering and (event := self._http.next_event()) not in (h11.NEED_DATA, h11.PAUSED):
+            while not self._is_answering:
+                event = self._http.next_event()
+                if event in (h11.NEED_DATA, h11.PAUSED):
+                    break
                 self._on_event(event)
         except h11.RemoteProtocolError as error:
             self._is_invalid = True

@@ -18,7 +18,7 @@ from http import HTTPStatus
 from importlib import metadata
 from pathlib import Path
 from statistics import fmean
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -28,6 +28,9 @@ from loggos.bench.clusters import NODES
 from loggos.capacity.impact.results import Impact
 from loggos.capacity.impact.wording import verdict_sentence
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.endpoints.workloads import FLEET_SHOW
+from loggos.fleet.api.views import Details, TaskView
+from loggos.fleet.history.endpoints import HISTORY_QUERY
 from loggos.fleet.history.pressure import IGNORE_VARIABLE
 from loggos.testing.cluster import Cluster, Server
 from loggos.tour.fleet_checks import FleetHistory, Phase
@@ -42,7 +45,6 @@ LOAD_S: Final = 7.0  # at each of the two loads; the plan needs five samples wit
 POLL_S: Final = 0.1
 REPLACE_AFTER: Final = "1s"  # the default is long enough for a node to restart, which the tour has no time to wait for
 T = TypeVar("T")
-Replica = dict[str, Any]  # as `loggos fleet show --json` lists it
 
 
 def find_shop() -> Path:
@@ -51,8 +53,10 @@ def find_shop() -> Path:
     if in_checkout.is_file():
         return in_checkout.parent
     for file in metadata.files("loggos") or ():
-        if file.parts[-2:] == ("shop", "fleet.toml") and (path := Path(str(file.locate()))).is_file():
-            return path.parent
+        if file.parts[-2:] == ("shop", "fleet.toml"):
+            path = Path(str(file.locate()))
+            if path.is_file():
+                return path.parent
     raise TourError("cannot find the shop example in this installation: run the tour from a clone of the repository")
 
 
@@ -93,7 +97,7 @@ class FleetChapter:
         self._leave_out("sales")  # The sink needs loggos[sql], and no check concerns it.
         self._edit("[defaults]\n", f'[defaults]\nreplace_after = "{REPLACE_AFTER}"\n')
         self._loggos("fleet", "apply", "shop")
-        entry: int = self._wait(lambda: self._ready("promotions"), "the start of the singleton")[0]["node"]
+        entry = self._wait(lambda: self._ready("promotions"), "the start of the singleton")[0].node
         proxy = self._cluster.nodes[entry - 1]["proxy"]
         self._wait(lambda: request(proxy, "GET", "/health")[0] == HTTPStatus.OK, "the first response through the proxy")
         self._event("`loggos fleet apply` has deployed an API, a worker, a singleton and a nightly job", "green")
@@ -124,9 +128,9 @@ class FleetChapter:
 
     def _measure(self, start_s: int) -> tuple[float, float] | None:
         """Return the orders answered per second and the API's cores, both in the seconds sampled since Unix time `start_s`."""
-        query: dict[str, Any] = {"scope": "service", "names": ["api"], "metrics": ["cpu"], "start_s": start_s}
-        series = self._api.call("history.query", retry_s=TOUR_WAIT_S, **query)["series"]
-        cores = {point["time_s"]: point["mean"] for one in series for point in one["points"]}
+        query = HISTORY_QUERY(scope="service", names=("api",), metrics=("cpu",), start_s=start_s)
+        series = self._api.send(query, retry_s=TOUR_WAIT_S).series
+        cores = {point.time_s: point.mean for one in series for point in one.points}
         if not any(cores.values()):
             return None
         began_unix_s = time.time() - self._now_s()
@@ -138,23 +142,23 @@ class FleetChapter:
             self._edit('VERSION = "1"', 'VERSION = "2"')
             self._event("version 2 of the API is applied")
             self._loggos("fleet", "apply", "shop")
-            self._wait(lambda: not self._show("api")["status"]["surplus"], "the end of version 1")
+            self._wait(lambda: not self._show("api").status.surplus, "the end of version 1")
         self._customers.settle()  # or the next fault could fail an order that was placed during the update
         self._event("every replica runs version 2", "green")
 
     def _kill_replica(self) -> None:
         history = self.history
         victim = self._replicas_without(lambda _: False)[0]
-        history.killed_pid = victim["pid"]
+        history.killed_pid = victim.pid
         with self._phase("replica", "a replica is killed", "leader"):
-            os.kill(victim["pid"], signal.SIGKILL)
-            self._event(f"the API's replica on node {victim['node']} is killed (SIGKILL)", "red")
-            history.pids_after_kill = [one["pid"] for one in self._replicas_without(lambda one: one["pid"] == victim["pid"])]
+            os.kill(victim.pid, signal.SIGKILL)
+            self._event(f"the API's replica on node {victim.node} is killed (SIGKILL)", "red")
+            history.pids_after_kill = [one.pid for one in self._replicas_without(lambda one: one.pid == victim.pid)]
         self._event("it has been restarted, and is ready", "green")
 
     def _kill_node(self, entry: int) -> None:
         history = self.history
-        history.nodes_before_loss = sorted(one["node"] for one in self._replicas_without(lambda _: False))
+        history.nodes_before_loss = sorted(one.node for one in self._replicas_without(lambda _: False))
         others = [node for node in range(1, NODES + 1) if node != entry]
         lost = history.lost_node = max(others, key=history.nodes_before_loss.count)
         answer = json.loads(self._loggos("plan", "what-if", "--without-node", str(lost), "--json", codes=(0, 1)))
@@ -163,7 +167,7 @@ class FleetChapter:
         with self._phase("node", "a node is killed", "leader"):
             self._cluster.faults.kill_host(lost)
             self._event(f"node {lost} is killed with all its tasks, as if its machine had failed", "red")
-            history.nodes_after_loss = sorted(one["node"] for one in self._replicas_without(lambda one: one["node"] == lost))
+            history.nodes_after_loss = sorted(one.node for one in self._replicas_without(lambda one: one.node == lost))
             placed = len(self._customers.orders)
             self._wait(lambda: any(order.id for order in self._customers.orders[placed:]), "an order without that node")
         self._event("the API is back to full strength on the other nodes", "green")
@@ -213,16 +217,16 @@ class FleetChapter:
     def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
         return run_loggos(words, self._cluster.hosts, self.directory, codes)
 
-    def _show(self, name: str) -> Any:
-        return self._api.call("fleet.show", retry_s=TOUR_WAIT_S, name=name)
+    def _show(self, name: str) -> Details:
+        return self._api.send(FLEET_SHOW(name=name), retry_s=TOUR_WAIT_S)
 
-    def _ready(self, name: str) -> list[Replica]:
-        return [task for task in self._show(name)["tasks"] if task["state"] == "ready"]
+    def _ready(self, name: str) -> list[TaskView]:
+        return [task for task in self._show(name).tasks if task.state == "ready"]
 
-    def _replicas_without(self, is_gone: Callable[[Replica], bool]) -> list[Replica]:
+    def _replicas_without(self, is_gone: Callable[[TaskView], bool]) -> list[TaskView]:
         """Wait until the API has enough ready replicas, none of which `is_gone`, and return them."""
 
-        def replicas() -> list[Replica]:
+        def replicas() -> list[TaskView]:
             ready = self._ready("api")
             return ready if len(ready) >= REPLICAS and not any(map(is_gone, ready)) else []
 

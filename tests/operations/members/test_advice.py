@@ -3,6 +3,7 @@
 import pytest
 
 from loggos.client.membership import removal_obstacle, voter_warnings, with_addresses
+from loggos.protocols.api.members import MemberView
 from loggos.security.profile import Profile
 
 ROLES = {"v": "voter", "l": "learner", "d": "data", "x": "learner"}
@@ -10,8 +11,9 @@ ROLES = {"v": "voter", "l": "learner", "d": "data", "x": "learner"}
 
 def cluster(letters):
     """One letter per node: its role, in upper case if it is running. X is a draining learner."""
+    others = {"joined": 0, "address": "", "is_leader": False, "is_caught_up": True, "zone": "", "zookeeper": "", "console": ""}
     return [
-        {"node": node, "role": ROLES[each.lower()], "is_connected": each.isupper(), "is_draining": each == "X"}
+        MemberView(node=node, role=ROLES[each.lower()], is_connected=each.isupper(), is_draining=each == "X", **others)
         for node, each in enumerate(letters, 1)
     ]
 

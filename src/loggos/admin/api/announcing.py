@@ -1,4 +1,8 @@
-"""The call with which a member gets through a node's firewall (local/firewall/members.py). It needs neither quorum nor log."""
+"""Serves the call with which a member gets through this node's firewall. It needs neither a quorum nor the log.
+
+A member *announces* itself at the admin port, which is open to all (local/firewall/members.py). It proves its membership with a
+secret that derives from the CA's key. This node then admits the address from which the call came to its port for peers.
+"""
 
 from __future__ import annotations
 
@@ -17,25 +21,44 @@ from loggos.node.membership.endpoints import (
     AdmittedHost,
     Announcement,
 )
+from loggos.node.membership.saved_members import MemberRecord
 from loggos.storage.identity import NO_CLUSTER_ID
 
 
 async def announce(call: AdminCall, request: Announcement) -> AdmittedHost:
-    """Admit the address from which a member calls. The status 410 notifies a removed node, which the peer port cannot."""
-    member = call.node.member
-    if not any(
-        hmac.compare_digest(key.hex().encode(), request.secret.encode()) for key in secrets_of(call.node).keys(KEY_PURPOSE)
-    ):
+    """Admit the address from which a member calls.
+
+    A removed node cannot reach the port for peers, so it learns of its removal here, from the status 410 (Gone).
+    """
+    if not _has_valid_secret(call, request):
         await call.node.access.delay_failure(call.client, "the secret of an announcement is wrong")
         raise ApiError("only a node of this cluster may announce itself: add machines with `loggos join`", 401)
-    if (record := member.roster.record) is None:
+    roster = call.node.member.roster
+    record = roster.record
+    if record is None:
         raise NotReadyError("this node has no list of members yet: try again")
-    if not {record.cluster_id, record.recovered_from} & {request.cluster_id, request.recovered_from} - {NO_CLUSTER_ID}:
+    if not _is_same_cluster(record, request):
         raise ApiError("this node belongs to another cluster with the same CA: check the address", 409)
-    if not member.roster.add_source(replace(member.mesh.hello, node=request.node, joined=request.joined), call.client.host):
-        is_proven = request.cluster_id == record.cluster_id and member.roster.is_stored_by_majority()  # safety rule 40
+    # The roster identifies a member by the greeting (hello) that it would send on the port for peers.
+    caller_hello = replace(call.node.member.mesh.hello, node=request.node, joined=request.joined)
+    is_member = roster.add_source(caller_hello, call.client.host)
+    if not is_member:
+        # The caller stops on a 410, so that status needs a list of members that a majority has stored (safety rule 40).
+        is_proven = request.cluster_id == record.cluster_id and roster.is_stored_by_majority()
         raise ApiError(f"node {request.node} was removed or replaced: stop it, or let it join again", 410 if is_proven else 409)
     return {"admitted": call.client.host}
+
+
+def _has_valid_secret(call: AdminCall, request: Announcement) -> bool:
+    keys = secrets_of(call.node).keys(KEY_PURPOSE)
+    return any(hmac.compare_digest(key.hex().encode(), request.secret.encode()) for key in keys)
+
+
+def _is_same_cluster(record: MemberRecord, request: Announcement) -> bool:
+    """Return whether this node and the caller share a cluster id: their present one, or that before `loggos recover`."""
+    own_ids = {record.cluster_id, record.recovered_from}
+    caller_ids = {request.cluster_id, request.recovered_from} - {NO_CLUSTER_ID}
+    return not own_ids.isdisjoint(caller_ids)
 
 
 ROUTES: Final = route_table(

@@ -120,7 +120,9 @@ async def show_session(call: AdminCall, arguments: OneSession) -> SessionDetails
         "ephemerals": [path.decode() async for path in paced(list(islice(session.ephemerals, ROWS_MAX)), _STEP_ITEMS)],
     }
     service = call.node.coordination.service
-    if service is not None and (client := service.clients.get(session.id)) is not None:
+    if service is None:
+        return result
+    if (client := service.clients.get(session.id)) is not None:
         result["watch_count"] = service.watches.count_of(client)
         watches = paced(list(islice(service.watches.of(client), ROWS_MAX)), _STEP_ITEMS)
         result["watches"] = [(path.decode(errors="replace"), _WATCH_MODES[mode]) async for path, mode in watches]
@@ -150,10 +152,14 @@ async def find_queues(call: AdminCall, arguments: Search) -> Queues:
     paths = (path for session in list(view.machine.sessions.values()) for path in list(session.ephemerals) or [b""])
     async for path in paced(chain(list(view.machine.tree.locks.placeholders), paths), _STEP_ITEMS):
         steps += 1
-        if not _is_queued(view, path) or (parent := parent_of(path)) in seen:
+        if not _is_queued(view, path):
+            continue
+        parent = parent_of(path)
+        if parent in seen:
             continue
         seen.add(parent)
-        if search in parent and (znode := view.znode(parent)) is not None:
+        znode = view.znode(parent) if search in parent else None
+        if znode is not None:
             queues[parent.decode()] = (path.rpartition(b"/")[2].decode(), len(znode.children or ()))
             if len(queues) == ROWS_MAX:
                 break

@@ -48,6 +48,12 @@ from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
 from loggos.security.join_tokens import IssueToken, JoinToken, RevokeTokens
 
 
+def _role(status: MemberStatus) -> str:
+    if status.is_voter:
+        return "voter"
+    return "learner" if status.wants_vote else "data"
+
+
 async def list_members(call: AdminCall, arguments: Arguments) -> list[MemberView]:
     """Return all nodes as the leader sees them, or as this node does if there is no leader."""
     node = call.node
@@ -62,7 +68,7 @@ async def list_members(call: AdminCall, arguments: Arguments) -> list[MemberView
             node=status.node,
             joined=status.joined,
             address=status.address,
-            role="voter" if status.is_voter else "learner" if status.wants_vote else "data",
+            role=_role(status),
             is_leader=status.node == leader,
             is_connected=status.is_connected,
             is_caught_up=status.is_caught_up,

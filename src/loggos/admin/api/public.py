@@ -1,4 +1,8 @@
-"""The route that lists what anyone may read through S3."""
+"""The route that lists what anyone may read through S3.
+
+A bucket is a directory directly under the root of the files. An *exposure* is a pattern of its keys that is public. Its source is
+what has made it public, such as the objects' ACLs, or the fleet file of a workload (a *publisher*).
+"""
 
 from __future__ import annotations
 
@@ -23,16 +27,18 @@ from loggos.protocols.api.users import (
 async def list_public(call: AdminCall, arguments: Arguments) -> list[PublicPattern]:
     """Return each public pattern of keys with its bucket, its source, and the workloads whose fleet file is that source."""
     machines = [service.machine for service in call.node.services]
-    specs = [spec for each in machines if isinstance(each, FleetStateMachine) for spec in publishers(each)]
-    tree = next((each.tree for each in machines if isinstance(each, FilesStateMachine)), None)
+    fleets = [machine for machine in machines if isinstance(machine, FleetStateMachine)]
+    publishing_specs = [spec for fleet in fleets for spec in publishers(fleet)]
+    tree = next((machine.tree for machine in machines if isinstance(machine, FilesStateMachine)), None)
+    if not tree or ROOT not in tree.directories:  # This node does not serve files, or there are none yet.
+        return []
     rows: list[PublicPattern] = []
-    async for bucket, node in paced(children(tree, tree.root) if tree and ROOT in tree.directories else ()):
-        for each in exposures(bucket, node):
-            names = {spec.name for spec in specs if f"{bucket}/{each.pattern}" in public_patterns(spec)}
-            workloads = sorted(names) if each.source == "fleet file" else []
-            rows.append(
-                PublicPattern(bucket=bucket, pattern=each.pattern, access=each.access, source=each.source, workloads=workloads)
-            )
+    async for bucket, inode in paced(children(tree, tree.root)):
+        for pattern, access, source in exposures(bucket, inode):
+            names = set()
+            if source == "fleet file":
+                names = {spec.name for spec in publishing_specs if f"{bucket}/{pattern}" in public_patterns(spec)}
+            rows.append(PublicPattern(bucket=bucket, pattern=pattern, access=access, source=source, workloads=sorted(names)))
     return rows
 
 

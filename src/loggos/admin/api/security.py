@@ -74,7 +74,8 @@ def _outdated_tasks(reports: dict[ProcessId, ProcessReport]) -> list[OutdatedTas
 
 
 def _require_current_tasks(reports: dict[ProcessId, ProcessReport], step: Step) -> None:
-    if (tasks := _outdated_tasks(reports)) and not step.force:
+    tasks = _outdated_tasks(reports)
+    if tasks and not step.force:
         names = ", ".join(f"{task.workload} (task {task.task} on node {task.node})" for task in tasks[:TASKS_NAMED_MAX])
         more = ", and others" if len(tasks) > TASKS_NAMED_MAX else ""
         hint = "repeat it once they have ended or were replaced (see `loggos fleet why`), stop them, or add --force"
@@ -96,8 +97,12 @@ async def show_status(call: AdminCall, arguments: Arguments) -> list[NodeSecurit
     for node in (node for node, process in call.node.security.processes() if process == CONTROL):
         report = reports.get((node, CONTROL), ProcessReport(0, CONTROL, "down"))
         clients = [client for (sender, _), each in sorted(reports.items()) if sender == node for client in each.clients]
-        nodes.append({"node": node, "mode": report.mode, "authorities": report.authorities, "unsecured_clients": clients})
-        nodes[-1]["outdated_tasks"] = [task for task in _outdated_tasks(reports) if task.node == node]
+        tasks = [task for task in _outdated_tasks(reports) if task.node == node]
+        nodes.append(
+            NodeSecurity(
+                node=node, mode=report.mode, authorities=report.authorities, unsecured_clients=clients, outdated_tasks=tasks
+            )
+        )
     return nodes
 
 

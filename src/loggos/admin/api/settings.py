@@ -38,7 +38,8 @@ async def put(call: AdminCall, arguments: Value) -> Setting:
     """Store a setting, and return it with the version that this call gave it."""
     if call.principal.task and arguments.kind == SCHEDULE:  # its backups hold the key of the secrets, under its passphrase
         raise ApiError("a task of the fleet cannot set a backup schedule: use the profile of a user", 403)
-    if (replica := call.node.member.replica) is not None and is_rehearsal(replica.registry):
+    replica = call.node.member.replica
+    if replica is not None and is_rehearsal(replica.registry):
         raise ApiError("this cluster is a rehearsal, which runs no alerts or schedules: connect to the original cluster")
     settings = call.node.settings
     key = (arguments.kind, arguments.name)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from http import HTTPStatus
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import asdict
 
 from loggos.analytics.sql.sources import Sources
 from loggos.client import kafka_admin
 from loggos.client.admin_api import AdminError
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.members import MEMBERS_LIST
 from loggos.protocols.kafka.client import KafkaFailure
 from loggos.protocols.kafka.errors import Code
 
@@ -32,7 +35,8 @@ class SystemTable(NamedTuple):
 
 
 def _nodes(request: Request) -> Rows:
-    yield from request.sources.admin().call("members/list")
+    members = request.sources.admin().send(MEMBERS_LIST())
+    yield from map(asdict, members)
 
 
 def _topics(request: Request) -> Rows:
@@ -82,38 +86,45 @@ def _offsets(request: Request) -> Rows:
 
 
 def _services(request: Request) -> Rows:
+    from loggos.fleet.api.endpoints.workloads import FLEET_LIST
+
     with request.sources.fleet() as fleet:
-        listing = fleet.call("fleet.list")
-    if not listing["is_current"]:
+        listing = fleet.send(FLEET_LIST())
+    if not listing.is_current:
         request.warn("the fleet's state may be outdated, because its agent has no contact with a leader")
-    for status in listing["workloads"]:
-        yield status | {"problem": next((one["what"] for one in status["findings"] if one["is_problem"]), None)}
+    for status in listing.workloads:
+        yield asdict(status) | {"problem": next((one.what for one in status.findings if one.is_problem), None)}
 
 
 def _tasks(request: Request) -> Rows:
+    from loggos.fleet.api.endpoints.workloads import FLEET_SHOW
+
     with request.sources.fleet() as fleet:
-        for status in _services(request):
+        for service in _services(request):
             try:
-                tasks = fleet.call("fleet.show", name=status["name"])["tasks"]
+                tasks = fleet.send(FLEET_SHOW(name=service["name"])).tasks
             except AdminError as error:
-                if error.status == HTTPStatus.NOT_FOUND:  # removed since it was listed
+                if error.code is ErrorCode.NOT_FOUND:  # removed since it was listed
                     continue
                 raise
             for task in tasks:
-                times = {"created": task["created_wall_ms"], "started": task["started_wall_ms"] or None}
-                yield task | times | {"service": status["name"], "node": task["node"] or None}
+                times = {"created": task.created_wall_ms, "started": task.started_wall_ms or None}
+                yield asdict(task) | times | {"service": service["name"], "node": task.node or None}
 
 
 def _metrics(request: Request) -> Rows:
-    start = {} if request.since_ms is None else {"start_s": max(request.since_ms // 1000, 1)}
+    from loggos.fleet.history.endpoints import HISTORY_QUERY
+
+    start_s = 0 if request.since_ms is None else max(request.since_ms // 1000, 1)  # 0 asks for the default range
     with request.sources.fleet() as fleet:
         for scope in _SCOPES:
-            history = fleet.call_through_election("history.query", is_repeatable=True, scope=scope, **start)
-            for node, reason in history["missing"].items():
+            history = fleet.send_through_election(HISTORY_QUERY(scope=scope, start_s=start_s))
+            for node, reason in history.missing.items():
                 request.warn(f"system.metrics lacks the share of node {node}: {reason}")
-            for series in history["series"]:
-                for point in series["points"]:
-                    yield series | {"time": point["time_s"] * 1000, "value": point["mean"], "maximum": point["max"]}
+            for series in history.series:
+                labels = {"scope": series.scope, "name": series.name, "metric": series.metric, "unit": series.unit}
+                for point in series.points:
+                    yield labels | {"time": point.time_s * 1000, "value": point.mean, "maximum": point.max}
 
 
 KAFKA_TABLES: Final = ("topics", "partitions", "groups", "offsets")  # those that need only brokers

@@ -18,8 +18,8 @@ from loggos.cli.fleet.text import print_json, styled, table, wrapped
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
 from loggos.client.fleet.api import FleetClient
-from loggos.client.membership import Member
 from loggos.fleet.placement.tables import Tables
+from loggos.protocols.api.members import MemberView
 
 LIMITS_SHOWN: Final = 5
 _HEADINGS: Final = {
@@ -48,11 +48,11 @@ def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterSt
     return with_entrances(state_of(read_usage(fleet), holdings))
 
 
-def show_removal(api: AdminClient, members: Sequence[Member], node: int, *, as_json: bool) -> bool:
+def show_removal(api: AdminClient, members: Sequence[MemberView], node: int, *, as_json: bool) -> bool:
     """Print what the cluster would be like once a node has been drained and removed. Return False if something fails."""
     holdings = read_holdings(lambda: api)
     try:
-        with FleetClient(",".join(each["zookeeper"] for each in members if each["zookeeper"]), api.profile) as fleet:
+        with FleetClient(",".join(each.zookeeper for each in members if each.zookeeper), api.profile) as fleet:
             state = read_any_cluster(fleet, holdings)
     except (AdminError, ConnectError) as error:
         warn(f"the services are left out, so the verdict is unknown: {error}")

@@ -1,14 +1,16 @@
-"""Resolves the hosts of the cluster's routes, and says what their visitors would meet if a machine died."""
+"""Resolves the hosts of the cluster's routes, and says what their visitors would meet if a machine died.
+
+An *entrance* says where a host's DNS records lead: to which nodes, and to which foreign addresses. Its `failover_s` is set if the
+cluster keeps those records up to date itself.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
-import msgspec
-
 from loggos.base.errors import LoggosError
-from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.endpoints import PLAN_INPUTS
 from loggos.capacity.impact.inputs import Entrance
 from loggos.capacity.impact.visitors import dead_share, misdirected, why_unknown
 from loggos.capacity.planning.entrances import read_entrances
@@ -25,11 +27,12 @@ _KEEP_RECORDS: Final = "Name the host in [proxy.dns], or use a floating address 
 
 def check_visitors(subject: Subject) -> Iterator[Finding]:
     """Yield a finding for each routed host, if this machine's node runs the fleet on a network."""
-    if not subject.status or "fleet" not in subject.config.services or is_loopback(subject.config.host):
+    runs_fleet = subject.status and "fleet" in subject.config.services
+    if not runs_fleet or is_loopback(subject.config.host):
         return
     try:
         with FleetClient(as_seen_locally(subject.config).client_address, subject.transport.profile) as fleet:
-            tables = msgspec.convert(fleet.call("plan.inputs", timeout_s=RESPONSE_S), PlanInputs).tables
+            tables = fleet.send(PLAN_INPUTS(), timeout_s=RESPONSE_S).tables
     except LoggosError as error:
         yield Finding(CHECK, "unknown", f"The routes cannot be read: {error}", "See `loggos status`")
         return
@@ -45,7 +48,7 @@ def judge(entrance: Entrance, tables: Tables) -> Finding:
         return Finding(CHECK, "warning", f"Visitors may not find {host}: {entrance.error}", remedy)
     if entrance.skipped:
         return Finding(CHECK, "unknown", f"The way to {host} was not checked: {entrance.skipped}", "Test a fail-over")
-    nodes = {*entrance.nodes, *entrance.ipv6_nodes} - {0}
+    nodes = {*entrance.nodes, *entrance.ipv6_nodes} - {0}  # 0 stands for an address that is no node's
     if dead := nodes.intersection(entrance.unserved_nodes):
         evidence = f"{host} sends {dead_share(entrance, dead)} to node {listed(dead)}, where no proxy is known to be ready"
         remedy = (
@@ -62,8 +65,8 @@ def judge(entrance: Entrance, tables: Tables) -> Finding:
     evidence = f"{host} resolves to node {listed(nodes)}, where the proxy is ready"
     if len(tables.nodes) == 1:
         return Finding(CHECK, "ok", evidence)
-    worst = max(dead_share(entrance, [node]) for node in nodes)
-    evidence += f". After the loss of a machine, {misdirected(entrance, worst)}"
+    worst_share = max(dead_share(entrance, [node]) for node in nodes)
+    evidence += f". After the loss of a machine, {misdirected(entrance, worst_share)}"
     if entrance.failover_s:
         return Finding(CHECK, "ok", evidence)
     return Finding(CHECK, "warning", evidence, _KEEP_RECORDS)

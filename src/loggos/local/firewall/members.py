@@ -1,13 +1,16 @@
-"""The installed node's part: it writes its members' addresses for its own firewall, and announces itself to theirs.
+"""Keeps the firewalls of a cluster's machines open to each other's nodes. This part runs inside each installed node.
 
-A peer's list lacks this node if the peer was off when it joined, if it has moved, or if it connects from another address
-than the advertised one. The peer's admin port is open, so the node proves its membership there (admin/api/announcing.py).
+The node writes the addresses of the members to a file, from which its own machine's firewall makes its rules. A peer's file lacks
+this node if the peer was off when this node joined, if this node has moved, or if it connects from another address than the
+advertised one. So the node also *announces* itself at each peer's admin port, which is always open: it proves its membership, and
+the peer admits the address from which the call came (admin/api/announcing.py).
+
+The *seed* is the address that was last given to `loggos join`. A node that is cut off announces itself there too.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import socket
 import threading
@@ -16,6 +19,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
+
+import msgspec
 
 from loggos.app.build import Node
 from loggos.base.addresses import join_address
@@ -26,7 +31,7 @@ from loggos.local.firewall.state import FirewallState, firewall_state
 from loggos.local.node_settings import STANDARD_PEER_PORT
 from loggos.local.relocation import read_seed
 from loggos.node.config import Ports, parse_address, parse_ip
-from loggos.node.membership.endpoints import KEY_PURPOSE, MEMBERS_ANNOUNCE
+from loggos.node.membership.endpoints import KEY_PURPOSE, MEMBERS_ANNOUNCE, Announcement
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.ports import ADMIN, PEER
 from loggos.operations.problems.kinds import problem
@@ -39,7 +44,7 @@ from loggos.security.tls_contexts import NO_CHECK_TIME, client_context
 logger = logging.getLogger("loggos.cli.firewall")
 
 _POLL_S: Final = 1.0
-_INHERITED_S: Final = 10.0  # for which the last run's addresses stay, while names are resolved and peers announce themselves
+_INHERITED_S: Final = 10.0  # the last run's addresses stay this long, until names are resolved and peers have called
 _RETRY_S: Final = 2.0  # between announcements to a peer that is not connected
 _REPEAT_S: Final = 60.0  # the same for one that is, because a route or a temporary address may change under an open connection
 
@@ -55,17 +60,17 @@ def firewall_problems(node: int, state: FirewallState) -> list[Problem]:
 
 @dataclass(slots=True)
 class _Peer:
-    """The outcome of the last announcement at one admin address. While `thread` runs, only it writes the last two fields."""
+    """The last announcement at one admin address. While `thread` runs, only that thread writes `resolved` and `status`."""
 
     thread: threading.Thread | None = None
     began_s: float = float("-inf")
     was_connected: bool = False
-    resolved: tuple[str, ...] = ()
-    status: int = 0
+    resolved: tuple[str, ...] = ()  # the IP addresses of the peer's host
+    status: int = 0  # of the peer's HTTP response
 
 
 class MemberAddresses:
-    """Runs in every installed node, also without a firewall of its own."""
+    """Writes the members' addresses, and announces this node. It also runs without a firewall, because peers may have one."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -88,45 +93,62 @@ class MemberAddresses:
     def _targets(self) -> dict[tuple[str, int], bool]:
         """Return the admin address of each peer and of the seed, and whether it is connected."""
         mesh = self._node.member.mesh
-        known = read_location(self._secrets.path).nodes
+        known_nodes = read_location(self._secrets.path).nodes
         targets = {}
-        if self._roster.is_cut_off() and (seed := read_seed(self._secrets.path)):
-            targets[seed[0], _usual_admin_port(seed[1])] = False
+        seed = read_seed(self._secrets.path) if self._roster.is_cut_off() else None
+        if seed:
+            seed_host, seed_port = seed
+            targets[seed_host, _usual_admin_port(seed_port)] = False
         for node, link in mesh.links.items():
-            host, port = link.address
-            targets[host, parse_address(known[node][1])[1] if node in known else _usual_admin_port(port)] = mesh.is_up(node)
+            host, peer_port = link.address
+            if node in known_nodes:
+                _, admin_address = known_nodes[node]
+                _, admin_port = parse_address(admin_address)
+            else:
+                admin_port = _usual_admin_port(peer_port)
+            targets[host, admin_port] = mesh.is_up(node)
         return targets
 
     def _announce_to_all(self, record: MemberRecord) -> None:
+        """Start an announcement to each peer for which one is due, and act on the responses to the earlier ones."""
         targets = self._targets()
         self._peers = {address: self._peers.get(address) or _Peer() for address in targets}
         for address, peer in self._peers.items():
-            if peer.status == HTTPStatus.GONE:
+            if peer.status == HTTPStatus.GONE:  # the peer knows that this node was removed
                 self._roster.on_removed(record.cluster_id)
-            peer.was_connected &= targets[address]  # a peer that restarts forgets the announcement
-            is_due = time.monotonic() - peer.began_s >= (_REPEAT_S if peer.was_connected else _RETRY_S)
-            if is_due and not (peer.thread and peer.thread.is_alive()):
+            is_connected = targets[address]
+            if not is_connected:
+                peer.was_connected = False  # a peer that restarts forgets the announcement
+            interval_s = _REPEAT_S if peer.was_connected else _RETRY_S
+            is_due = time.monotonic() - peer.began_s >= interval_s
+            is_running = peer.thread is not None and peer.thread.is_alive()
+            if is_due and not is_running:
                 peer.began_s = time.monotonic()
-                peer.was_connected = targets[address]
+                peer.was_connected = is_connected
                 # The loop's executor is not used, since silent peers would fill it, and delay the node's exit.
                 peer.thread = threading.Thread(target=self._announce, args=(address, peer, record), daemon=True)
                 peer.thread.start()
 
     def _announce(self, address: tuple[str, int], peer: _Peer, record: MemberRecord) -> None:
+        """Send one announcement, and store its outcome in `peer`. This blocks, so it runs in a thread."""
         with suppress(ConfigError, *RESPONSE_ERRORS):  # the mesh reports a peer that cannot be reached
-            peer.resolved = tuple(str(each[4][0]) for each in socket.getaddrinfo(*address, type=socket.SOCK_STREAM))
+            peer.resolved = _resolve(address)
             context = client_context(self._secrets.ca_bundle())
             context.verify_flags |= NO_CHECK_TIME
-            identity = {key: getattr(record, key) for key in ("node", "joined", "cluster_id", "recovered_from")}
-            body = json.dumps({"secret": self._secrets.keys(KEY_PURPOSE)[0].hex(), **identity}).encode()
+            secret = self._secrets.keys(KEY_PURPOSE)[0].hex()
+            body = msgspec.json.encode(Announcement(secret, record.node, record.joined, record.cluster_id, record.recovered_from))
             with closing(open_connection(join_address(*address), context)) as connection:
                 peer.status = send(connection, API_PATH + MEMBERS_ANNOUNCE.name, body, "", CONNECT_TIMEOUT_S).status
 
     def write(self, uptime_s: float) -> None:
         """Save the addresses to admit, if they have changed."""
-        hosts = {self._node.config.own_address[0], *(link.address[0] for link in self._node.member.mesh.links.values())}
-        resolved = [each for (host, _), peer in self._peers.items() if host in hosts for each in peer.resolved]
-        addresses = {*filter(parse_ip, hosts), *resolved, *self._roster.sources()}
+        peer_addresses = [link.address for link in self._node.member.mesh.links.values()]
+        member_hosts = {host for host, _ in [self._node.config.own_address, *peer_addresses]}
+        addresses = set(filter(parse_ip, member_hosts))
+        for (host, _), peer in self._peers.items():
+            if host in member_hosts:  # the seed need not be a member
+                addresses.update(peer.resolved)
+        addresses.update(self._roster.sources())  # from which members have announced themselves
         if uptime_s < _INHERITED_S:
             addresses |= self._inherited
         text = "".join(f"{each}\n" for each in sorted(addresses)).encode()
@@ -142,5 +164,12 @@ class MemberAddresses:
             self._failure = str(error)
 
 
+def _resolve(address: tuple[str, int]) -> tuple[str, ...]:
+    """Return the IP addresses of a host."""
+    results = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)
+    return tuple(str(socket_address[0]) for *_, socket_address in results)
+
+
 def _usual_admin_port(peer_port: int) -> int:
+    """Return the admin port of a node that has the standard ports, or ports at the usual offsets from a base port."""
     return Ports().console if peer_port == STANDARD_PEER_PORT else peer_port - PEER + ADMIN

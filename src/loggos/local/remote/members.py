@@ -6,29 +6,32 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+import msgspec
+
 from loggos.base.errors import OperationError
 from loggos.base.limits import VOTERS_MAX
-from loggos.client.membership import Member, describe_state
+from loggos.client.membership import MemberWithData, describe_state
 from loggos.local.remote.facts import Node
 from loggos.local.remote.machine import RemoteMachine
+from loggos.protocols.api.members import MemberView
 
 _MEMBERS_S: Final = 600.0  # for nodes that have joined to copy the cluster's state
 _POLL_S: Final = 2.0
 
 
-def list_members(machine: RemoteMachine) -> list[Member]:
+def list_members(machine: RemoteMachine) -> list[MemberWithData]:
     """Return the cluster's nodes as the machine's node sees them. Raises RemoteError."""
-    members: list[Member] = machine.result("list the cluster's nodes", "members", "ls")["members"]
-    return members
+    members = machine.result("list the cluster's nodes", "members", "ls")["members"]
+    return msgspec.convert(members, list[MemberWithData])
 
 
-def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[Member]:
+def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[MemberWithData]:
     """Wait until the machines' nodes are up, and vote if they can. Return all members. Raises OperationError."""
     first = next(iter(nodes))
     deadline = time.monotonic() + _MEMBERS_S
     while True:
         members = list_members(first)
-        listed = {each["node"] for each in members}
+        listed = {each.node for each in members}
         for machine, node in nodes.items():
             if node.id not in listed:
                 advice = "run `loggos uninstall --purge` there, and then this command again"
@@ -42,15 +45,15 @@ def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[Member]:
         time.sleep(_POLL_S)
 
 
-def _obstacle(members: Sequence[Member], nodes: set[int]) -> str:
-    if not any(each["is_leader"] for each in members):
+def _obstacle(members: Sequence[MemberView], nodes: set[int]) -> str:
+    if not any(each.is_leader for each in members):
         return "the cluster has no leader"
-    own = [each for each in members if each["node"] in nodes]
+    own = [each for each in members if each.node in nodes]
     for member in own:
-        if not member["is_connected"] or member["is_caught_up"] is False:
-            return f"node {member['node']} is {describe_state(member)}"
-    voters = sum(each["role"] == "voter" for each in members)
-    learners = sum(each["role"] == "learner" and not each["is_draining"] for each in own)
+        if not member.is_connected or member.is_caught_up is False:
+            return f"node {member.node} is {describe_state(member)}"
+    voters = sum(each.role == "voter" for each in members)
+    learners = sum(each.role == "learner" and not each.is_draining for each in own)
     completes_odd_number = learners >= 2 or (learners == 1 and voters % 2 == 0)
     if completes_odd_number and voters < VOTERS_MAX:
         return "the nodes that have joined do not vote yet"

@@ -31,7 +31,7 @@ class MemberView(msgspec.Struct, frozen=True):
     zone: str
     zookeeper: str
     console: str
-    is_in_maintenance: bool = False
+    is_in_maintenance: bool | msgspec.UnsetType = msgspec.UNSET  # a node of 0.7.0 does not send it
     full_zone: str = ""  # with the region, as `status` shows it
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import Final
 
 import msgspec
 
 from loggos.client.admin_api import AdminError
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.security import SECURITY_CALLER
 from loggos.security.grants import ANONYMOUS, CLUSTER_NAME, Operation, Principal, ResourceType
 from loggos.ui.clients import Clients
 from loggos.ui.failures import Failure, NotServedError
@@ -35,9 +36,9 @@ class Caller(msgspec.Struct, frozen=True):
 
 def _load_caller(clients: Clients) -> Caller:
     try:
-        return msgspec.convert(clients.admin.call("security/caller"), Caller)
+        return Caller(clients.admin.send(SECURITY_CALLER())["principal"])
     except AdminError as error:
-        if clients.profile is None and error.status == HTTPStatus.FORBIDDEN:
+        if clients.profile is None and error.code is ErrorCode.FORBIDDEN:
             return Caller(ANONYMOUS, has_api=False)
         raise
 

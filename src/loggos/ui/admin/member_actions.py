@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, Final
 
 import msgspec
@@ -12,7 +11,16 @@ from loggos.base.retrying import poll
 from loggos.base.volume_loss import volume_obstacle
 from loggos.client import membership
 from loggos.client.admin_api import AdminClient
-from loggos.client.membership import Member, Progress, member_id
+from loggos.client.membership import member_id
+from loggos.protocols.api.members import (
+    MEMBERS_CANCEL_DRAIN,
+    MEMBERS_DRAIN,
+    MEMBERS_PROGRESS,
+    MEMBERS_REMOVE,
+    MEMBERS_TOKEN,
+    DrainProgress,
+    MemberView,
+)
 from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.admin.members import find_member, load_members
 from loggos.ui.formatting import counted
@@ -29,10 +37,10 @@ class _MemberAction(Action, frozen=True, kw_only=True):
     node: int
     joined: int | None = None
 
-    def _find(self, request: Request) -> tuple[list[Member], Member]:
+    def _find(self, request: Request) -> tuple[list[MemberView], MemberView]:
         members = load_members(request.clients)
         member = find_member(members, self.node)
-        if self.joined not in (None, member["joined"]):
+        if self.joined not in (None, member.joined):
             raise InputError(f"node {self.node} was replaced meanwhile: close this dialog, and check the node again")
         return members, member
 
@@ -50,7 +58,9 @@ class Drain(_MemberAction, frozen=True):
 
     def run(self, request: Request) -> Done:
         _, member = self._find(request)
-        request.clients.admin.call("members/drain", **member_id(member), reduce_replication=self.reduce_replication)
+        request.clients.admin.send(
+            MEMBERS_DRAIN(node=member.node, joined=member.joined, reduce_replication=self.reduce_replication)
+        )
         return Done(f"Node {self.node} is draining.")
 
 
@@ -65,7 +75,7 @@ class CancelDrain(_MemberAction, frozen=True):
 
     def run(self, request: Request) -> Done:
         _, member = self._find(request)
-        request.clients.admin.call("members/cancel-drain", **member_id(member))
+        request.clients.admin.send(MEMBERS_CANCEL_DRAIN.request(member_id(member)))
         return Done(f"Node {self.node} takes its share again.")
 
 
@@ -79,27 +89,29 @@ class RemoveMember(_MemberAction, frozen=True):
     reduce_replication: ReduceReplication = False
     accept_loss: Annotated[bool, Input("Accept data loss", "what the node cannot hand over is lost permanently")] = False
 
-    @property
-    def _accepted(self) -> dict[str, bool]:
-        return {"reduce_replication": self.reduce_replication, "accept_loss": self.accept_loss}
-
     def command(self) -> list[str]:
-        return command_words("members remove", [str(self.node)], **self._accepted)
+        return command_words(
+            "members remove", [str(self.node)], reduce_replication=self.reduce_replication, accept_loss=self.accept_loss
+        )
 
     def run(self, request: Request) -> Done:
         members, member = self._find(request)
         if obstacle := membership.removal_obstacle(members, member):
             raise InputError(obstacle)
         api = membership.avoiding(request.clients.admin, members, member)
-        volumes = api.call("members/progress", **member_id(member)).get("lost_volumes")
+        volumes = api.send(MEMBERS_PROGRESS.request(member_id(member))).lost_volumes
         if volumes and not self.accept_loss:
             raise InputError(volume_obstacle(self.node, volumes))
-        api.call("members/drain", **member_id(member), **self._accepted)
+        api.send(
+            MEMBERS_DRAIN(
+                node=member.node, joined=member.joined, reduce_replication=self.reduce_replication, accept_loss=self.accept_loss
+            )
+        )
         progress = _wait_briefly(api, member)
-        if not progress["can_remove"]:
+        if not progress.can_remove:
             message = f"Node {self.node} is draining, and is not removed yet. Choose Remove again once it is drained."
             return Done(message, link("/members/show", id=self.node))
-        api.call("members/remove", **member_id(member))
+        api.send(MEMBERS_REMOVE.request(member_id(member)))
         sentences = [f"Removed node {self.node}."]
         if loss := membership.describe_loss(progress):
             sentences.append(f"The last copy of {loss} is gone; {membership.loss_advice(progress)}.")
@@ -109,10 +121,9 @@ class RemoveMember(_MemberAction, frozen=True):
         return Done(" ".join(sentences), "/members", "sudo loggos uninstall --purge")
 
 
-def _wait_briefly(api: AdminClient, member: Member) -> Progress:
-    read = partial(api.call, "members/progress", **member_id(member))
-    progress: Progress = poll(read, DRAIN_WAIT_S, _POLL_S, until=lambda found: found["can_remove"])
-    return progress
+def _wait_briefly(api: AdminClient, member: MemberView) -> DrainProgress:
+    request = MEMBERS_PROGRESS.request(member_id(member))
+    return poll(lambda: api.send(request), DRAIN_WAIT_S, _POLL_S, until=lambda progress: progress.can_remove)
 
 
 class IssueJoinCommand(Action, frozen=True):
@@ -126,6 +137,6 @@ class IssueJoinCommand(Action, frozen=True):
         return ["members", "token", "--expires-minutes", str(self.minutes)]
 
     def run(self, request: Request) -> Done:
-        issued = request.clients.admin.call("members/token", lifetime_ms=self.minutes * 60_000)
+        issued = request.clients.admin.send(MEMBERS_TOKEN(lifetime_ms=self.minutes * 60_000))
         message = f"Run this on the machine within {counted(self.minutes, 'minute')}. Keep it secret: it gives full access, once."
         return Done(message, shown_once=membership.shown_join_command(issued))

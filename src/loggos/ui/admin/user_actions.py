@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, TypeVar
 
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.grants import RESOURCES, grant_warnings, grants_still_allow, grants_to_revoke, make_grants, unknown_user
 from loggos.client.membership import blank_profile, workloads_notice
+from loggos.protocols.api.endpoint import Request as ApiRequest
+from loggos.protocols.api.rights import Right
+from loggos.protocols.api.security import SECURITY_CLIENT_SETTINGS
+from loggos.protocols.api.users import (
+    GRANTS_CHANGE,
+    USERS_ADD,
+    USERS_LIST,
+    USERS_REMOVE,
+    USERS_RETIRE,
+    USERS_ROTATE,
+    USERS_SET_ROLES,
+    NewSecret,
+)
 from loggos.ui.actions import Action, Done, Input, command_words
 from loggos.ui.admin.users import load_grants
 from loggos.ui.clients import Clients
@@ -16,23 +29,24 @@ from loggos.ui.failures import NotFoundError, NotServedError
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request, link
 
+AnySecret = TypeVar("AnySecret", bound=NewSecret)
 Roles = Annotated[str, Input("Roles", "separated by spaces or commas. The role `admin` may do anything")]
 
 
-def _split(text: str) -> list[str]:
-    return text.replace(",", " ").split()
+def _split(text: str) -> tuple[str, ...]:
+    return tuple(text.replace(",", " ").split())
 
 
 def _repeated(option: str, text: str) -> list[str]:
     return [word for value in _split(text) for word in (option, value)]
 
 
-def _issue_profile(clients: Clients, route: str, name: str, **arguments: Any) -> Done:
+def _issue_profile(clients: Clients, name: str, call: ApiRequest[Right, AnySecret]) -> Done:
     """Make a call that creates a secret. The settings are read before it, because a secret that is not shown is lost."""
     if clients.profile is None:
         raise NotServedError("this cluster has no users: see `loggos secure --help`")
-    blank = blank_profile(clients.profile, name, clients.admin.call("security/client-settings"))
-    profile = replace(blank, secret=clients.admin.call(route, name=name, **arguments)["secret"])
+    blank = blank_profile(clients.profile, name, clients.admin.send(SECURITY_CLIENT_SETTINGS()))
+    profile = replace(blank, secret=clients.admin.send(call)["secret"])
     message = f"Save this as {name}.profile, readable only by its owner. It holds the only copy of the secret."
     return Done(message, link("/users/show", name=name), profile.to_toml())
 
@@ -49,7 +63,7 @@ class AddUser(Action, frozen=True):
         return command_words("user add", [self.name], *_repeated("--role", self.roles))
 
     def run(self, request: Request) -> Done:
-        return _issue_profile(request.clients, "users/add", self.name, roles=_split(self.roles))
+        return _issue_profile(request.clients, self.name, USERS_ADD(name=self.name, roles=_split(self.roles)))
 
 
 class RemoveUser(Action, frozen=True):
@@ -64,7 +78,7 @@ class RemoveUser(Action, frozen=True):
         return command_words("user rm", [self.name])
 
     def run(self, request: Request) -> Done:
-        removal = request.clients.admin.call("users/remove", name=self.name)
+        removal = request.clients.admin.send(USERS_REMOVE(name=self.name))
         return Done(f"Removed the user {self.name}. {workloads_notice(removal)}".rstrip(), "/users")
 
 
@@ -84,7 +98,7 @@ class RotateSecret(Action, frozen=True):
         own = request.clients.profile
         if own is not None and own.user == self.name and not self.keep_old:
             raise InputError("a lost response would lock you out: keep your old secrets until you have saved the profile")
-        return _issue_profile(request.clients, "users/rotate", self.name, keep_old=self.keep_old)
+        return _issue_profile(request.clients, self.name, USERS_ROTATE(name=self.name, keep_old=self.keep_old))
 
 
 class RetireSecrets(Action, frozen=True):
@@ -99,7 +113,7 @@ class RetireSecrets(Action, frozen=True):
         return command_words("user rotate", [self.name], "--finish")
 
     def run(self, request: Request) -> Done:
-        removed = request.clients.admin.call("users/retire", name=self.name)["removed"]
+        removed = request.clients.admin.send(USERS_RETIRE(name=self.name))["removed"]
         return Done(f"Retired {counted(removed, 'secret')} of {self.name}.")
 
 
@@ -116,7 +130,7 @@ class SetRoles(Action, frozen=True):
         return command_words("user set-roles", [self.name], *_repeated("--role", self.roles))
 
     def run(self, request: Request) -> Done:
-        request.clients.admin.call("users/set-roles", name=self.name, roles=_split(self.roles))
+        request.clients.admin.send(USERS_SET_ROLES(name=self.name, roles=_split(self.roles)))
         return Done(f"Roles of {self.name}: {', '.join(_split(self.roles)) or 'none'}.")
 
 
@@ -147,10 +161,10 @@ class AddGrant(Action, frozen=True):
 
     def run(self, request: Request) -> Done:
         grants = make_grants(self.who, self.service, self.prefix, _split(self.operations), is_exact=self.exact, is_deny=self.deny)
-        users = request.clients.admin.call("users/list")
+        users = request.clients.admin.send(USERS_LIST())
         if (name := unknown_user(grants[0].subject, users)) is not None:
             raise NotFoundError(f"there is no user {name}: add it first, or write `role:{name}` for a role")
-        request.clients.admin.call("grants/change", add=grants)
+        request.clients.admin.send(GRANTS_CHANGE(add=tuple(grants)))
         return Done("; ".join([f"Added the grant of {self.who}", *grant_warnings(self.who, grants[0].subject, users)]) + ".")
 
 
@@ -176,7 +190,7 @@ class Revoke(Action, frozen=True):
         removed = grants_to_revoke(existing, named, ())
         if not removed:
             raise NotFoundError(f"the grant of {self.who} was revoked meanwhile: close this dialog")
-        request.clients.admin.call("grants/change", remove=removed)
+        request.clients.admin.send(GRANTS_CHANGE(remove=tuple(removed)))
         if not self.deny and grants_still_allow([each for each in existing if each not in removed], removed):
             return Done(f"Revoked the grant, but another one of {self.who} still allows this.")
         return Done(f"Revoked the grant of {self.who}.")

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.client.grants import RESOURCES, grants_to_revoke, make_grants, public_source
-from loggos.protocols.api.users import GRANTS_PUBLIC
+from loggos.protocols.api.users import GRANTS_LIST, GRANTS_PUBLIC, USERS_LIST, ListedUser
 from loggos.security.grants import WILDCARD, Grant, Operation, ResourceType, role_subject, user_subject
 from loggos.ui.admin.caller import SLOW_AGE_S, read_caller, require_api
 from loggos.ui.area import View
@@ -19,8 +18,6 @@ from loggos.ui.clients import Clients, from_admin
 from loggos.ui.failures import NotFoundError, NotServedError
 from loggos.ui.fleet.node_health import problems_of_kinds
 from loggos.ui.request import Paged, Request
-
-User = dict[str, Any]
 
 
 class GrantRow(NamedTuple):
@@ -33,14 +30,14 @@ class GrantRow(NamedTuple):
 
 def load_grants(clients: Clients) -> list[Grant]:
     """Return all grants."""
-    return msgspec.convert(clients.admin.call("grants/list"), list[Grant])
+    return clients.admin.send(GRANTS_LIST())
 
 
-def _load_directory(clients: Clients) -> tuple[list[User], list[Grant]]:
-    return clients.admin.call("users/list"), load_grants(clients)
+def _load_directory(clients: Clients) -> tuple[list[ListedUser], list[Grant]]:
+    return clients.admin.send(USERS_LIST()), load_grants(clients)
 
 
-def _read_directory(request: Request) -> tuple[list[User], list[Grant]]:
+def _read_directory(request: Request) -> tuple[list[ListedUser], list[Grant]]:
     if request.clients.profile is None:
         raise NotServedError(
             "this cluster has no users, so its clients need no credentials. `loggos up --secure` starts a cluster with users, "
@@ -85,8 +82,7 @@ def list_public(request: Request) -> View:
     """List what anyone can read through S3."""
     if not require_api(request).may_administer:
         raise PermissionError("what is public is shown only to users with the role `admin`")
-    patterns = request.read("Public access", from_admin(GRANTS_PUBLIC()))
-    rows = request.paged(patterns)
+    rows = request.paged(request.read("Public access", from_admin(GRANTS_PUBLIC())))
     return _view(request, "public", "Public", public=rows, source=public_source, has_users=request.clients.profile is not None)
 
 

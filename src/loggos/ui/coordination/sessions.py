@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any
 
 from loggos.base.errors import InputError
+from loggos.base.ids import SessionId
 from loggos.client.lock_inspection import lock_path
+from loggos.protocols.api.coordination import (
+    COORDINATION_SESSION,
+    COORDINATION_SESSIONS,
+    COORDINATION_WATCH_COUNTS,
+    SessionDetails,
+    SessionPage,
+    SessionSummary,
+)
 from loggos.ui.admin.caller import require_api
 from loggos.ui.area import View
 from loggos.ui.clients import Clients
@@ -16,19 +23,20 @@ from loggos.ui.coordination.connection import NO_LEADER
 from loggos.ui.request import PAGE_ROWS, Paged, Request
 
 
-def _load_sessions(clients: Clients, search: str, start: int) -> Any:
-    return clients.admin.call("coordination/sessions", search=search, start=start, count=PAGE_ROWS)
+def _load_sessions(clients: Clients, search: str, start: int) -> SessionPage:
+    return clients.admin.send(COORDINATION_SESSIONS(search=search, start=start, count=PAGE_ROWS))
 
 
-def _load_watch_counts(clients: Clients, console: str, ids: tuple[int, ...]) -> dict[int, int]:
-    return dict(clients.admin.at([console]).call("coordination/watch-counts", ids=ids))
+def _load_watch_counts(clients: Clients, console: str, ids: tuple[SessionId, ...]) -> dict[int, int]:
+    counts = clients.admin.at([console]).send(COORDINATION_WATCH_COUNTS(ids=ids))
+    return dict(counts)
 
 
-def _load_session(clients: Clients, session: int, console: str) -> Any:
-    return (clients.admin.at([console]) if console else clients.admin).call("coordination/session", id=session)
+def _load_session(clients: Clients, session: SessionId, console: str) -> SessionDetails:
+    return (clients.admin.at([console]) if console else clients.admin).send(COORDINATION_SESSION(id=session))
 
 
-def _read_watch_counts(request: Request, sessions: Sequence[Any]) -> dict[int, int]:
+def _read_watch_counts(request: Request, sessions: Sequence[SessionSummary]) -> dict[int, int]:
     consoles = {each["node"]: each["console"] for each in sessions if each["console"]}
     ids = {node: tuple(each["id"] for each in sessions if each["node"] == node) for node in consoles}
     for node, console in consoles.items():
@@ -44,13 +52,13 @@ def list_sessions(request: Request) -> View:
     caller = require_api(request)
     search = request.text("search", "")
     found = request.read("Sessions", _load_sessions, search, 0)
-    page: Paged[Any] = request.paged(range(found["total"]))
+    page = request.paged(range(found["total"]))
     if page.start:
         found = request.read("Sessions", _load_sessions, search, page.start)
     if not found["is_current"]:
         request.mark_stale("Sessions", NO_LEADER)
     variables = {
-        "sessions": replace(page, rows=found["sessions"]),
+        "sessions": Paged(found["sessions"], page.previous, page.next, page.start, page.total),
         "watches": _read_watch_counts(request, found["sessions"]),
         "sees_all": caller.may_administer,
     }
@@ -62,7 +70,7 @@ def show_session(request: Request) -> View:
     require_api(request)
     if not re.fullmatch(r"0x[0-9a-fA-F]{1,16}|[1-9][0-9]{0,18}", request.text("id")):
         raise InputError("`id` must be the id of a session, such as 0x1a01: open the page from the list of sessions")
-    session = request.read("Session", _load_session, int(request.text("id"), 0), "")
+    session = request.read("Session", _load_session, SessionId(int(request.text("id"), 0)), "")
     if session["watch_count"] is None and session["console"]:
         session = request.read_optional("Watches", _load_session, session["id"], session["console"]) or session
     if not session["is_current"]:
