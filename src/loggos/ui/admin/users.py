@@ -82,7 +82,8 @@ def list_public(request: Request) -> View:
     """List what anyone can read through S3."""
     if not require_api(request).may_administer:
         raise PermissionError("what is public is shown only to users with the role `admin`")
-    rows = request.paged(request.read("Public access", from_admin(GRANTS_PUBLIC())))
+    patterns = request.read("Public access", from_admin(GRANTS_PUBLIC()))
+    rows = request.paged(patterns)
     return _view(request, "public", "Public", public=rows, source=public_source, has_users=request.clients.profile is not None)
 
 
