@@ -167,16 +167,20 @@ class AgentProcess(NodeChild):
         def has_other_node() -> bool:
             return any(node.is_open and node.node != self.config.id for node in agent.machine.nodes)
 
-        self._node_checks = NodeChecks(
-            agent, runner, self._has_older_proxy, self._knows_route_options, self._knows_overload_options
-        )
+        node_checks = NodeChecks(agent, runner, self._has_older_proxy, self._knows_route_options, self._knows_overload_options)
         images = ImageApi(agent, self.code_store)
-        self._archive_rights = ArchiveRights(agent, self.code_store)
-        uploads = CodeApi(self.code_store, self._archive_rights, self.private_directory, has_other_node)
+        archive_rights = ArchiveRights(agent, self.code_store)
+        uploads = CodeApi(self.code_store, archive_rights, self.private_directory, has_other_node)
         certificates = CertificateApi(agent, self._certificates)
-        self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
-        databases = self._database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
-        upgrades = UpgradeApi(agent, self._database_archives)
+        database_archives = ArchiveApi(agent, self.databases, self.code_store)
+        workloads = next(component for component in components if isinstance(component, WorkloadApi))
+        workloads.apply_checks = (
+            archive_rights.check_apply,  # May the caller run this code and these images?
+            node_checks.check_apply,  # Do the nodes' ports, runners and proxies allow it?
+            database_archives.check_apply,  # Does each database keep the major version of its data?
+        )
+        databases = database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
+        upgrades = UpgradeApi(agent, database_archives)
         agent.env.spawner.spawn(keep_ballast(agent, self.private_directory), "ballast")
         agent.env.spawner.spawn(keep_reporting_disk(agent, runner, self.private_directory), "disk reporter")
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
@@ -227,8 +231,7 @@ class AgentProcess(NodeChild):
         """Serve the fleet's API, and return its address."""
         if not self.security.access.is_enforced and not is_loopback(self.config.host):
             logger.warning("anyone who reaches this node's peer port can run code here: secure the cluster, or drop [fleet]")
-        routes = self._database_archives.guarded(routes)
-        api = FleetApiServer(agent, self._archive_rights.guarded(self._node_checks.guarded(routes)), self.private_directory)
+        api = FleetApiServer(agent, routes, self.private_directory)
         self.shutdown.push_async_callback(api.stop)
         return await api.listen(self.section.port)
 

@@ -28,8 +28,9 @@ from loggos.databases.postgres.archive import Contents
 from loggos.databases.postgres.generation_record import GENERATION_ZNODE, founded_generation
 from loggos.databases.postgres.server import wal_position
 from loggos.databases.postgres.wal import reaches
-from loggos.fleet.agent.calls import FleetRoute, Routes, require
-from loggos.fleet.api.views import Refusal, Submission
+from loggos.fleet.agent.calls import Routes, require
+from loggos.fleet.api.apply_checks import Verdict
+from loggos.fleet.api.views import Refusal
 from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, POSITION_S, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.managed.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.managed.postgres.rules import version_change_problem
@@ -91,12 +92,8 @@ class ArchiveApi:
             serve(DB_DELETE_ARCHIVE, self._delete),
         )
 
-    def guarded(self, routes: Routes) -> Routes:
-        """Return the routes, with a check of major versions before `fleet.apply`. The log has only those that a file named."""
-        route = routes["fleet.apply"]
-        return routes | {"fleet.apply": route._replace(handler=partial(self._submit, route))}
-
-    async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Submission:
+    async def check_apply(self, call: Call, arguments: Submit) -> Verdict:
+        """Refuse a major version that a database's data does not have. The log has only the versions that a file named."""
         specs = []
         for spec in arguments.specs:
             present = 0
@@ -104,11 +101,10 @@ class ArchiveApi:
                 require(self._agent.access, call, FleetRight.DEPLOY, spec.name)
                 present = await self._data_version(spec.name)
                 if problem := version_change_problem(spec.name, present, spec.postgres.version):
-                    return Submission(refusals=(Refusal(spec.name, "version", problem),))
+                    return Verdict(arguments.specs, refusals=(Refusal(spec.name, "version", problem),))
             is_upgraded = bool(present) and self._has_named_another(spec.name, present)
             specs.append(replace(spec, postgres=replace(spec.postgres, is_upgraded=is_upgraded)) if spec.postgres else spec)
-        submission: Submission = await route.handler(call, replace(arguments, specs=tuple(specs)))
-        return submission
+        return Verdict(tuple(specs))
 
     async def _data_version(self, name: str) -> int:
         try:

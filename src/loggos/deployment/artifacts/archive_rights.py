@@ -6,14 +6,12 @@ uploaded in full. A receipt in Loggos files records the upload, because the appl
 
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Any
-
-from msgspec.structs import replace
+from typing import TYPE_CHECKING
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.agent.calls import FleetRoute, Routes, allows
+from loggos.fleet.agent.calls import allows
 from loggos.fleet.api.admission import require_rights
+from loggos.fleet.api.apply_checks import Verdict
 from loggos.fleet.state.artifacts import kept_bindings, with_last_rebuild
 from loggos.node.api import ApiError, Call
 from loggos.protocols.api.rights import FleetRight
@@ -57,12 +55,8 @@ class ArchiveRights:
         names.update(name for row in machine.artifacts if row.sha256 == sha256 for name, _, _ in kept_bindings(machine, row))
         return any(allows(principal, FleetRight.DEPLOY, name) for name in names)
 
-    def guarded(self, routes: Routes) -> Routes:
-        """Return the routes, with the check before the only one that stores a client's specifications."""
-        route = routes["fleet.apply"]
-        return routes | {"fleet.apply": route._replace(handler=partial(self._submit, route))}
-
-    async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Any:
+    async def check_apply(self, call: Call, arguments: Submit) -> Verdict:
+        """Raise ApiError unless the caller may run each archive. Only `fleet.apply` stores a client's specifications."""
         named = {} if arguments.is_dry_run else {sha256: spec for spec in arguments.specs for sha256 in _archives_of(spec)}
         for sha256, spec in named.items():
             require_rights(self._context.access, call, spec)  # whose error is the more useful one
@@ -74,5 +68,4 @@ class ArchiveRights:
                 self._context.access.record_denial(call.principal, "submit archive", sha256[:64], call.client)
                 what = f"user {call.principal.name} has not uploaded the code or image of {spec.name}"
                 raise ApiError(f"{what}: apply it again from its folder", 403)
-        specs = tuple(with_last_rebuild(self._context.machine, spec) for spec in arguments.specs)
-        return await route.handler(call, replace(arguments, specs=specs))
+        return Verdict(tuple(with_last_rebuild(self._context.machine, spec) for spec in arguments.specs))

@@ -7,14 +7,13 @@ of 0.7.0 ignores what it does not know. A node that does not respond is not chec
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from loggos.base.addresses import address_parts
 from loggos.fleet.api.admission import require_rights
+from loggos.fleet.api.apply_checks import Verdict
 from loggos.fleet.api.references import reference_warnings
 from loggos.fleet.api.relay_tls import with_relay_tls
 from loggos.fleet.api.views import Refusal, Submission
@@ -28,7 +27,6 @@ from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.agent.calls import FleetRoute, Routes
     from loggos.fleet.api.endpoints.workloads import Submit
     from loggos.fleet.runner.client import RunnerClient
     from loggos.node.api import Call
@@ -68,17 +66,13 @@ class NodeChecks:
         self._knows_overload_options = knows_overload_options
         agent.answer(FACTS, bool, self._facts)
 
-    def guarded(self, routes: Routes) -> Routes:
-        """Return the routes, with the checks before `fleet.apply`."""
-        route = routes["fleet.apply"]
-        return routes | {"fleet.apply": route._replace(handler=partial(self._submit, route))}
-
     async def _facts(self, _: bool) -> NodeFacts:
         config, section = self._agent.config, self._agent.section
         ports = [config.ports.zookeeper, config.ports.console, config.own_address[1], section.port, section.proxy_port]
         ports += [config.console.port] if config.console else []
         addresses = [one.at for each in self._agent.members.registrations if each.node == config.id for one in each.addresses]
-        ports += [int(port) for address in addresses if (port := address_parts(address)[1]).isdecimal()]
+        registered_ports = (address_parts(address)[1] for address in addresses)
+        ports += [int(port) for port in registered_ports if port.isdecimal()]
         return NodeFacts(
             tuple(ports),
             section.task_ports,
@@ -89,7 +83,8 @@ class NodeChecks:
             knows_overload_options=self._knows_overload_options(),
         )
 
-    async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Submission:
+    async def check_apply(self, call: Call, arguments: Submit) -> Verdict:
+        """Refuse what some node cannot run, and warn of what one would ignore. Mark the workloads that get TLS from the relay."""
         agent = self._agent
         specs = [spec for spec in arguments.specs if later_setting(spec)] if agent.log.level >= SPEC_LEVEL else []
         for spec in specs:
@@ -98,16 +93,19 @@ class NodeChecks:
         runner = _older("runner", [node for node, facts in nodes.items() if facts.has_older_runner])
         proxy = _older("proxy", [node for node, facts in nodes.items() if facts.has_older_proxy])
         if refusals := [each for spec in specs for each in (*_taken_ports(spec, nodes), *unsupported(spec, runner, proxy))]:
-            return Submission(refusals=tuple(refusals))
+            return Verdict(arguments.specs, refusals=tuple(refusals))
         without_ports = sorted(node for node, facts in nodes.items() if not facts.has_encrypting_ports)
         marked = with_relay_tls(agent.machine, arguments.specs, is_supported=not without_ports)
         withheld = list(self._withheld_tls(arguments.specs, marked, without_ports))  # before the revisions are added
-        submission: Submission = await route.handler(call, replace(arguments, specs=marked))
-        replaces_proxy = any(built_in(each.name).serves_routes and each.action == "updated" for each in submission.workloads)
-        unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
-        older = _warnings(specs, runner, "" if replaces_proxy else proxy)
-        ignored = () if replaces_proxy else ignored_options(specs, nodes)
-        return replace(submission, warnings=(*submission.warnings, *older, *ignored, *withheld, *unknown))
+
+        def warnings_for(submission: Submission) -> tuple[str, ...]:
+            replaces_proxy = any(built_in(each.name).serves_routes and each.action == "updated" for each in submission.workloads)
+            unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
+            older = _warnings(specs, runner, "" if replaces_proxy else proxy)
+            ignored = () if replaces_proxy else ignored_options(specs, nodes)
+            return (*older, *ignored, *withheld, *unknown)
+
+        return Verdict(marked, warnings_for=warnings_for)
 
     def _withheld_tls(self, given: Sequence[WorkloadSpec], marked: Sequence[WorkloadSpec], nodes: Sequence[int]) -> Iterator[str]:
         """Yield a warning if workloads must use TLS themselves only because of these nodes."""
@@ -121,8 +119,10 @@ class NodeChecks:
 
 
 def _older(process: str, nodes: Sequence[int]) -> str:
-    listed = ", ".join(map(str, sorted(nodes)))
-    return listed and f"the {process} of node{'s' * (len(nodes) > 1)} {listed} was started by Loggos 0.7.0"
+    if not nodes:
+        return ""
+    noun = "nodes" if len(nodes) > 1 else "node"
+    return f"the {process} of {noun} {', '.join(map(str, sorted(nodes)))} was started by Loggos 0.7.0"
 
 
 def _taken_ports(spec: WorkloadSpec, nodes: Mapping[int, NodeFacts]) -> Iterator[Refusal]:
@@ -137,7 +137,8 @@ def _taken_ports(spec: WorkloadSpec, nodes: Mapping[int, NodeFacts]) -> Iterator
 
 def unsupported(spec: WorkloadSpec, runner: str, proxy: str) -> Iterator[Refusal]:
     """Yield a refusal for what older processes cannot do. `runner` and `proxy` describe those, if there are any."""
-    if runner and (key := next((key for key in ("volumes", "ports", "uses") if getattr(spec, key)), "")):
+    key = next((key for key in ("volumes", "ports", "uses") if getattr(spec, key)), "")
+    if runner and key:
         yield Refusal(spec.name, "" if is_database(spec) else key, f"{runner}, and has no volumes or addresses: {_RUNNER_ADVICE}")
     if proxy and any(route.path or route.port for route in map(split_route, spec.routes)):
         yield Refusal(spec.name, "route", f"{proxy}, and has no path or TCP routes: {_PROXY_ADVICE}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -23,6 +24,7 @@ from loggos.fleet.api.admission import (
     with_inherited_roles,
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
+from loggos.fleet.api.apply_checks import ApplyCheck, apply_after_checks
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
 from loggos.fleet.api.endpoints.workloads import (
     FLEET_APPLY,
@@ -85,16 +87,20 @@ if TYPE_CHECKING:
 
 
 class WorkloadApi:
-    """Serves the routes `fleet.*` and `app.*`, except for logs. Every change is written to the audit log."""
+    """Serves the routes `fleet.*` and `app.*`, except for logs. Every change is written to the audit log.
+
+    `apply_checks` precede each submission. The agent's process sets them, since they need the components of its host.
+    """
 
     def __init__(self, context: Agent) -> None:
         self._context = context
+        self.apply_checks: Sequence[ApplyCheck] = ()
         self.routes: Routes = route_table(
             serve(FLEET_LIST, self._list),
             serve(FLEET_SHOW, self._show),
             serve(FLEET_REVISIONS, self._revisions),
             serve(FLEET_NODE, self._node),
-            serve(FLEET_APPLY, self._apply),
+            serve(FLEET_APPLY, self._check_and_apply),
             serve(FLEET_SCALE, self._scale),
             serve(FLEET_REVERT, self._revert),
             serve(FLEET_STOP, self._stop),
@@ -108,11 +114,12 @@ class WorkloadApi:
     async def _list(self, call: Call, arguments: ListWorkloads) -> Listing:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + arguments.wait_ms / 1000
-        while (listing := self._listing(call, frozenset(arguments.names))).version == arguments.after:
-            if loop.time() >= deadline_s:
-                break
+        names = frozenset(arguments.names)
+        listing = self._listing(call, names)
+        while listing.version == arguments.after and loop.time() < deadline_s:
             await self._context.changed(deadline_s - loop.time())
             await asyncio.sleep(WATCH_PAUSE_S)
+            listing = self._listing(call, names)
         if arguments.wait_ms:  # a long poll follows only the tables
             return listing
         holds = await holds_of(self._context, [each.name for each in listing.workloads])
@@ -165,6 +172,9 @@ class WorkloadApi:
 
     # --- submitting ----------------------------------------------------------------------------------------------------------
 
+    async def _check_and_apply(self, call: Call, arguments: Submit) -> Submission:
+        return await apply_after_checks(self.apply_checks, self._apply, call, arguments)
+
     async def _apply(self, call: Call, arguments: Submit) -> Submission:
         machine, access = self._context.machine, self._context.access
         for spec in arguments.specs:
@@ -190,11 +200,7 @@ class WorkloadApi:
             refusals += renamed_volumes(machine, specs, machine.released_application(specs))
         refusals += impossible_resources(arguments.specs, list(machine.nodes))
         for spec in specs[:APPLY_SPECS_MAX]:  # more are rejected below, and a schedule may take long to check
-            if spec.cron and (problem := check_cron(spec.cron, spec.zone)):
-                refusals.append(Refusal(spec.name, "cron", problem))
-            needed, key = needed_level(spec)
-            if key and (level := self._context.log.level) < needed:
-                refusals.append(Refusal(spec.name, key, str(level_not_active_error("this setting", needed, level))))
+            refusals += self._setting_refusals(spec)
         if refusals:
             return Submission(refusals=tuple(refusals))
         try:
@@ -214,6 +220,15 @@ class WorkloadApi:
         for name in sorted({*secrets, *prefixes, *submission.removed}):
             require(access, call, FleetRight.DEPLOY, name)
         return submission if arguments.is_dry_run else await self._commit(call, command, submission, arguments.may_replace)
+
+    def _setting_refusals(self, spec: WorkloadSpec) -> Iterator[Refusal]:
+        """Yield a refusal for a schedule that is invalid, and one for a setting that needs a higher feature level."""
+        problem = check_cron(spec.cron, spec.zone) if spec.cron else ""
+        if problem:
+            yield Refusal(spec.name, "cron", problem)
+        needed, key = needed_level(spec)
+        if key and self._context.log.level < needed:
+            yield Refusal(spec.name, key, str(level_not_active_error("this setting", needed, self._context.log.level)))
 
     async def _commit(self, call: Call, command: Deploy, submission: Submission, may_replace: bool) -> Submission:
         machine, application, applied = self._context.machine, submission.application, submission.workloads
@@ -272,7 +287,8 @@ class WorkloadApi:
         old = machine.workloads.get(spec.name)
         if old is None:
             application = machine.applications.get(spec.application)
-            if application and application.pending and (waiting := machine.reusable_revision(spec, user)):
+            waiting = machine.reusable_revision(spec, user) if application and application.pending else 0
+            if waiting:
                 return Applied(spec.name, "unchanged", waiting)  # A release that waits for its command will create it.
             return Applied(spec.name, "created", 1)
         before = machine.spec_of(old)
@@ -280,8 +296,10 @@ class WorkloadApi:
         if machine.needs_revision(old, spec, user):
             revision = machine.revisions_of(spec.name)[-1].number + 1
             return Applied(spec.name, "updated", revision, changed, options=changed_options(before, spec))
+        if old.is_stopped:
+            return Applied(spec.name, "resumed", old.revision)
         is_scaled = spec.autoscale is None and old.replicas != declared_replicas(spec)
-        return Applied(spec.name, "resumed" if old.is_stopped else "scaled" if is_scaled else "unchanged", old.revision)
+        return Applied(spec.name, "scaled" if is_scaled else "unchanged", old.revision)
 
     # --- changing ------------------------------------------------------------------------------------------------------------
 

@@ -1,0 +1,51 @@
+"""The checks that `fleet.apply` makes before it stores a submission, for what the fleet's tables alone cannot decide.
+
+The checks belong to several packages, and app/agent_process.py lists them. They run in that order, and each gets the
+specifications that the one before has returned. The first check that refuses the submission ends it. A check can also raise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from loggos.fleet.api.endpoints.workloads import Submit
+from loggos.fleet.api.views import Refusal, Submission
+from loggos.node.api import Call
+
+if TYPE_CHECKING:
+    from loggos.fleet.specs.workloads import WorkloadSpec
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The result of a check: the specifications to go on with, unless there are `refusals`.
+
+    Unless this check has refused, `warnings_for` is called with the submission's result, also if a later step has refused it.
+    """
+
+    specs: tuple[WorkloadSpec, ...]
+    refusals: tuple[Refusal, ...] = ()
+    warnings_for: Callable[[Submission], Iterable[str]] | None = None
+
+
+ApplyCheck = Callable[[Call, Submit], Awaitable[Verdict]]
+
+
+async def apply_after_checks(
+    checks: Sequence[ApplyCheck], apply: Callable[[Call, Submit], Awaitable[Submission]], call: Call, arguments: Submit
+) -> Submission:
+    """Run the checks, and `apply` what all of them have passed. The warnings of the first check come last in the result."""
+    if not checks:
+        return await apply(call, arguments)
+    check, *later_checks = checks
+    verdict = await check(call, arguments)
+    if verdict.refusals:
+        return Submission(refusals=verdict.refusals)
+    submission = await apply_after_checks(later_checks, apply, call, replace(arguments, specs=verdict.specs))
+    if verdict.warnings_for is None:
+        return submission
+    return replace(submission, warnings=(*submission.warnings, *verdict.warnings_for(submission)))
