@@ -11,8 +11,9 @@ from loggos.node.config import is_loopback, parse_ip
 
 # Addresses for documentation (RFC 5737 and RFC 3849), which only a default route covers.
 _BEYOND_DEFAULT_ROUTE: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-_DISCARD_PORT: Final = 9
-# RFC 5014, with the values of Linux. Otherwise the source may be a temporary address, which changes every day.
+_DISCARD_PORT: Final = 9  # any port would do, since nothing is sent
+# The socket option of RFC 5014 and its value, as Linux numbers them. Without the option, the source may be a temporary address,
+# which changes every day.
 _IPV6_ADDR_PREFERENCES: Final = 72
 _IPV6_PREFER_SRC_PUBLIC: Final = 2
 
@@ -21,12 +22,12 @@ def detect_public_addresses(advertised: str) -> tuple[str, ...]:
     """Return at most one public address of each IP version: the node's `advertised` one, or else that of the default route."""
     if is_loopback(advertised):
         return ()
-    found: dict[int, str] = {}
+    by_version: dict[int, str] = {}
     for candidate in (advertised, *map(_source_address, _BEYOND_DEFAULT_ROUTE)):
         address = parse_ip(candidate)
         if address is not None and address.is_global:
-            found.setdefault(address.version, str(address))
-    return tuple(found[version] for version in sorted(found))
+            by_version.setdefault(address.version, str(address))
+    return tuple(by_version[version] for version in sorted(by_version))
 
 
 def canonical(address: str) -> str:

@@ -72,9 +72,11 @@ class ApplicationApi:
     async def _show(self, call: Call, arguments: Show) -> ApplicationDetails:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + arguments.wait_ms / 1000
-        while (details := self._details(call, arguments.application)).version == arguments.after and loop.time() < deadline_s:
+        details = self._details(call, arguments.application)
+        while details.version == arguments.after and loop.time() < deadline_s:
             await self._context.changed(deadline_s - loop.time())
             await asyncio.sleep(WATCH_PAUSE_S)
+            details = self._details(call, arguments.application)
         if arguments.wait_ms:  # a long poll follows only the tables
             return details
         workloads = await with_live_findings(self._context, details.application.workloads)

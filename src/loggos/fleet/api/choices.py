@@ -1,4 +1,8 @@
-"""The routes that start what was stopped and set maintenance mode, and what `fleet.apply` says about an operator's choices."""
+"""The routes that start what was stopped and set maintenance mode, and what `fleet.apply` says about an operator's choices.
+
+A *choice* is the stop of an application's workload, or its number of replicas, that a user has set by a command and not in the
+fleet file. A later `apply` either keeps it or overrides it, by the rules in fleet/choices/rules.py.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class ChoiceApi:
-    """Serves `routes`. Repeating a call changes nothing. Every change is written to the audit log."""
+    """Serves `app.start`, `app.maintenance` and `fleet.resume`. Repeating a call changes nothing. Every change is audited."""
 
     def __init__(self, context: Agent, check: MaintenanceCheck) -> None:
         self._context = context
@@ -44,7 +48,8 @@ class ChoiceApi:
             serve(FLEET_RESUME, self._resume),
         )
 
-    def _require(self, command: str, application: str = "") -> None:
+    def _require_available(self, command: str, application: str = "") -> None:
+        """Raise an error unless the application, if one is named, exists, and the cluster's feature level allows the command."""
         if application and application not in self._context.machine.applications:
             raise ApiError(f"there is no application {application[:80]!r}: `loggos fleet apps` lists them", 404)
         if self._context.log.level < RELEASES_LEVEL:
@@ -53,7 +58,7 @@ class ChoiceApi:
     async def _start(self, call: Call, arguments: OfApplication) -> ReleaseView | None:
         """Return the release that starts an application, or None if it is not stopped."""
         machine, access, name = self._context.machine, self._context.access, arguments.application
-        self._require("start", name)
+        self._require_available("start", name)
         if machine.applications[name].is_stopped:
             databases = [machine.revisions[each.name, each.revision] for each in machine.databases_to_start(name)]
             members = machine.checked_start(name)
@@ -68,8 +73,9 @@ class ChoiceApi:
         return view if latest.starts and not view.has_ended else None
 
     async def _resume(self, call: Call, arguments: Named) -> Applied:
+        """Undo the stop of one workload of an application."""
         machine, access = self._context.machine, self._context.access
-        self._require("start")
+        self._require_available("start")
         workload = find_rows(machine, call, arguments.name).workload
         if not workload.is_stopped:
             return Applied(workload.name, "unchanged", workload.revision)
@@ -79,42 +85,55 @@ class ChoiceApi:
         return Applied(workload.name, "resumed", revision)
 
     async def _set_maintenance(self, call: Call, arguments: Switch) -> MaintenanceView:
+        """Turn maintenance mode on or off, and return it with the proxies that are seen to follow."""
         machine, access, name = self._context.machine, self._context.access, arguments.application
-        self._require("maintenance", name)
+        self._require_available("maintenance", name)
         for workload in machine.workloads_by_scope.of(name):  # a grant on the prefix does not override one that denies a name
             require(access, call, FleetRight.DEPLOY, workload)
         await commit(self._context, SetMaintenance(name, arguments.is_on, call.principal.name))
         access.record_administration(call.principal, "fleet maintenance", call.client, application=name, on=arguments.is_on)
         application = machine.applications.get(name)
-        return await self._check.confirm(name, (application and maintenance_view(application)) or MaintenanceView(is_on=False))
+        view = maintenance_view(application) if application else None
+        return await self._check.confirm(name, view or MaintenanceView(is_on=False))
 
 
 def with_settings(command: Deploy, keeps: tuple[str, ...] | None, pages: Pages | None, level: int) -> Deploy:
-    """Return the command with what the caller's file says besides specifications. Below RELEASES_LEVEL no choice is kept."""
+    """Return the command with what the caller's file says besides specifications. Below RELEASES_LEVEL no choice is kept.
+
+    `keeps` names the services that keep a chosen number of replicas, and `pages` are the application's own pages for the proxy.
+    """
     if pages and level < RELEASES_LEVEL:
         raise level_not_active_error("an application's own page", RELEASES_LEVEL, level)
     return replace(command, keeps=keeps or (), pages=pages) if level >= RELEASES_LEVEL else command
 
 
 def with_warnings(submission: Submission) -> Submission:
-    """Return the result for a client that knows no choices, and so overrides them all. It prints only the warnings."""
-    overrides = [(each.name, choice) for each in submission.workloads for choice in each.overridden]
-    notes = [f"this overrides the {'stop' if each.is_stop else 'count'} that was chosen for {name}" for name, each in overrides]
-    notes += [f"{submission.application} is in maintenance mode"] * submission.is_in_maintenance
+    """Return the result for an older client, with a warning for each choice that it overrides without knowing."""
+    notes = []
+    for applied in submission.workloads:
+        for choice in applied.overridden:
+            notes.append(f"this overrides the {'stop' if choice.is_stop else 'count'} that was chosen for {applied.name}")
+    if submission.is_in_maintenance:
+        notes.append(f"{submission.application} is in maintenance mode")
     return replace(submission, warnings=(*submission.warnings, *notes))
 
 
 def with_choices(tables: FleetTables, applied: Applied, spec: WorkloadSpec, command: Deploy) -> Applied:
     """Return what a submission does to a workload, with the choices that it keeps against its file, or overrides."""
     workload = tables.workloads.get(spec.name)
-    kept, overridden = [], []
+    kept = []
+    overridden = []
     for choice in choices_of(tables, workload) if workload else ():
-        if not choice.is_stop and choice.replicas == declared_replicas(spec) and spec.autoscale is None:
+        agrees_with_file = not choice.is_stop and choice.replicas == declared_replicas(spec) and spec.autoscale is None
+        if agrees_with_file:
             continue
         if outlasts(choice, spec, command.keeps):
             kept.append(choice_view(choice))
         else:
             overridden.append(choice_view(choice))
-    is_only_choice = bool(kept) and applied.action == ("resumed" if kept[-1].is_stop else "scaled")
-    action = "unchanged" if is_only_choice else applied.action
+    action = applied.action
+    if kept:
+        prevented_action = "resumed" if kept[-1].is_stop else "scaled"  # what the file would have done without that choice
+        if action == prevented_action:
+            action = "unchanged"
     return replace(applied, action=action, kept=tuple(kept), overridden=tuple(overridden))

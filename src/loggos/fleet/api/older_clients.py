@@ -11,14 +11,15 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.fleet.api.endpoints.workloads import FLEET_NODE, FLEET_SHOW
 from loggos.fleet.fleet_file.levels import LATER_FIELDS
 from loggos.fleet.specs.levels import BACKLOG_LEVEL, CAPACITY_LEVEL, ENTRANCE_LEVEL, LEVEL_5_FIELDS, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.specs.workloads import Signal
 
 _NAMED_LEVEL: Final = re.compile(r"level=([0-9]{1,9})")
 _UNDERSTANDS_ALL: Final = max(LATER_FIELDS.values())  # the level from which a client knows every field
-# By route, the key of the result that has such records.
-_RECORDS: Final = {"fleet.show": "spec", "fleet.node": "offer", "plan.inputs": "tables"}
+# By endpoint, the key of the result that has such records. PLAN_INPUTS is declared in capacity/, which is a higher layer.
+_RECORDS: Final = {FLEET_SHOW.name: "spec", FLEET_NODE.name: "offer", "plan.inputs": "tables"}
 # By the key that holds the rows: the fields that level 6 lacks, each with its level.
 _LATER_ROW_FIELDS: Final = {"revisions": {"commit": RELEASES_LEVEL}, "offer": {"public_addresses": ENTRANCE_LEVEL}}
 _KNOWN_FIELDS: Final = {  # by the key that holds the record

@@ -19,6 +19,7 @@ from loggos.base.polling import poll_until
 from loggos.fleet.agent.calls import CHANGING, Routes, allows, require
 from loggos.fleet.agent.config import API
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.api.endpoints.secrets import SECRET_REMOVE, SECRET_SET
 from loggos.fleet.api.older_clients import for_older_client
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.state.applications import prefix_of
@@ -59,6 +60,7 @@ _CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOG
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 FINISH_S: Final = 5.0  # for the changes in flight when the node stops
 _LOOPBACK: Final = "127.0.0.1"
+_NAMING_SECRETS: Final = (SECRET_SET.name, SECRET_REMOVE.name)  # their argument `name` never stands for an application
 _STATUSES: Final[Statuses] = {InputError: 409, AgentUnreachableError: 502, RunnerUnavailableError: 502, **STATUSES}
 _EXPECTED: Final[tuple[type[Exception], ...]] = (ApiError, *_STATUSES)
 
@@ -145,7 +147,7 @@ class FleetApiServer:
     def _require(self, call: Call, route: str, subject: str | None) -> None:
         """Raise ApiError unless a call is allowed. A denial names an application's prefix, since "shop" covers "shop-staging"."""
         right = self.routes[route].right
-        if subject and not allows(call.principal, right, subject) and not route.startswith("secret."):
+        if subject and not allows(call.principal, right, subject) and route not in _NAMING_SECRETS:
             machine = self._context.machine
             if subject in machine.applications and subject not in machine.workloads:
                 require(self._access, call, right, prefix_of(subject))

@@ -92,7 +92,8 @@ def database_session_spec(database: WorkloadSpec, request: OpenDatabaseSession) 
     """Return the task of such a session. Raises ApiError."""
     name = database.name
     if not is_database(database) or (request.is_admin and not managed_of(database).has_superuser):
-        raise ApiError(f"{name} is not a database{' with a superuser' * request.is_admin}: see `loggos db ls`", 409)
+        wanted = "a database with a superuser" if request.is_admin else "a database"
+        raise ApiError(f"{name} is not {wanted}: see `loggos db ls`", 409)
     if request.is_admin and (request.role or request.is_tunnel):
         raise ApiError("the superuser has no other role, and no tunnel")
     declared = [role for role, _ in database.database_roles]
@@ -144,7 +145,9 @@ class SessionApi:
             raise level_not_active_error("this session on a database", CAPACITY_LEVEL, level)
         if arguments.is_admin:
             require(self._context.access, call, FleetRight.SUPERUSER, arguments.name)
-        action = "db admin" if arguments.is_admin else "db tunnel" if arguments.is_tunnel else "fleet exec"
+            action = "db admin"
+        else:
+            action = "db tunnel" if arguments.is_tunnel else "fleet exec"
         await self._start(call, arguments, action, lambda source: database_session_spec(source, arguments))
 
     async def _start(

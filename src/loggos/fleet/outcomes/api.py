@@ -1,4 +1,8 @@
-"""The route that checks what running services do. `apply` calls it at its end, and `fleet why` again."""
+"""Serves `fleet.check`, which finds faults in services whose replicas are ready. `apply` and `fleet why` call it.
+
+It has the agents of a service's replicas *inspect* them (replicas.py), and one of those agents also *visits* the front page. It
+then looks for databases that nothing has used, and for variables that look like a reference but are passed on literally.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +30,11 @@ if TYPE_CHECKING:
 
 REPLICAS_MAX: Final = 3  # of one service that are inspected, since all run the same program
 SERVICES_AT_ONCE: Final = 16
-ASK_S: Final = INSPECT_S + 2
+ASK_S: Final = INSPECT_S + 2  # for another agent's reply, which takes a little longer than its inspection
 
 
 class OutcomeApi:
-    """Serves `routes`."""
+    """Serves `fleet.check`. It inspects at most SERVICES_AT_ONCE services at a time, for all callers together."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -40,27 +44,32 @@ class OutcomeApi:
         self.routes: Routes = route_table(serve(FLEET_CHECK, self._check))
 
     async def _check(self, call: Call, arguments: Check) -> dict[str, list[Finding]]:
-        machine = self._agent.machine
-        rows = (machine.workloads.get(name) for name in dict.fromkeys(arguments.names))
-        specs = [machine.spec_of(row) for row in rows if row and not row.is_stopped]
-        specs = [each for each in specs if allows(call.principal, FleetRight.VIEW, each.name) and managed_of(each) is UNMANAGED]
-        services = [each for each in specs if each.kind is Kind.SERVICE and self._ready_tasks(each.name)]
+        specs = self._checkable_specs(call, arguments.names)
+        services = [spec for spec in specs if spec.kind is Kind.SERVICE and self._ready_tasks(spec.name)]
         of_replicas = await asyncio.gather(*(self._inspect_replicas(call, spec) for spec in services))
-        findings = {spec.name: found for spec, found in zip(services, of_replicas, strict=True)}
+        findings = {spec.name: of_service for spec, of_service in zip(services, of_replicas, strict=True)}
         await self._add_unused_databases(call, services, findings)  # after the visits, which may make the first connection
-        for name, warning in literal_references(machine, specs):
+        for name, warning in literal_references(self._agent.machine, specs):
             findings.setdefault(name, []).append(Finding("literal_reference", f"{warning}.", is_problem=False))
-        return {name: found for name, found in findings.items() if found}
+        return {name: of_workload for name, of_workload in findings.items() if of_workload}
+
+    def _checkable_specs(self, call: Call, names: Sequence[str]) -> list[WorkloadSpec]:
+        """Return those of the named workloads that are not stopped, that the caller may view, and that run a user's program."""
+        machine = self._agent.machine
+        workloads = (machine.workloads.get(name) for name in dict.fromkeys(names))
+        specs = [machine.spec_of(workload) for workload in workloads if workload and not workload.is_stopped]
+        return [spec for spec in specs if allows(call.principal, FleetRight.VIEW, spec.name) and managed_of(spec) is UNMANAGED]
 
     def _ready_tasks(self, name: str) -> list[Task]:
         machine = self._agent.machine
         return [task for task in machine.open_tasks_of(name) if task.is_published and machine.is_visible(task)]
 
     async def _inspect_replicas(self, call: Call, spec: WorkloadSpec) -> list[Finding]:
+        """Inspect the replicas of a service's latest revisions, and return the findings. Only the first replica is visited."""
         async with self._turns:
             tasks = sorted(self._ready_tasks(spec.name), key=lambda task: -task.revision)[:REPLICAS_MAX]
             inspections = await asyncio.gather(*(self._inspect(task, visits=task is tasks[0]) for task in tasks))
-        by_task = {task.id: each for task, each in zip(tasks, inspections, strict=True)}
+        by_task = {task.id: inspection for task, inspection in zip(tasks, inspections, strict=True)}
         return list(replica_findings(spec, by_task, names_files=allows(call.principal, FleetRight.LOGS, spec.name)))
 
     async def _inspect(self, task: Task, *, visits: bool) -> Inspection:
@@ -74,8 +83,8 @@ class OutcomeApi:
     ) -> None:
         """Add a finding for each database without a sign of use, to the first service that uses it."""
         machine = self._agent.machine
-        clients = {used: spec for spec in reversed(services) for used in spec.uses}
-        for name, spec in clients.items():
+        first_clients = {used: spec for spec in reversed(services) for used in spec.uses}  # an earlier one replaces a later one
+        for name, spec in first_clients.items():
             primary = next((task for task in self._ready_tasks(name) if task.is_primary), None)
             if primary is None or not allows(call.principal, FleetRight.VIEW, name):
                 continue  # The lack of a primary has its own finding.
@@ -92,8 +101,8 @@ class OutcomeApi:
         """Return whether a service of an application that uses a database has a replica that is not ready, or has crashed."""
         machine = self._agent.machine
         specs = (machine.spec_of(row) for row in machine.workloads)
-        clients = (each for each in specs if each.application == application and database in each.uses)
-        tasks = (task for each in clients if each.kind is Kind.SERVICE for task in machine.open_tasks_of(each.name))
+        clients = (spec for spec in specs if spec.application == application and database in spec.uses)
+        tasks = (task for client in clients if client.kind is Kind.SERVICE for task in machine.open_tasks_of(client.name))
         return any(task.is_active and (task.restarts or not task.is_published) for task in tasks)
 
     async def _is_used(self, primary: Task, database: WorkloadSpec) -> bool:

@@ -93,9 +93,12 @@ def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
     yield from _port_problems(spec)
     if problem := public_problem(spec.bucket_public):
         yield problem
-    if (spec.bucket or spec.bucket_url or spec.bucket_public) and (problem := bucket_problem(spec.bucket)):
+    needs_bucket = spec.bucket or spec.bucket_url or spec.bucket_public
+    problem = bucket_problem(spec.bucket) if needs_bucket else ""
+    if problem:
         yield problem
-    if spec.bucket_url and (problem := bucket_url_problem(spec.bucket_url)):
+    problem = bucket_url_problem(spec.bucket_url) if spec.bucket_url else ""
+    if problem:
         yield problem
     if spec.parent == spec.name:
         yield "it cannot be its own parent"
@@ -140,8 +143,10 @@ def _service_problems(spec: WorkloadSpec) -> Iterator[str]:
         yield "a route must be a host name"
     if not spec.routes and (spec.objective or (spec.autoscale and spec.autoscale.signal is Signal.OBJECTIVE)):
         yield "an objective, and autoscaling by it, need a route"
-    if spec.objective and (problem := objective_problem(spec.objective, spec.routes)):
-        yield problem[1]
+    problem = objective_problem(spec.objective, spec.routes) if spec.objective else None
+    if problem:
+        _, reason = problem
+        yield reason
     if (autoscale := spec.autoscale) is not None:
         if spec.is_exclusive or spec.is_on_every_node:
             yield "a singleton or a service on every node cannot be scaled"

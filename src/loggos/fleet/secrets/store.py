@@ -154,7 +154,8 @@ class SecretStore:
         sealed = {}
         for own_name, value in sorted(arguments.values.items()):
             _check_own(own_name, value)
-            if not self._holds(name := scoped(application, own_name), value):
+            name = scoped(application, own_name)
+            if not self._holds(name, value):
                 self._require_right_to_set(call, name)
                 sealed[name] = seal(name, value, self._keys(), context.env.entropy.token(NONCE_BYTES))
         removed = tuple(scoped(application, name) for name in arguments.removed)
@@ -167,6 +168,7 @@ class SecretStore:
         workloads = context.machine.workloads_of(application)
         specs = [context.machine.revisions[each.name, each.revision].spec for each in workloads]
         in_env = {name for spec in specs if spec.inherits_secrets for name, _ in spec.environment}
+        row = context.machine.applications.get(application)
         return {
             "secrets": self._describe([each for name, each in self._latest().items() if name in sealed], call),
             "unchanged": sorted(name for name in arguments.values if scoped(application, name) not in sealed),
@@ -174,7 +176,7 @@ class SecretStore:
             "also_in_env": sorted(in_env & arguments.values.keys()),
             "release": release,
             "is_deployed": bool(context.machine.releases_of(application)),
-            "is_stopped": (row := context.machine.applications.get(application)) is not None and row.is_stopped,
+            "is_stopped": row is not None and row.is_stopped,
         }
 
     def _require_right_to_set(self, call: Call, name: str) -> None:
