@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import msgspec
 
@@ -20,6 +20,7 @@ from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.discovery import find_agent
 from loggos.client.resolver.listeners import WrongSecretError, split_cluster
 from loggos.client.transport import API_PATH, CONNECT_TIMEOUT_S, NOT_READY, Failures, Transport, describe_failures, exchange
+from loggos.protocols.api.hello import HELLO, Greeting
 from loggos.security.fleet_token import read_token
 from loggos.security.tls_errors import describe_connect_error
 
@@ -135,17 +136,18 @@ class FleetClient:
     def _greet(self, connection: http.client.HTTPConnection) -> str:
         """Ask an agent for the other agents, and return the credentials for it. Raises OSError, OutcomeUnknown or AdminError."""
         peer = "" if self.profile else join_address(*connection.sock.getpeername()[:2])  # only a token needs it
-        status, hello = exchange(connection, API_PATH + "hello", b"{}", self._transport.authorization, 2 * CONNECT_TIMEOUT_S)
+        status, hello = exchange(connection, API_PATH + HELLO.name, b"{}", self._transport.authorization, 2 * CONNECT_TIMEOUT_S)
         if status == NOT_READY:
             raise OSError(hello)
         if status != http.client.OK:
             raise AdminError(hello, status)
         if connection.sock is None or not isinstance(hello, dict):
             raise OSError("the port does not serve the fleet's API")
+        greeting = cast(Greeting, hello)
         self.has_connected = self.has_found_node = True
         *others, greeted = self.agents
-        self.agents = [*others, *(each for each in hello["agents"] if each not in self.agents), greeted]
-        return self._transport.authorization or task_submit_token(self.cluster) or read_token(hello["token_file"], peer)
+        self.agents = [*others, *(each for each in greeting["agents"] if each not in self.agents), greeted]
+        return self._transport.authorization or task_submit_token(self.cluster) or read_token(greeting["token_file"], peer)
 
 
 class ProxyClient(FleetClient):

@@ -19,8 +19,10 @@ if TYPE_CHECKING:
 def find_agent(host: str, port: int, profile: Profile | None) -> str:
     """Return the address of the agent of the node with this ZooKeeper address. Raises OSError with the reason."""
     text = read_listeners(host, port, profile)
-    if not text and profile is not None and (agent_port := _ask_admin_api(host, port, profile)):
-        return join_address(host, agent_port)
+    if not text and profile is not None:
+        agent_port = _ask_admin_api(host, port, profile)
+        if agent_port:
+            return join_address(host, agent_port)
     settings = parse_settings(text)
     if not settings.get("fleet", "").rpartition(":")[2].isdecimal():
         if "clientPort" in settings:
@@ -34,9 +36,11 @@ def find_agent(host: str, port: int, profile: Profile | None) -> str:
 
 def _ask_admin_api(host: str, port: int, profile: Profile) -> int:
     """Return the agent's port of a secured node that has no quorum, and so grants no ZooKeeper session, or 0."""
+    from loggos.protocols.api.security import SECURITY_LISTENERS  # Only this rare case needs it.
+
     own = [admin for node, admin in zip(profile.cluster, profile.consoles, strict=False) if node == join_address(host, port)]
     try:
-        return int(AdminClient(own, profile).call("security/listeners").get("fleet", 0)) if own else 0
+        return AdminClient(own, profile).send(SECURITY_LISTENERS()).get("fleet", 0) if own else 0
     except LoggosError:
         return 0
 

@@ -12,14 +12,24 @@ import secrets
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
 from loggos.base.addresses import join_address, split_address
 from loggos.base.errors import LoggosError
 from loggos.base.task_identity import own_task, task_hosts
-from loggos.protocols.service_watch import SERVICE_WATCH, WAIT_MS_MAX, Listing, Replica, ServiceListing, Traffic, usable_addresses
+from loggos.protocols.api.endpoint import UnreadableReplyError
+from loggos.protocols.service_watch import (
+    SERVICE_WATCH,
+    WAIT_MS_MAX,
+    Listing,
+    Replica,
+    ServiceListing,
+    Traffic,
+    Watch,
+    usable_addresses,
+)
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -83,7 +93,7 @@ class Watcher:
     def _send_leave(self) -> None:
         with suppress(LoggosError), self._client.copy() as client:
             client.agents = self._agents
-            client.call(SERVICE_WATCH.name, watcher=self._id, sequence=self._sequence + 2, is_leaving=True)
+            client.send(SERVICE_WATCH(watcher=self._id, sequence=self._sequence + 2, is_leaving=True))
 
     def _run(self) -> None:
         with self._client:
@@ -92,12 +102,15 @@ class Watcher:
                     self._stop.wait(RETRY_S)
             if self._failures == 0:
                 with suppress(LoggosError):  # the agent forgets the watcher anyway, a few seconds later
-                    self._call(is_leaving=True)
+                    self._call(Watch(self._id, self._next_sequence(), self._service, is_leaving=True))
 
     def poll(self) -> bool:
         """Report to an agent, and take up its reply. Return whether the next poll may follow at once."""
         try:
             is_usable = self._exchange()
+        except UnreadableReplyError as error:
+            self._leave_agent()
+            return self._count_failure(error)
         except LoggosError as error:
             return self._count_failure(error)
         except Exception as error:  # without this thread, the follower would keep its listing for ever
@@ -122,11 +135,17 @@ class Watcher:
         """Make one call, and return whether the agent is up to date."""
         busy = self._follower.busy()
         replicas = [replica for service in self._listing.services for replica in service.replicas]
-        holding = [replica.task for replica in replicas if not replica.is_published and replica.address in busy]
+        holding = tuple(replica.task for replica in replicas if not replica.is_published and replica.address in busy)
         traffic = self._follower.traffic()
-        wait_ms = HOLDING_WAIT_MS if holding else TRAFFIC_WAIT_MS if traffic != self._traffic else WAIT_MS_MAX
+        if holding:
+            wait_ms = HOLDING_WAIT_MS
+        elif traffic != self._traffic:
+            wait_ms = TRAFFIC_WAIT_MS
+        else:
+            wait_ms = WAIT_MS_MAX
         self._traffic = traffic
-        listing = self._call(index=self._listing.index, holding=holding, traffic=traffic, wait_ms=wait_ms)
+        sequence = self._next_sequence()
+        listing = self._call(Watch(self._id, sequence, self._service, self._listing.index, holding, traffic, wait_ms))
         # Indexes start again in a cluster that was created or restored at the same address.
         is_current = listing.index >= self._listing.index or listing.cluster != self._listing.cluster
         if is_current:
@@ -135,24 +154,18 @@ class Watcher:
             self._listing = listing
         return is_current and listing.is_live
 
-    def _call(self, wait_ms: int = 0, **arguments: Any) -> Listing:
+    def _next_sequence(self) -> int:
         self._sequence += 1
-        reply = self._client.call(
-            SERVICE_WATCH.name,
-            timeout_s=wait_ms / 1000 + REPLY_S,
-            watcher=self._id,
-            sequence=self._sequence,
-            service=self._service,
-            wait_ms=wait_ms,
-            **arguments,
-        )
+        return self._sequence
+
+    def _call(self, watch: Watch) -> Listing:
+        listing = self._client.send(SERVICE_WATCH.request(watch), timeout_s=watch.wait_ms / 1000 + REPLY_S)
         self._agents = list(self._client.agents)
-        return _decode_listing(reply, self._client)
+        return _localized(listing, self._client)
 
 
-def _decode_listing(reply: object, client: FleetClient) -> Listing:
+def _localized(listing: Listing, client: FleetClient) -> Listing:
     """Return an agent's listing. In a task behind NAT, the replicas on the task's own machine get their inner addresses."""
-    listing = msgspec.convert(reply, Listing)
     advertised, inner = task_hosts()
     if advertised == inner or not own_task(client.cluster):
         return listing
@@ -188,8 +201,8 @@ class Service:
     def addresses(self) -> list[str]:
         """Return the "host:port" of each ready replica. This blocks, and raises `ConnectError` if no agent can be reached."""
         with self._connect() as client:
-            reply = client.call(SERVICE_WATCH.name, watcher=secrets.token_hex(16), service=self.name, is_leaving=True)
-        return [address for service in _decode_listing(reply, client).services for address in usable_addresses(service.replicas)]
+            reply = client.send(SERVICE_WATCH(watcher=secrets.token_hex(16), service=self.name, is_leaving=True))
+        return [address for service in _localized(reply, client).services for address in usable_addresses(service.replicas)]
 
     def subscribe(
         self, replace: Callable[[list[str]], None], busy: Callable[[], Collection[str]], failed: Callable[[Exception], None]
