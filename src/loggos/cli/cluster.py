@@ -179,7 +179,8 @@ def node(
         tick_ms=tick_ms,
         connections_per_address_max=connections_per_address_max,
     )
-    if config is None and (missing := [f"--{key.rstrip('s')}" for key in ("id", "data", "voters") if key not in changes]):
+    missing = [f"--{key.rstrip('s')}" for key in ("id", "data", "voters") if key not in changes]
+    if config is None and missing:
         raise ConfigError(f"a node needs --config, or --id, --data and every --voter: {missing[0]} is missing")
     with picked_ports(load(config, changes, insecure=insecure, sections=sections())) as settings:
         raise typer.Exit(run_node(settings))

@@ -13,7 +13,6 @@ from loggos.base.errors import ExitCode as ExitCode
 from loggos.base.errors import LoggosError, OperationError
 from loggos.cli.escaping import escape_controls
 
-_UNAUTHORIZED = 401  # HTTP's status for missing or wrong credentials
 _START_HINT = "Start a cluster with `loggos up`, or give its address with {option}"
 
 
@@ -107,9 +106,11 @@ def situation_of(error: LoggosError) -> Situation:
     from loggos.client.errors import ConnectError, OutcomeUnknown
     from loggos.client.resolver.probe import SignInError
     from loggos.client.streams.records import TopicError
+    from loggos.protocols.api.error_codes import ErrorCode
     from loggos.protocols.kafka.client import KafkaFailure, KafkaSignInFailure
 
-    if isinstance(error, KafkaSignInFailure | SignInError) or (isinstance(error, AdminError) and error.status == _UNAUTHORIZED):
+    is_unauthenticated = isinstance(error, AdminError) and error.code is ErrorCode.UNAUTHENTICATED
+    if is_unauthenticated or isinstance(error, KafkaSignInFailure | SignInError):
         return Situation.NOT_ADMITTED
     if isinstance(error, ConnectError):
         return Situation.NO_CLUSTER

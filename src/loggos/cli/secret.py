@@ -8,7 +8,7 @@ import secrets
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from typer import Argument, Option
 
@@ -24,6 +24,15 @@ from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
+from loggos.fleet.api.endpoints.secrets import (
+    SECRET_CHANGE,
+    SECRET_LIST,
+    SECRET_REMOVE,
+    SECRET_SET,
+    ChangedSecrets,
+    Changes,
+    SecretView,
+)
 from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
 from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.rules.secret_variables import as_variable, is_variable
@@ -92,10 +101,10 @@ def set_secret(
     if app:
         if not is_variable(name) or as_variable(value) is None:
             warn(f"a variable cannot have this {'value' if is_variable(name) else 'name'}: read the file $LOGGOS_SECRETS/{name}")
-        _change(options, app, values={name: value})
+        _change(options, Changes(app, values={name: value}))
         return
     with fleet_client(options.cluster) as api:
-        secret = api.call_through_election("secret.set", is_repeatable=False, name=name, value=value)
+        secret = api.send_through_election(SECRET_SET(name=name, value=value), is_repeatable=False)
     if secret["protection"] == Protection.NONE:
         warn(_NOT_ENCRYPTED)
     if options.as_json:
@@ -130,7 +139,7 @@ def import_secrets(
     if not is_piped and is_uploaded(file):
         warn(f"`loggos fleet apply` would upload {file} with the code, unencrypted: move it, or list it in .loggosignore")
     values = {name: value.encode() for name, value in read.values.items()}
-    _change(options, app, values=values)
+    _change(options, Changes(app, values=values))
 
 
 def is_uploaded(file: Path) -> bool:
@@ -145,11 +154,12 @@ def is_uploaded(file: Path) -> bool:
         return False
 
 
-def _change(options: ChangeOptions, app: str, **changes: object) -> None:
+def _change(options: ChangeOptions, changes: Changes) -> None:
     """Change an application's secrets, and follow the release unless detached."""
+    app = changes.application
     parse_application_name(app, DERIVED_CHARS_MAX)
     with fleet_client(options.cluster) as api:
-        result = api.call_through_election("secret.change", is_repeatable=False, application=app, **changes)
+        result = api.send_through_election(SECRET_CHANGE.request(changes), is_repeatable=False)
         if any(each["protection"] == Protection.NONE for each in result["secrets"]):
             warn(_NOT_ENCRYPTED)
         for name in result["also_in_env"]:
@@ -167,14 +177,14 @@ def _change(options: ChangeOptions, app: str, **changes: object) -> None:
 def _confirm_removal(cluster: ClusterChoice, name: str) -> None:
     """Ask, unless there is no such secret, which the removal itself reports."""
     with fleet_client(cluster) as api:
-        found = [each for each in api.call("secret.list")["secrets"] if each["name"] == name]
+        found = [each for each in api.send(SECRET_LIST())["secrets"] if each["name"] == name]
     for secret in found:
         goes = Item("secret", name, note="no command can show its value")
         stays = tuple(Item("workload", each, note="it receives the secret at present") for each in secret["workloads"])
         confirm(*inventory_lines(Inventory((goes,), stays)))
 
 
-def _print_changes(app: str, result: dict[str, Any]) -> None:
+def _print_changes(app: str, result: ChangedSecrets) -> None:
     changed = sorted(each["name"] for each in result["secrets"])
     for label, names in (("Set", changed), ("Removed", result["removed"]), ("Unchanged:", result["unchanged"])):
         if names:
@@ -187,7 +197,7 @@ def _print_changes(app: str, result: dict[str, Any]) -> None:
         print(f"There is no application {app} yet. It gets its secrets with its first `loggos fleet apply`.")
 
 
-def _row(secret: dict[str, Any], app: str) -> tuple[str, ...]:
+def _row(secret: SecretView, app: str) -> tuple[str, ...]:
     when = f"{datetime.fromtimestamp(secret['wall_ms'] / 1000, UTC):%Y-%m-%d %H:%M} UTC"
     name = secret["name"].removeprefix(prefix_of(app))
     return name, str(secret["version"]), when, secret["user"], secret["protection"], " ".join(secret["workloads"])
@@ -200,7 +210,7 @@ def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CHOICE, as_json: Js
     Example: loggos secret ls
     """
     with fleet_client(cluster) as api:
-        listing = api.call("secret.list")
+        listing = api.send(SECRET_LIST())
     listing["secrets"] = [each for each in listing["secrets"] if each["name"].startswith(prefix_of(app))]
     if as_json:
         print(json.dumps(listing))
@@ -221,8 +231,8 @@ def rm(options: ChangeOptions, name: SecretName, app: AppOption = "", yes: YesOp
     if should_ask(yes):
         _confirm_removal(options.cluster, prefix_of(app) + name if app else name)
     if app:
-        _change(options, app, removed=[name])
+        _change(options, Changes(app, removed=(name,)))
         return
     with fleet_client(options.cluster) as api:
-        removed = api.call_through_election("secret.remove", is_repeatable=False, name=name)
+        removed = api.send_through_election(SECRET_REMOVE(name=name), is_repeatable=False)
     print(json.dumps(removed) if options.as_json else escape_controls(f"Removed the secret {name}."))

@@ -1,11 +1,13 @@
-"""Reads and prints the applications for `loggos status`."""
+"""Reads and prints the applications for `loggos status`.
+
+It also collects *doubts*: what is amiss in the fleet without being one of the cluster's problems, such as a failed release. If
+there are doubts, `status` does not simply say that there are no problems.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
-
-import msgspec
 
 from loggos.admin.node_status import DOWN, UNREACHABLE
 from loggos.admin.status_report import fetch_databases
@@ -15,13 +17,16 @@ from loggos.capacity.planning.resources_client import ask_resources
 from loggos.cli.fleet import text
 from loggos.cli.fleet.operator_choices import state_of
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import ApplicationListing, ApplicationView, Listing, Status
+from loggos.fleet.api.endpoints.applications import APP_LIST
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST
+from loggos.fleet.api.views import ApplicationView, Status
 from loggos.fleet.managed.views import DatabaseView
 from loggos.fleet.resources.records import Resource
 from loggos.operations.problems.doubts import database_doubts, resource_doubts, workload_doubts
 from loggos.operations.problems.grouping import flattened
 from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem
+from loggos.protocols.api.hello import HELLO
 
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
@@ -50,9 +55,10 @@ class FleetState(NamedTuple):
 
 
 def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None, *, with_doubts: bool = True) -> FleetState:
-    """Ask one of the entries `nodes` of `status --json` whose agent may respond.
+    """Read the fleet's state from any node whose agent may respond. `nodes` are the entries of `status --json`.
 
-    Beside a problem nobody needs the doubts, whose reads would wait for the nodes that hang.
+    Without `with_doubts`, this reads only the applications. That suits a cluster that has a problem, because the other reads
+    would wait for the nodes that hang.
     """
     healths = {each["address"]: each["services"]["fleet"]["health"] for each in nodes if "fleet" in each.get("services", {})}
     addresses = [address for address, health in healths.items() if health not in (DOWN, UNREACHABLE)]
@@ -60,17 +66,17 @@ def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None, *, with
         return FleetState(unknown="no node's agent responds to this machine")
     try:
         with FleetClient(",".join(addresses), profile) as api:
-            if not api.call("hello", timeout_s=TIMEOUT_S).get("may_view", True):  # an agent of 0.23.0 does not say
+            if not api.send(HELLO(), timeout_s=TIMEOUT_S).get("may_view", True):  # an agent of 0.23.0 does not say
                 return FleetState(unknown="this user may not view the fleet")
-            applications = msgspec.convert(api.call("app.list", timeout_s=TIMEOUT_S), ApplicationListing).applications
+            applications = api.send(APP_LIST(), timeout_s=TIMEOUT_S).applications
             if not with_doubts:
                 return FleetState(applications)
-            workloads = msgspec.convert(api.call("fleet.list", timeout_s=TIMEOUT_S), Listing).workloads
-            found = ask_resources(api) if workloads else None
+            workloads = api.send(FLEET_LIST(), timeout_s=TIMEOUT_S).workloads
+            resources = ask_resources(api) if workloads else None
     except (LoggosError, OSError) as error:
         return FleetState(unknown=str(error))
-    listed = fetch_databases(nodes, profile, TIMEOUT_S) if workloads else None
-    return FleetState(applications, workloads, listed.databases if listed else (), found.resources if found else ())
+    databases = fetch_databases(nodes, profile, TIMEOUT_S) if workloads else None
+    return FleetState(applications, workloads, databases.databases if databases else (), resources.resources if resources else ())
 
 
 def show_applications(fleet: FleetState, problems: Sequence[Problem]) -> None:
@@ -90,14 +96,16 @@ def show_applications(fleet: FleetState, problems: Sequence[Problem]) -> None:
 
 
 def _ready(application: ApplicationView) -> str:
+    """Return the ready and the wanted replicas of all running services, such as "3/4"."""
     services = [each for each in application.workloads if each.kind == "service" and each.state != "stopped"]
     return f"{sum(each.ready for each in services)}/{sum(each.wanted for each in services)}" if services else ""
 
 
 def _worst_problem(application: ApplicationView, problems: Sequence[Problem]) -> str:
     """Return the kind of an application's worst problem in words, or "". Its replicas may all be ready in spite of it."""
-    names = {"application": {application.name}, "workload": {each.name for each in application.workloads}}
-    known = [each for each in flattened(problems) if each.kind in KINDS]
-    own = [each for each in known if each.subject in names.get(KINDS[each.kind].subject, ())]
-    worst = min(own, key=lambda each: not each.is_critical, default=None)
+    # The kind of a problem says what sort of thing its subject names.
+    names_by_sort = {"application": {application.name}, "workload": {status.name for status in application.workloads}}
+    known = [problem for problem in flattened(problems) if problem.kind in KINDS]
+    of_application = [problem for problem in known if problem.subject in names_by_sort.get(KINDS[problem.kind].subject, ())]
+    worst = min(of_application, key=lambda problem: not problem.is_critical, default=None)
     return worst.kind.replace("_", " ") if worst else ""

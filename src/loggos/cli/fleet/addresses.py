@@ -6,12 +6,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from loggos.base.addresses import address_parts
 from loggos.cli.fleet import text
 from loggos.client.admin_api import AdminError
-from loggos.fleet.api.views import Details, Listing
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+    FLEET_SHOW,
+)
+from loggos.fleet.api.views import Details
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.proxy.origins import origin_at
 from loggos.protocols.routes import ANY_HOST, split_route
@@ -21,32 +23,34 @@ if TYPE_CHECKING:
 
 
 def show_routes(api: FleetClient, routes: Sequence[str]) -> Details | None:
-    """Print where the routes are served, and return the proxy. A user who may not view that still needs the routes."""
+    """Print where the routes are served, and return the proxy's details, or None if the user may not view them."""
     hosts = ", ".join(routes)
     proxy = None
     try:
-        proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
+        proxy = api.send(FLEET_SHOW(name=PROXY))
         addresses = sorted(task.address for task in proxy.tasks if task.state == "ready")
         verdict = f"The proxy serves {hosts} at {', '.join(addresses)}." if addresses else ""
     except AdminError as error:
         verdict = f"Whether the proxy serves {hosts} is unknown: {error}"
-        with suppress(AdminError):  # A deployer may see its state, but not its tasks.
-            for status in msgspec.convert(api.call("fleet.list", names=[PROXY]), Listing).workloads:
+        with suppress(AdminError):  # A user who may only deploy can see the proxy's state, but not its tasks.
+            for status in api.send(FLEET_LIST(names=(PROXY,))).workloads:
                 verdict = f"The proxy serves {hosts}." if status.ready else ""
     print("", text.wrapped(verdict or f"No proxy is known to serve {hosts}: see `loggos fleet why proxy`."), sep="\n")
-    if proxy is not None and (dns := proxy.spec.dns) is not None:
-        print(text.wrapped(f"The cluster keeps the DNS records of {', '.join(dns.names)}. `loggos status` reports a failure."))
+    if proxy is not None and proxy.spec.dns is not None:
+        names = ", ".join(proxy.spec.dns.names)
+        print(text.wrapped(f"The cluster keeps the DNS records of {names}. `loggos status` reports a failure."))
     return proxy
 
 
 def site_url(proxy: Details, routes: Sequence[str]) -> str:
-    """Return the URL of the route with the shortest path, or "" if no route has a host that a browser can open."""
-    ready = sorted((task for task in proxy.tasks if task.state == "ready"), key=lambda task: task.node)
+    """Return the URL of the route with the shortest path, or "" if no proxy is ready or a browser can open no route."""
+    ready_proxies = [task for task in proxy.tasks if task.state == "ready"]
     pages = [route for route in map(split_route, routes) if route.host == ANY_HOST or (route.host and not route.is_wildcard)]
-    if not ready or not pages:
+    if not ready_proxies or not pages:
         return ""
-    route = min(pages, key=lambda each: len(each.path))
-    address = ready[0].address
-    host = address.rpartition(":")[0] if route.host == ANY_HOST else route.host
-    origin = origin_at(proxy.spec, int(address_parts(address)[1]), host)
+    route = min(pages, key=lambda page: len(page.path))
+    address = min(ready_proxies, key=lambda task: task.node).address
+    proxy_host, _, _ = address.rpartition(":")  # an IPv6 address keeps its brackets
+    _, port = address_parts(address)
+    origin = origin_at(proxy.spec, int(port), proxy_host if route.host == ANY_HOST else route.host)
     return f"{origin.scheme}://{origin.authority}{route.path}/"

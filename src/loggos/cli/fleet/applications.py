@@ -21,7 +21,13 @@ from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, waits_jso
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.deployment.workloads.logs import last_lines
-from loggos.fleet.api.views import ApplicationListing, ApplicationView, ReleaseView
+from loggos.fleet.api.endpoints.applications import (
+    APP_LIST,
+)
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+)
+from loggos.fleet.api.views import ApplicationView, ReleaseView
 from loggos.operations.problems.waits import Waits
 
 if TYPE_CHECKING:
@@ -38,12 +44,11 @@ def find_application(api: FleetClient, name: str, *, awaits_leader: bool = False
     if not name or "." in name.removesuffix("."):
         return None
     try:
-        result = api.call_through_election("app.list") if awaits_leader else api.call("app.list")
+        listing = api.send_through_election(APP_LIST()) if awaits_leader else api.send(APP_LIST())
     except AdminError:  # from an earlier version, or for a user without rights, which the command's own call reports
         return None
-    listing = msgspec.convert(result, ApplicationListing)
     found = next((each for each in listing.applications if each.name == name.removesuffix(".")), None)
-    if found is not None and api.call("fleet.list", names=[name])["workloads"]:
+    if found is not None and api.send(FLEET_LIST(names=(name,))).workloads:
         warn(f"{name} is taken as the workload of that name: for the application, write '{name}.'")
         return None
     return found
@@ -52,7 +57,7 @@ def find_application(api: FleetClient, name: str, *, awaits_leader: bool = False
 def failed_applications(api: FleetClient) -> list[ApplicationView]:
     """Return the running applications whose latest release has failed."""
     try:
-        listing = msgspec.convert(api.call("app.list"), ApplicationListing)
+        listing = api.send(APP_LIST())
     except AdminError:  # from an earlier version
         return []
     return [each for each in listing.applications if each.latest.failure and each.state != "stopped"]
@@ -64,7 +69,7 @@ def apps(cluster: ClusterOption = DEFAULT_CHOICE, as_json: JsonOption = False) -
     Example: loggos fleet apps
     """
     with fleet_client(cluster) as api:
-        listing = msgspec.convert(api.call("app.list"), ApplicationListing)
+        listing = api.send(APP_LIST())
     text.warn_if_stale(listing.is_current)
     if as_json:
         text.print_json(listing)
@@ -83,7 +88,9 @@ def _application_row(application: ApplicationView, wall_ms: int) -> tuple[str, .
     ready = f"{sum(each.ready for each in services)}/{sum(each.wanted for each in services)}" if services else ""
     age = f"{text.duration(wall_ms - application.latest.wall_ms)} ago"
     mark = application.environment
-    variant = f"{'preview' if mark.branch else mark.name} of {mark.base}" if mark else ""
+    variant = ""
+    if mark:
+        variant = f"{'preview' if mark.branch else mark.name} of {mark.base}"
     expiry = f"in {time_left(mark.expires_wall_ms - wall_ms)}" if mark and mark.branch else ""
     routes = ", ".join(application.routes)
     return application.name, state_of(application), str(application.good or ""), ready, age, variant, expiry, routes
@@ -149,7 +156,7 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
         return
     print(_headline(application) + caveat(standings), end="\n\n")
     if mark := application.environment:
-        expiry = f", which expires at {text.moment(mark.expires_wall_ms, with_zone=True)}" * bool(mark.branch)
+        expiry = f", which expires at {text.moment(mark.expires_wall_ms, with_zone=True)}" if mark.branch else ""
         print(text.wrapped(f"It is the {mark.label}{expiry}."), end="\n\n")
     commit = _describe_commit(next((each.commit for each in details.releases if each.number == application.good), None))
     for label, value in (("project", application.project), ("commit", commit), ("routes", ", ".join(application.routes))):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Annotated, Final, get_args
+from typing import Annotated, Final, cast, get_args
 
 import msgspec
 from typer import Option
@@ -19,6 +19,12 @@ from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.managed.registry import proxy_among
 from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.operations.certificates.endpoints import (
+    CERTIFICATE_LIST,
+    CERTIFICATE_REPLACE,
+    CERTIFICATE_REPLACE_ACCOUNT_KEY,
+    CERTIFICATE_RETRY,
+)
 from loggos.operations.certificates.state import ALL_HOSTS, Reason
 from loggos.operations.certificates.views import Accepted, CertificateList, CertificateView
 from loggos.protocols.proxy_certificates import HTTPS_PORT
@@ -59,7 +65,7 @@ def certificates(
         if account_key:
             _replace_account_key(api, as_json)
         elif revoke is not None:
-            _replace(api, revoke, reason or "unspecified", at_once, as_json)
+            _replace(api, revoke, cast(Reason, reason or "unspecified"), at_once, as_json)
         elif replace is not None:
             _replace(api, replace, None, False, as_json)
         elif retry:
@@ -69,7 +75,7 @@ def certificates(
 
 
 def _retry(api: FleetClient, host: str, as_json: bool) -> None:
-    api.call_through_election("certificate.retry", host=host)
+    api.send_through_election(CERTIFICATE_RETRY(host=host))
     listed = poll(lambda: _list(api, [host]), RETRY_WAIT_S, POLL_S, until=_is_settled)
     _show(listed, as_json)
     for view in listed.certificates:
@@ -109,10 +115,8 @@ def _outcome(api: FleetClient, accepted: Accepted, is_settled: Callable[[Certifi
     return listed
 
 
-def _replace(api: FleetClient, host: str, reason: str | None, at_once: bool, as_json: bool) -> None:
-    accepted = msgspec.convert(
-        api.call_through_election("certificate.replace", host=host, reason=reason, at_once=at_once), Accepted
-    )
+def _replace(api: FleetClient, host: str, reason: Reason | None, at_once: bool, as_json: bool) -> None:
+    accepted = api.send_through_election(CERTIFICATE_REPLACE(host=host, reason=reason, at_once=at_once))
 
     def concerned(listed: CertificateList) -> CertificateList:
         views = tuple(each for each in listed.certificates if host == ALL_HOSTS or each.host in accepted.hosts)
@@ -136,11 +140,12 @@ def _replace(api: FleetClient, host: str, reason: str | None, at_once: bool, as_
 
 
 def _replace_account_key(api: FleetClient, as_json: bool) -> None:
-    accepted = msgspec.convert(api.call_through_election("certificate.replace_account_key"), Accepted)
+    accepted = api.send_through_election(CERTIFICATE_REPLACE_ACCOUNT_KEY())
     listed = _outcome(api, accepted, lambda each: each.account and (each.account.error or not each.account.is_pending))
     if as_json:
         text.print_json(listed)
-    if (account := listed.account) is None or account.is_pending:
+    account = listed.account
+    if account is None or account.is_pending:
         why = (account and account.error) or "the CA has not confirmed it yet"
         raise CommandError(Situation.NEGATIVE_RESULT, f"the account's key is not replaced: {why}. {_UNFINISHED}")
     if not as_json:
@@ -151,7 +156,7 @@ def _replace_account_key(api: FleetClient, as_json: bool) -> None:
 
 
 def _list(api: FleetClient, routes: Sequence[str] = (), proxy: WorkloadSpec | None = None) -> CertificateList:
-    return msgspec.convert(api.call_through_election("certificate.list", routes=routes, proxy=proxy), CertificateList)
+    return api.send_through_election(CERTIFICATE_LIST(routes=tuple(routes), proxy=proxy))
 
 
 def _is_settled(listed: CertificateList) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from typer import Argument, Option
@@ -29,16 +29,33 @@ from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Applied, Details, Status, Submission
+from loggos.fleet.api.endpoints.applications import (
+    APP_REVERT,
+    APP_STOP,
+)
+from loggos.fleet.api.endpoints.secrets import SECRET_LIST
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_APPLY,
+    FLEET_REVERT,
+    FLEET_SCALE,
+    FLEET_SHOW,
+    FLEET_STOP,
+    Submit,
+)
+from loggos.fleet.api.views import Applied, Status, Submission
 from loggos.fleet.managed.names import PROXY
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.released_errors import unknown_field
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
     from loggos.fleet.state.applications import Environment
 
-_NOT_FOUND: Final = 404
+# The arguments of `fleet.apply` that an older agent may reject: those that a release can do without, and what the others are for.
+_DISPENSABLE: Final = ("project", "may_replace", "commit", "keeps")
+_INDISPENSABLE: Final = {"environment": "environments", "pages": "pages of applications"}
 
 
 def apply(
@@ -71,7 +88,7 @@ def apply(
 
     read = read_chosen(file, env, preview, host, expires)
     read = without_shared_tables(read, options.as_json) if read.environment else read
-    claim: dict[str, Any] = {"project": project_of(read), "may_replace": replace}
+    claim = Submit(project=project_of(read), may_replace=replace)
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
         running = running_release(api, read.application) if read.application else None
@@ -84,7 +101,7 @@ def apply(
         )
         if read.application:
             _warn_of_hidden_variables(api, read)
-            claim |= {"commit": commit} if (commit := commit_of(read, warn)) else {}
+            claim = msgspec.structs.replace(claim, commit=commit_of(read, warn))
         release_file(api, read, specs, claim, options, is_dry_run=dry_run)
 
 
@@ -92,12 +109,15 @@ def release_file(
     api: FleetClient,
     read: FleetFile,
     specs: Sequence[WorkloadSpec],
-    claim: dict[str, Any],
+    claim: Submit,
     options: ChangeOptions,
     *,
     is_dry_run: bool,
 ) -> None:
-    """Submit a file's complete specifications with the further arguments `claim`, and follow them. Raises CommandError."""
+    """Submit a file's complete specifications, and follow them. Raises CommandError.
+
+    `claim` has the arguments that do not come from the file, such as the project.
+    """
     submission = _submit(api, read, specs, claim, is_dry_run=is_dry_run)
     for warning in submission.warnings:
         warn(warning)
@@ -123,7 +143,8 @@ def release_file(
     proxy = show_routes(api, routes) if routes and is_served else None
     show_certificates(api, specs, is_dry_run=is_dry_run)
     print_outcomes(api, statuses)
-    if proxy and (url := site_url(proxy, [route for spec in specs for route in spec.routes])):
+    url = site_url(proxy, [route for spec in specs for route in spec.routes]) if proxy else ""
+    if url:
         print(f"\nOpen {url}")
 
 
@@ -143,11 +164,11 @@ def try_file(
     read = read_chosen(file, env)
     read = without_shared_tables(read, as_json=True) if read.environment else read
     specs = upload_sources(read, api, is_dry_run=True)
-    return specs, read.queues, _submit(api, read, specs, {"project": project_of(read), "may_replace": False}, is_dry_run=True)
+    return specs, read.queues, _submit(api, read, specs, Submit(project=project_of(read)), is_dry_run=True)
 
 
 def _warn_of_hidden_variables(api: FleetClient, file: FleetFile) -> None:
-    stored = {each["name"] for each in api.call("secret.list", retry_s=OUTAGE_S)["secrets"]}
+    stored = {each["name"] for each in api.send(SECRET_LIST(), retry_s=OUTAGE_S)["secrets"]}
     hidden: dict[str, str] = {}
     for spec in file.specs:
         if spec.inherits_secrets:
@@ -160,7 +181,7 @@ def _check_ports(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
     """Raise CommandError if a proxy cannot listen for one of these services' TCP routes."""
     for spec in specs:
         if any(split_route(route).port for route in spec.routes):
-            details = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=spec.name), Details)
+            details = api.send(FLEET_SHOW(name=spec.name), retry_s=OUTAGE_S)
             for finding in details.status.findings:
                 if finding.kind == "port_closed":
                     raise CommandError(Situation.NEGATIVE_RESULT, f"{spec.name} is deployed. {finding.what} {finding.advice}")
@@ -172,12 +193,21 @@ def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:
     return [msgspec.structs.replace(spec, image=placeholder) if file.sources[spec.name].image else spec for spec in file.specs]
 
 
-def _submit(
-    api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], claim: dict[str, Any], *, is_dry_run: bool
-) -> Submission:
-    arguments = {"specs": specs, "queues": file.queues, "is_dry_run": is_dry_run}
-    arguments |= {"environment": file.environment} if file.environment else {}
-    submission = msgspec.convert(_call_any_agent(api, arguments | release_settings(file) | claim), Submission)
+def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], claim: Submit, *, is_dry_run: bool) -> Submission:
+    settings = release_settings(file)
+    arguments = Submit(
+        specs=tuple(specs),
+        queues=tuple(file.queues),
+        is_dry_run=is_dry_run,
+        project=claim.project,
+        may_replace=claim.may_replace,
+        commit=claim.commit,
+        environment=file.environment,
+        promoted=claim.promoted,
+        keeps=tuple(settings["keeps"]) if "keeps" in settings else None,
+        pages=settings.get("pages"),
+    )
+    submission = _call_any_agent(api, arguments)
     if submission.refusals:
         *others, last = [file.error(each.name, each.key, each.reason) for each in submission.refusals]
         for other in others:
@@ -186,17 +216,20 @@ def _submit(
     return submission
 
 
-def _call_any_agent(api: FleetClient, arguments: dict[str, Any]) -> object:
+def _call_any_agent(api: FleetClient, arguments: Submit) -> Submission:
     """Call `fleet.apply`, without the arguments that an older agent rejects and that a release can do without."""
     try:
-        return call_apply(api, **arguments)
+        return call_apply(api, arguments)
     except AdminError as error:
-        unknown = next((name for name in arguments if f"unknown field `{name}`" in str(error)), "")
-        if what := {"environment": "environments", "pages": "pages of applications"}.get(unknown):
-            raise CommandError(Situation.NEGATIVE_RESULT, f"this cluster knows no {what}: upgrade all nodes") from None
-        if unknown not in ("project", "may_replace", "commit", "keeps"):
+        unknown = unknown_field(error)
+        if unknown not in FLEET_APPLY.request(arguments).fields():  # another error, or a field within an argument
             raise
-    return _call_any_agent(api, {name: value for name, value in arguments.items() if name != unknown})
+        if feature := _INDISPENSABLE.get(unknown):
+            raise CommandError(Situation.NEGATIVE_RESULT, f"this cluster knows no {feature}: upgrade all nodes") from None
+        if unknown not in _DISPENSABLE:
+            raise
+    default = getattr(Submit(), unknown)  # which is not sent
+    return _call_any_agent(api, msgspec.structs.replace(arguments, **{unknown: default}))
 
 
 def changed_keys(spec: WorkloadSpec, fields: Iterable[str], options: Sequence[str] = ()) -> list[str]:
@@ -229,7 +262,8 @@ def _show_applied(submission: Submission, specs: Sequence[WorkloadSpec], queues:
     if submission.runs_command and is_dry_run:
         print("The release command would run first.")
     if queues:
-        print(text.wrapped(f"queues{' that would be' * is_dry_run} set: {', '.join(queues)}", "", "  "))
+        label = "queues that would be set" if is_dry_run else "queues set"
+        print(text.wrapped(f"{label}: {', '.join(queues)}", "", "  "))
 
 
 def finish(api: FleetClient, applied: Sequence[Applied], options: ChangeOptions) -> None:
@@ -282,7 +316,7 @@ def scale(
     Example: loggos fleet scale api 5
     """
     with fleet_client(options.cluster) as api:
-        result = api.call_through_election("fleet.scale", name=name, replicas=replicas)
+        result = api.send_through_election(FLEET_SCALE(name=name, replicas=replicas))
         if result["autoscales"]:
             warn(f"{name} scales by itself, so this may not last: change min or max in its autoscale")
         if not options.as_json:
@@ -319,19 +353,18 @@ def revert(
     """
     with fleet_client(options.cluster) as api:
         if application := find_application(api, name, awaits_leader=True):
-            made = api.call_through_election("app.revert", is_repeatable=False, application=application.name, release=revision)
+            made = api.send_through_election(APP_REVERT(application=application.name, release=revision), is_repeatable=False)
             if not options.as_json:
-                print(f"{application.name}: release {made['number']} restores the code and secrets of release {made['restores']}")
-            if options.detach or not made["warning"]:  # Otherwise the release's own warning is the last line.
-                warn(made["warning"] or "a revert undoes no migration: databases stay as they are")
-            submission = Submission(application=application.name, release=made["number"])
+                print(f"{application.name}: release {made.number} restores the code and secrets of release {made.restores}")
+            if options.detach or not made.warning:  # Otherwise the release's own warning is the last line.
+                warn(made.warning or "a revert undoes no migration: databases stay as they are")
+            submission = Submission(application=application.name, release=made.number)
             finish_release(api, submission, options)
             return
-        result = api.call_through_election("fleet.revert", is_repeatable=bool(revision), name=name, revision=revision)
-        applied = msgspec.convert(result, Applied)
+        applied = api.send_through_election(FLEET_REVERT(name=name, revision=revision), is_repeatable=bool(revision))
         if not options.as_json:
             print(f"{name}: reverted to revision {applied.revision}")
-        is_service = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details).status.kind == "service"
+        is_service = api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S).status.kind == "service"
         finish(api, [applied], options if is_service else dataclasses.replace(options, detach=True))
 
 
@@ -360,7 +393,8 @@ def stop(
         for name in names if remove else ():
             if name not in unfinished and members[name] != [name]:
                 await_removal(api, name.removesuffix("."))
-        states = {name: "stopping" if name in unfinished else "removed" if remove else "stopped" for name in names}
+        final_state = "removed" if remove else "stopped"
+        states = {name: "stopping" if name in unfinished else final_state for name in names}
         if options.as_json:
             text.print_json(states)
         else:
@@ -374,16 +408,16 @@ def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, a
     applications = {name: find_application(api, name, awaits_leader=True) for name in names}
     for name, application in applications.items():
         if application is None:
-            api.call_through_election("fleet.show", name=name)  # A mistyped name should stop nothing.
+            api.send_through_election(FLEET_SHOW(name=name))  # A mistyped name should stop nothing.
     if asks:
         confirm_removal(api, [f"{found.name}." if found else name for name, found in applications.items()])
     for name, application in applications.items():
         try:
             if application is None:
-                api.call_through_election("fleet.stop", name=name, is_removed=is_removed)
+                api.send_through_election(FLEET_STOP(name=name, is_removed=is_removed))
             else:
-                api.call_through_election("app.stop", application=application.name, is_removed=is_removed)
+                api.send_through_election(APP_STOP(application=application.name, is_removed=is_removed))
         except AdminError as error:
-            if error.status != _NOT_FOUND:  # An attempt whose response was lost may have removed it.
+            if error.code is not ErrorCode.NOT_FOUND:  # An attempt whose response was lost may have removed it.
                 raise
     return {name: [each.name for each in found.workloads] if found else [name] for name, found in applications.items()}

@@ -1,4 +1,8 @@
-"""`loggos fleet destroy`, and the question that precedes a removal on a terminal."""
+"""`loggos fleet destroy`, and the question that precedes a removal on a terminal.
+
+Both show an *inventory*, in which the cluster lists what a removal would delete (`goes`) and what it would leave (`stays`). While
+an application is being destroyed, its inventory `is_busy`, and lists what is left to delete.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,6 @@ from contextlib import redirect_stdout, suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Annotated, Final
 
-import msgspec
 import typer
 from typer import Argument, Option
 
@@ -21,13 +24,14 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.options import confirm
 from loggos.client.admin_api import AdminError
+from loggos.deployment.workloads.endpoints import APP_DESTROY, APP_INVENTORY
 from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.state.applications import prefix_of
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-POLL_S: Final = 0.5
+POLL_S: Final = 0.5  # between two reads of the inventory while an application is being destroyed
 
 
 def should_ask(yes: bool) -> bool:
@@ -36,7 +40,7 @@ def should_ask(yes: bool) -> bool:
 
 
 def _inventory(api: FleetClient, name: str, *, is_destroyed: bool) -> Inventory:
-    return msgspec.convert(api.call("app.inventory", retry_s=OUTAGE_S, name=name, is_destroyed=is_destroyed), Inventory)
+    return api.send(APP_INVENTORY(name=name, is_destroyed=is_destroyed), retry_s=OUTAGE_S)
 
 
 def inventory_lines(inventory: Inventory) -> Iterator[str]:
@@ -49,7 +53,7 @@ def inventory_lines(inventory: Inventory) -> Iterator[str]:
 
 def data_of(api: FleetClient, workload: str) -> list[Item]:
     """Return the volumes and the archive of a workload, which need not exist any more, as far as the cluster can list them."""
-    with suppress(AdminError):  # The question is still asked, and names what goes.
+    with suppress(AdminError):  # The caller then asks its question without this list.
         return [each for each in _inventory(api, workload, is_destroyed=False).stays if each.kind in ("volume", "archive")]
     return []
 
@@ -57,13 +61,13 @@ def data_of(api: FleetClient, workload: str) -> list[Item]:
 def confirm_removal(api: FleetClient, names: Sequence[str]) -> None:
     """List what `--remove` deletes and leaves of workloads and of applications ("APP."), and ask. Raises CommandError."""
     try:
-        found = [_inventory(api, name, is_destroyed=False) for name in names]
+        inventories = [_inventory(api, name, is_destroyed=False) for name in names]
     except AdminError as error:  # from an earlier version, or while Loggos files is down
         confirm(f"This removes {', '.join(name.removesuffix('.') for name in names)}. What goes cannot be listed: {error}")
         return
-    goes = dict.fromkeys(item for each in found for item in each.goes)
-    gone = {item.name for item in goes if item.name}
-    stays = dict.fromkeys(item for each in found for item in each.stays if item.name not in gone)
+    goes = dict.fromkeys(item for inventory in inventories for item in inventory.goes)
+    gone = {item.name for item in goes if item.name}  # What stays after one removal may go with another.
+    stays = dict.fromkeys(item for inventory in inventories for item in inventory.stays if item.name not in gone)
     confirm(*inventory_lines(Inventory(tuple(goes), tuple(stays))))
 
 
@@ -90,13 +94,14 @@ def destroy(
         before = _inventory(api, prefix_of(name), is_destroyed=True)
         if not (before.goes or before.is_busy or before.down_nodes):
             raise CommandError(Situation.NOT_FOUND, f"there is no application {name}, and none has left data of that name")
-        api.call_through_election("app.destroy", application=name, is_dry_run=True)
-        if not (dry_run or confirmed or before.is_busy):
-            _require_typed_name(name, before)
-        elif not options.as_json and not before.is_busy:
-            print(*inventory_lines(before), sep="\n", flush=True)
-        if not dry_run and not before.is_busy:
-            api.call_through_election("app.destroy", application=name)
+        api.send_through_election(APP_DESTROY(application=name, is_dry_run=True))  # A refusal should come before the question.
+        if not before.is_busy:  # Otherwise an earlier command has started the removal, and this one only waits for it.
+            if not (dry_run or confirmed):
+                _require_typed_name(name, before)
+            elif not options.as_json:
+                print(*inventory_lines(before), sep="\n", flush=True)
+            if not dry_run:
+                api.send_through_election(APP_DESTROY(application=name))
         after = None if dry_run or options.detach else _await_end(api, name, options.timeout_s)
     _report(name, before, after, is_started=not dry_run or before.is_busy, as_json=options.as_json)
 
@@ -113,21 +118,22 @@ def _require_typed_name(name: str, inventory: Inventory) -> None:
 def _await_end(api: FleetClient, name: str, timeout_s: float) -> Inventory:
     """Return what is left once only nodes that are down have anything. Raises CommandError after `timeout_s`."""
     deadline_s = time.monotonic() + (timeout_s or float("inf"))
-    failure = ""
+    shown_failure = ""
     while True:
         try:
             left = _inventory(api, prefix_of(name), is_destroyed=True)
         except AdminError as error:
-            if error.status != HTTPStatus.BAD_GATEWAY:
+            if error.status != HTTPStatus.BAD_GATEWAY:  # which means that a service behind the agent has failed
                 raise
             left = Inventory(is_busy=True, failure=str(error))
-        if other := next((each for each in left.goes if each.kind != "volume"), None):  # only volumes outlast the cluster's check
-            raise CommandError(Situation.NEGATIVE_RESULT, f"{name} was destroyed, but is in use again: it has the {other}")
-        if not left.is_busy and all(each.node in left.down_nodes for each in left.goes):
+        for item in left.goes:
+            if item.kind != "volume":  # Only volumes can be left of a destroyed application, so this is of a later one.
+                raise CommandError(Situation.NEGATIVE_RESULT, f"{name} was destroyed, but is in use again: it has the {item}")
+        if not left.is_busy and all(volume.node in left.down_nodes for volume in left.goes):
             return left
-        if left.failure not in ("", failure):
-            failure = left.failure
-            warn(f"{failure}. The cluster keeps trying")
+        if left.failure not in ("", shown_failure):
+            shown_failure = left.failure
+            warn(f"{left.failure}. The cluster keeps trying")
         if time.monotonic() >= deadline_s:
             message = f"{name} is still being destroyed after --timeout: run the command again to wait for that"
             raise CommandError(Situation.NEGATIVE_RESULT, message)
@@ -135,13 +141,20 @@ def _await_end(api: FleetClient, name: str, timeout_s: float) -> Inventory:
 
 
 def _report(name: str, before: Inventory, after: Inventory | None, *, is_started: bool, as_json: bool) -> None:
-    down = after.down_nodes if after else ()
-    state = "unchanged" if not is_started else "removing" if after is None or down else "removed"
+    """Print the result. `after` is None if the command has not waited for the removal."""
+    down_nodes = after.down_nodes if after else ()
+    left = after.goes if after else ()
+    if not is_started:
+        state = "unchanged"
+    elif after is None or down_nodes:
+        state = "removing"
+    else:
+        state = "removed"
     if as_json:
-        left = {"left": after.goes if after else (), "down_nodes": down}
-        text.print_json({"application": name, "state": state, "goes": before.goes, "stays": before.stays, **left})
+        planned = {"goes": before.goes, "stays": before.stays}
+        text.print_json({"application": name, "state": state, **planned, "left": left, "down_nodes": down_nodes})
     else:
         print(f"{name}: {state}")
-    for node in down:
-        held = [f"{each.kind} {each.name}" for each in after.goes if each.node == node] if after else []
+    for node in down_nodes:
+        held = [f"{item.kind} {item.name}" for item in left if item.node == node]
         warn(f"node {node} is down, and still has {', '.join([*held, 'its logs and caches'])}: it deletes them when it returns")

@@ -1,11 +1,14 @@
-"""`loggos fleet promote` and `expire`: release what an environment has run, and remove a preview before its time."""
+"""`loggos fleet promote` and `expire`: release what an environment has run, and remove a preview before its time.
+
+An environment, such as staging, is a separate application that is deployed from the same fleet file as its base application. A
+preview is an environment for one branch, which expires.
+"""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import InputError
@@ -16,7 +19,13 @@ from loggos.cli.fleet.changes import release_file
 from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.fleet.variants import read_chosen, without_shared_tables
-from loggos.fleet.api.views import ApplicationListing, Promotable
+from loggos.fleet.api.endpoints.applications import (
+    APP_LIST,
+    APP_PROMOTABLE,
+)
+from loggos.fleet.api.endpoints.workloads import (
+    Submit,
+)
 
 FileArgument = Annotated[Path, Argument(metavar="FILE", help="A fleet file, or a folder with fleet.toml")]
 
@@ -41,20 +50,21 @@ def promote(
 
     if not environment or to in ("", environment):
         raise InputError("name an environment, and another one or none with --to")
-    source, target = read_chosen(file, environment), without_shared_tables(read_chosen(file, to), options.as_json)
+    source = read_chosen(file, environment)
+    target = without_shared_tables(read_chosen(file, to), options.as_json)
     name = source.application
     with fleet_client(options.cluster) as api:
-        found = msgspec.convert(api.call_through_election("app.promotable", application=name, release=release or 0), Promotable)
-        if found.is_withdrawn:
-            warn(f"a user has reverted {name} from release {found.number}")
-        elif found.latest != found.number and release is None:
-            warn(f"release {found.latest} of {name} is {found.latest_state}, so release {found.number} is promoted")
-        specs = promoted_specs(api, source, found, target, warn, is_dry_run=dry_run)
+        promoted = api.send_through_election(APP_PROMOTABLE(application=name, release=release or 0))
+        number = promoted.number
+        if promoted.is_withdrawn:
+            warn(f"a user has reverted {name} from release {number}")
+        elif promoted.latest != number and release is None:
+            warn(f"release {promoted.latest} of {name} is {promoted.latest_state}, so release {number} is promoted")
+        specs = promoted_specs(api, source, promoted, target, warn, is_dry_run=dry_run)
         if not options.as_json:
-            commit = f" ({found.commit.short} {found.commit.subject})" if found.commit else ""
-            print(text.wrapped(f"Promoting release {found.number} of {name}{commit} to {target.application}"))
-        claim = {"promoted": (name, found.number), "may_replace": replace}
-        release_file(api, target, specs, claim, options, is_dry_run=dry_run)
+            commit = f" ({promoted.commit.short} {promoted.commit.subject})" if promoted.commit else ""
+            print(text.wrapped(f"Promoting release {number} of {name}{commit} to {target.application}"))
+        release_file(api, target, specs, Submit(promoted=(name, number), may_replace=replace), options, is_dry_run=dry_run)
 
 
 def expire(
@@ -68,14 +78,15 @@ def expire(
 
     Example: loggos fleet expire pr-123
     """
-    wanted = (read_chosen(file, None).application, branch)
+    base = read_chosen(file, None).application
     with fleet_client(options.cluster) as api:
-        listed = msgspec.convert(api.call_through_election("app.list"), ApplicationListing).applications
-    for each in listed:
-        if branch and each.environment and (each.environment.base, each.environment.branch) == wanted:
-            destroy(options, each.name, confirmed=each.name)
+        applications = api.send_through_election(APP_LIST()).applications
+    for application in applications:
+        environment = application.environment  # Its branch is "" unless it is a preview.
+        if branch and environment and environment.base == base and environment.branch == branch:
+            destroy(options, application.name, confirmed=application.name)
             return
     if options.as_json:
         text.print_json(None)
     else:
-        print(text.wrapped(f"{wanted[0] or file} has no preview of {branch!r} that you may view."))
+        print(text.wrapped(f"{base or file} has no preview of {branch!r} that you may view."))

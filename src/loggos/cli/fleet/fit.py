@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from http import HTTPStatus
 
-import msgspec
 from msgspec.structs import replace
 
+from loggos.capacity.api.endpoints import PLAN_RELEASE
 from loggos.capacity.api.fit import with_proxy
 from loggos.capacity.impact.connections import UNIT, connection_warnings
 from loggos.capacity.impact.release import release_fit
@@ -28,6 +27,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Submission
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
+from loggos.protocols.api.error_codes import ErrorCode
 
 
 def finish_dry_run(
@@ -82,17 +82,19 @@ def _read_fit(
 ) -> ReleaseFit | None:
     """Return how the workloads would fit, or None after a warning if the nodes cannot tell."""
     try:
-        found = api.call("plan.release", retry_s=OUTAGE_S, specs=specs, queues=queues, changed=changed)
+        return api.send(PLAN_RELEASE(specs=tuple(specs), queues=tuple(queues), changed=changed), retry_s=OUTAGE_S)
     except AdminError as error:
-        warn(f"cannot tell whether it fits: {'upgrade the nodes' if error.status == HTTPStatus.NOT_FOUND else error}")
+        warn(f"cannot tell whether it fits: {'upgrade the nodes' if error.code is ErrorCode.UNKNOWN_ENDPOINT else error}")
         return None
-    return msgspec.convert(found, ReleaseFit)
 
 
 def fit_lines(fit: ReleaseFit) -> Iterator[str]:
     """Yield the verdicts, each with the scheduler's reasons."""
     holds = fit.impact is None or fit.impact.fits
-    yield "The release does not fit." if not fit.fits else "The release fits." if holds else "Only the reservations fit."
+    if not fit.fits:
+        yield "The release does not fit."
+    else:
+        yield "The release fits." if holds else "Only the reservations fit."
     yield from _failure("The release command runs beside the old replicas", fit.command)
     yield from _failure("With all replicas", fit.services)
     for task in fit.tasks:

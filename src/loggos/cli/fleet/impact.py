@@ -1,4 +1,9 @@
-"""Reads a cluster's state for the what-if engine, and prints its answer."""
+"""Reads a cluster's state for the what-if engine (capacity/impact/), and prints its answer.
+
+The question is a *scenario*, such as the loss of some nodes or a higher load. The answer has its *impact* on each workload, the
+replicas that each service *needs* for the load, and the impact of the further *loss* of each single node. *Holdings* are the
+cluster's members and the data that they store, which the admin API reports.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ from loggos.fleet.placement.tables import Tables
 from loggos.protocols.api.members import MemberView
 
 LIMITS_SHOWN: Final = 5
-_HEADINGS: Final = {
+_HEADINGS: Final = {  # by the fate of a workload, in the order in which they are printed
     "stops": "Stops",
     "read-only": "Takes no writes",
     "overloaded": "Overloaded",
@@ -42,7 +47,7 @@ def admin_client(cluster: ClusterChoice) -> AdminClient:
 
 
 def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterState:
-    """Return the state of a cluster, which need not run the fleet. Raises what `FleetClient.call` raises."""
+    """Return the state of a cluster, which need not run the fleet. Raises what `FleetClient.send` raises."""
     if holdings is not None and not holdings.has_fleet:
         return ClusterState(Tables((), (), ()), holdings.members, holdings)
     return with_entrances(state_of(read_usage(fleet), holdings))
@@ -51,71 +56,84 @@ def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterSt
 def show_removal(api: AdminClient, members: Sequence[MemberView], node: int, *, as_json: bool) -> bool:
     """Print what the cluster would be like once a node has been drained and removed. Return False if something fails."""
     holdings = read_holdings(lambda: api)
+    cluster = ",".join(member.zookeeper for member in members if member.zookeeper)
     try:
-        with FleetClient(",".join(each.zookeeper for each in members if each.zookeeper), api.profile) as fleet:
+        with FleetClient(cluster, api.profile) as fleet:
             state = read_any_cluster(fleet, holdings)
     except (AdminError, ConnectError) as error:
         warn(f"the services are left out, so the verdict is unknown: {error}")
         state = ClusterState(Tables((), (), ()), holdings.members if holdings else (), holdings, is_complete=False)
     scenario = Scenario(without=(node,), is_removal=True)
-    found = answer(state, scenario)
+    result = answer(state, scenario)
     if as_json:
-        print_json({"node": node, "dry_run": True, **as_object(found, scenario)})
+        print_json({"node": node, "dry_run": True, **as_object(result, scenario)})
     else:
-        print(*answer_lines(found, scenario, len(members) - 1), sep="\n")
-    return found.impact.fits
+        print(*answer_lines(result, scenario, nodes=len(members) - 1), sep="\n")
+    return result.impact.fits
 
 
-def as_object(found: Answer, scenario: Scenario) -> dict[str, object]:
+def as_object(result: Answer, scenario: Scenario) -> dict[str, object]:
     """Return an answer as `--json` prints it."""
-    asked = {"without": scenario.without, "added": scenario.added, "load": scenario.load}
-    rest = {"impact": found.impact, "losses": found.losses, "needs": found.needs, "more_nodes": found.more_nodes}
-    return {"verdict": found.impact.verdict, "scenario": asked, **rest}
+    return {
+        "verdict": result.impact.verdict,
+        "scenario": {"without": scenario.without, "added": scenario.added, "load": scenario.load},
+        "impact": result.impact,
+        "losses": result.losses,
+        "needs": result.needs,
+        "more_nodes": result.more_nodes,
+    }
 
 
-def answer_lines(found: Answer, scenario: Scenario, nodes: int) -> Iterator[str]:
+def answer_lines(result: Answer, scenario: Scenario, nodes: int) -> Iterator[str]:
     """Yield the verdict, and then the details. The cluster has `nodes` before any of them fails."""
-    impact = found.impact
+    impact = result.impact
     sentences = [
         wording.verdict_sentence(impact),
-        *wording.need_sentences(found),
+        *wording.need_sentences(result),
         wording.binding_sentence(impact, scenario.load),
     ]
-    if found.losses or nodes == 1:
-        sentences.append(wording.losses_sentence(found.losses, nodes))
+    if result.losses or nodes == 1:
+        sentences.append(wording.losses_sentence(result.losses, nodes))
     yield styled(_question(scenario), bold=True)
     yield from map(wrapped, filter(None, sentences))
     yield from _effects(impact)
-    yield from _section("Finds no node", [f"{name}: {each}" for name, each in impact.obstacles.items()], "red")
+    yield from _section("Finds no node", [f"{name}: {obstacle}" for name, obstacle in impact.obstacles.items()], "red")
     title = "Lost" if scenario.is_removal else "Lost, if the nodes never return"
     yield from _section(title, [each.what for each in impact.lost], "red")
-    yield from _section("Limits", [f"{each} ({100 * each.share:.0f} %)" for each in impact.limits[:LIMITS_SHOWN]])
-    if any(each.load_per_s and (not scenario.without or scenario.load != 1) for each in found.needs):
-        yield from _table("Replicas for the load", wording.NEED_COLUMNS, [wording.need_row(each) for each in found.needs])
-        yield from (styled(wrapped(line, "  ", "    "), dim=True) for line in wording.need_evidence(found.needs))
-    if len(found.losses) > 1:
-        rows = [(f"node {each.node}", wording.HOLDS[each.verdict], wording.outcome(each)) for each in found.losses]
+    yield from _section("Limits", [f"{limit} ({100 * limit.share:.0f} %)" for limit in impact.limits[:LIMITS_SHOWN]])
+    asks_about_load = not scenario.without or scenario.load != 1
+    if asks_about_load and any(need.load_per_s for need in result.needs):
+        yield from _table("Replicas for the load", wording.NEED_COLUMNS, [wording.need_row(each) for each in result.needs])
+        yield from (styled(wrapped(line, "  ", "    "), dim=True) for line in wording.need_evidence(result.needs))
+    if len(result.losses) > 1:
+        rows = [(f"node {loss.node}", wording.HOLDS[loss.verdict], wording.outcome(loss)) for loss in result.losses]
         yield from _table("After the loss of one node", ("without", "survives", "what happens"), rows)
     yield from _section("Not known", impact.unknown)
 
 
 def _question(scenario: Scenario) -> str:
-    nodes = f"node{'s' * (len(scenario.without) > 1)} {', '.join(map(str, scenario.without))}"
-    parts = [
-        f"with {len(scenario.added)} more node{'s' * (len(scenario.added) > 1)}" if scenario.added else "",
-        "with the file applied" if scenario.specs else "",
-        f"at {scenario.load:g} times the busy load" if scenario.load != 1 else "",
-        (f"after the removal of {nodes}" if scenario.is_removal else f"without {nodes}") if scenario.without else "",
-    ]
-    return f"The cluster {', '.join(filter(None, parts)) or 'as it is'}"
+    """Return the heading, which says in words what was asked."""
+    clauses = []
+    if scenario.added:
+        clauses.append(f"with {len(scenario.added)} more {'nodes' if len(scenario.added) > 1 else 'node'}")
+    if scenario.specs:
+        clauses.append("with the file applied")
+    if scenario.load != 1:
+        clauses.append(f"at {scenario.load:g} times the busy load")
+    if scenario.without:
+        nodes = f"{'nodes' if len(scenario.without) > 1 else 'node'} {', '.join(map(str, scenario.without))}"
+        clauses.append(f"after the removal of {nodes}" if scenario.is_removal else f"without {nodes}")
+    return f"The cluster {', '.join(clauses) or 'as it is'}"
 
 
 def _effects(impact: Impact) -> Iterator[str]:
+    """Yield a section for each fate. The workloads that need no explanation share its last line."""
     for fate, heading in _HEADINGS.items():
-        effects = [each for each in impact.effects if each.fate == fate]
-        lines = [f"{each.name}: {each.why}" for each in effects if each.why]
-        plain = ", ".join(each.name for each in effects if not each.why)
-        yield from _section(heading, [*lines, plain] if plain else lines, "red" if fate in FAILURES else None)
+        effects = [effect for effect in impact.effects if effect.fate == fate]
+        lines = [f"{effect.name}: {effect.why}" for effect in effects if effect.why]
+        if unexplained := ", ".join(effect.name for effect in effects if not effect.why):
+            lines.append(unexplained)
+        yield from _section(heading, lines, "red" if fate in FAILURES else None)
 
 
 def _section(title: str, lines: Sequence[str], colour: str | None = None) -> Iterator[str]:

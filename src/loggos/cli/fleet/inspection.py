@@ -20,6 +20,10 @@ from loggos.cli.fleet.standing import caveat, failing_services, print_standings,
 from loggos.cli.fleet.waits import all_clear, print_waits, read_waits, wait_paragraphs, waits_json
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.deployment.workloads.logs import last_lines
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+    FLEET_SHOW,
+)
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Status, TaskView
 from loggos.fleet.state.headroom import Headroom
@@ -35,13 +39,13 @@ _ENDED: Final = ("succeeded", "failed", "stopped")
 
 
 def _listing(api: FleetClient) -> Listing:
-    listing = msgspec.convert(api.call("fleet.list"), Listing)
+    listing = api.send(FLEET_LIST())
     text.warn_if_stale(listing.is_current)
     return listing
 
 
 def _details(api: FleetClient, name: str) -> Details:
-    details = msgspec.convert(api.call("fleet.show", name=name), Details)
+    details = api.send(FLEET_SHOW(name=name))
     text.warn_if_stale(details.is_current)
     return details
 
@@ -77,7 +81,9 @@ def ls(
     if hidden := len(listing.workloads) - len(shown):
         print(f"\n--all adds {text.counted(hidden, 'ended one-off task')}.")
     if failing or any(each.cause for each in shown):
-        print("\n" * (not hidden) + "`loggos fleet why NAME` explains a problem.")
+        if not hidden:
+            print()
+        print("`loggos fleet why NAME` explains a problem.")
 
 
 def why(
@@ -214,7 +220,8 @@ def _print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
 def _task_row(task: TaskView, details: Details) -> tuple[str, ...]:
     age = text.duration(details.wall_ms - task.created_wall_ms)
     replica = str(task.number) if details.spec.volumes else ""
-    notes = [*["primary"] * task.is_primary, *(f"{name} {port}" for name, port in task.ports)]
+    notes = ["primary"] if task.is_primary else []
+    notes += [f"{name} {port}" for name, port in task.ports]
     address = f"{task.address} ({', '.join(notes)})" if notes else task.address
     node, restarts = str(task.node or ""), str(task.restarts or "")
     return str(task.id), replica, str(task.revision), task.state, node, address, age, restarts, task.exit

@@ -1,4 +1,9 @@
-"""The steps of `loggos fleet local`, and what it prints. local/working_copy/ has their parts."""
+"""The steps of `loggos fleet local`, and what it prints. local/working_copy/ has their parts.
+
+The command starts a local node for the project, which runs the fleet file's databases and the proxy. The project's own services
+run as children of this command, from the working copy, and restart after each edit. For each of its workloads, the node runs an
+idle *stand-in*. The command copies the stand-in's variables, so a service gets the addresses that it would get in a cluster.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import msgspec
 import psutil
 
 from loggos.balance.policies import POLICIES
@@ -26,7 +30,12 @@ from loggos.cli.fleet.rollout import await_rollout, explain, require_success
 from loggos.cli.fleet.run import call_apply
 from loggos.cli.fleet.session import exiting_on_signals
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Details, Submission
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+    FLEET_SHOW,
+    Submit,
+)
+from loggos.fleet.api.views import Details
 from loggos.fleet.fleet_file.overrides import LOCAL, Choice
 from loggos.fleet.fleet_file.reader import FleetFile, read_fleet_file
 from loggos.fleet.fleet_file.separation import own_variables
@@ -45,10 +54,11 @@ from loggos.local.working_copy.stand_ins import local_specs, processes_of, stand
 from loggos.local.working_copy.variables import overridden, process_variables, remote_databases
 from loggos.node.ports import is_free
 
-USUAL_PORTS: Final = range(8_000, 8_100)
+USUAL_PORTS: Final = range(8_000, 8_100)  # the proxy gets the first of these that is free
 START_S: Final = 300.0  # enough to install Patroni, and to create a database
-POLL_S: Final = 0.3
-NOT_FOUND: Final = 127  # a shell's exit code
+POLL_S: Final = 0.3  # between two checks for an edit, or for a stand-in
+NOT_FOUND: Final = 127  # a shell's exit code for a command that it cannot find
+_SIGNALLED: Final = 128  # a shell adds to this the number of the signal that has ended a command
 _HINT: Final = "If a package is missing, install the project's requirements. If a secret is, add it to .env, and start again."
 
 
@@ -63,25 +73,39 @@ def run_locally(path: Path, command: Sequence[str], port: int | None) -> int:
     with exiting_on_signals(), running_cluster(directory, _say) as cluster, FleetClient(cluster, None) as api:
         with exclusively(directory):
             _deploy(api, file, local_specs(file, specs, port or _site_port(api)))
-        programs = {}
-        replaced: set[str] = set()
-        remote: set[str] = set()
-        for spec in specs:
-            stand_in = _stand_in_variables(api, stand_in_name(spec))
-            replaced |= overridden(spec, stand_in, dotenv)
-            folder = file.sources[spec.name].folder or file.path.absolute().parent
-            variables = process_variables(spec, stand_in, dotenv, folder, cluster)
-            for name in remote_databases(variables, own_variables(spec, file.sections[spec.name])):
-                remote.add(name)
-                del variables[name]
-            words = expand(spec.command, variables, spec.ports)
-            programs[spec.name] = Program(spec.name.partition(".")[2], words, folder, variables, spec.stop_signal or "SIGTERM")
-        _say_what_differs(file, replaced, remote)
+        programs = _programs(api, file, specs, dotenv, cluster)
         if command:
-            first = min(specs, key=lambda spec: (not spec.routes, spec.kind is not Kind.SERVICE))
-            return _run_command(command, programs[first.name])
+            # The command gets the variables of a service with a route, or else of any service, or else of a task.
+            model = min(specs, key=lambda spec: (not spec.routes, spec.kind is not Kind.SERVICE))
+            return _run_command(command, programs[model.name])
         _serve(api, file, programs)
     return 0
+
+
+def _programs(
+    api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], dotenv: dict[str, str], cluster: str
+) -> dict[str, Program]:
+    """Return how to run each workload on this machine, by its name. Say which variables differ from what the user has set."""
+    programs = {}
+    replaced: set[str] = set()
+    remote: set[str] = set()
+    for spec in specs:
+        stand_in = _stand_in_variables(api, stand_in_name(spec))
+        replaced |= overridden(spec, stand_in, dotenv)
+        folder = file.sources[spec.name].folder or file.path.absolute().parent
+        variables = process_variables(spec, stand_in, dotenv, folder, cluster)
+        for name in remote_databases(variables, own_variables(spec, file.sections[spec.name])):
+            remote.add(name)
+            del variables[name]
+        words = expand(spec.command, variables, spec.ports)
+        programs[spec.name] = Program(_short_name(spec), words, folder, variables, spec.stop_signal or "SIGTERM")
+    _say_what_differs(file, replaced, remote)
+    return programs
+
+
+def _short_name(spec: WorkloadSpec) -> str:
+    """Return a workload's name within its application, such as "web" for "shop.web"."""
+    return spec.name.partition(".")[2]
 
 
 def _say(line: str) -> None:
@@ -90,6 +114,7 @@ def _say(line: str) -> None:
 
 
 def _say_what_differs(file: FleetFile, replaced: set[str], remote: set[str]) -> None:
+    """Name the variables of .env that were `replaced`, those that were dropped as `remote`, and the missing services."""
     if replaced:
         _say(f"The local node sets {', '.join(sorted(replaced))}, in place of the values in .env.")
     if remote:
@@ -110,13 +135,14 @@ def _read_dotenv(path: Path) -> dict[str, str]:
 
 
 def _services(file: FleetFile) -> list[WorkloadSpec]:
+    """Return the services that this command starts: those that run from a folder, and have replicas."""
     services = (spec for spec in processes_of(file) if spec.kind is Kind.SERVICE)
     return [spec for spec in services if not file.sources[spec.name].image and (spec.count or spec.is_on_every_node)]
 
 
 def _site_port(api: FleetClient) -> int:
     """Return the port that the proxy has, since another command may be using it, or else a free one."""
-    if api.call_through_election("fleet.list", names=[PROXY])["workloads"]:
+    if api.send_through_election(FLEET_LIST(names=(PROXY,))).workloads:
         proxy = _details(api, PROXY)
         if any(_is_running(task.pid, task.id) for task in proxy.tasks if task.state == "ready"):
             return proxy.spec.port
@@ -125,12 +151,13 @@ def _site_port(api: FleetClient) -> int:
 
 def _deploy(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec]) -> None:
     """Apply the specifications, and wait for all of them. Raises LoggosError."""
-    submission = msgspec.convert(call_apply(api, specs=specs, may_replace=True), Submission)
+    submission = call_apply(api, Submit(specs=tuple(specs), may_replace=True))
     for refusal in submission.refusals:
         raise file.error(refusal.name, refusal.key, refusal.reason)
     databases = [spec.name for spec in specs if is_database(spec)]
     if created := [each.name for each in submission.workloads if each.action == "created" and each.name in databases]:
         _say(f"Creating {' and '.join(created)}.")
+    # With as_json, these waits print no progress.
     application, release = await_release(api, submission.application, submission.release, START_S, as_json=True)
     revisions = {each.name: release.revisions.get(each.name, each.revision) for each in submission.workloads}
     statuses = await_rollout(api, revisions if release.state == "done" else {}, START_S, as_json=True)
@@ -142,7 +169,7 @@ def _deploy(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec]) ->
 
 
 def _details(api: FleetClient, name: str) -> Details:
-    return msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
+    return api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S)
 
 
 def _is_running(pid: int, task: int) -> bool:
@@ -153,6 +180,7 @@ def _is_running(pid: int, task: int) -> bool:
 
 
 def _stand_in_variables(api: FleetClient, name: str) -> dict[str, str]:
+    """Wait until a stand-in runs in its current revision, and return its variables. Raises CommandError after START_S."""
     deadline_s = time.monotonic() + START_S
     while time.monotonic() < deadline_s:
         details = _details(api, name)
@@ -176,7 +204,7 @@ def _run_command(command: Sequence[str], like: Program) -> int:
         code = process.wait()
     finally:
         process.terminate()
-    return code if code >= 0 else 128 - code
+    return code if code >= 0 else _SIGNALLED - code
 
 
 def _serve(api: FleetClient, file: FleetFile, programs: dict[str, Program]) -> None:
@@ -211,13 +239,14 @@ def _serve(api: FleetClient, file: FleetFile, programs: dict[str, Program]) -> N
 def _say_what_is_left_out(file: FleetFile, services: Sequence[WorkloadSpec]) -> None:
     others = [spec for spec in processes_of(file) if spec not in services and not is_release_command(spec)]
     if others:
-        names = ", ".join(spec.name.partition(".")[2] for spec in others)
+        names = ", ".join(_short_name(spec) for spec in others)
         _say(f"Not started, as tasks, images or services without replicas: {names}.")
     if services[0].build and not _builds(file):
         _say(f"`build` does not run, since it would change this folder. If it should, repeat it in [env.{LOCAL}.application].")
 
 
 def _builds(file: FleetFile) -> bool:
+    """Return whether the file has a build command of its own for the local environment."""
     return file.root.table("application").is_overridden("build")
 
 
@@ -225,10 +254,12 @@ def _prepare(file: FleetFile, programs: dict[str, Program], processes: Processes
     """Run the local build command and the release command, and return whether they have succeeded."""
     first = _services(file)[0]
     like = programs[first.name]
-    steps = [Program("build", first.build, like.folder, like.variables)] if first.build and _builds(file) else []
-    steps += [
-        programs[spec.name] for spec in processes_of(file) if is_release_command(spec) and not file.sources[spec.name].image
-    ]
+    steps = []
+    if first.build and _builds(file):
+        steps.append(Program("build", first.build, like.folder, like.variables))
+    for spec in processes_of(file):
+        if is_release_command(spec) and not file.sources[spec.name].image:
+            steps.append(programs[spec.name])
     for step in steps:
         if code := processes.run(step):
             _say(f"The {step.name} command has failed: {describe_exit_code(code)}. The next edit runs it again.")
@@ -238,6 +269,7 @@ def _prepare(file: FleetFile, programs: dict[str, Program], processes: Processes
 
 
 def _await_edit(edits: Edits, processes: Processes) -> list[Path]:
+    """Wait until files have changed, and return them. Meanwhile, print a hint whenever a service fails."""
     while not (changed := edits.changed()):
         if any(processes.collect()):
             _say(_HINT)

@@ -1,10 +1,14 @@
-"""`loggos fleet logs`. It also works without a quorum. log_lines.py prints the lines that have times."""
+"""`loggos fleet logs`. It also works without a quorum.
+
+The command prints output in one of two ways. A *search* returns lines with times, merged from all nodes, and log_lines.py prints
+them. *Raw* output is the bytes of each task's two streams, and this module prints it. An application and its services get a
+search, unless the agent is too old for it or the user's rights do not allow it.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -20,7 +24,11 @@ from loggos.cli.fleet.releasing import application_details
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
 from loggos.deployment.workloads.logs import read_logs
-from loggos.fleet.api.views import ApplicationView, Listing, LogCursor, Logs, Output
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+)
+from loggos.fleet.api.views import ApplicationView, LogCursor, Logs, Output
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -74,8 +82,9 @@ def logs(
                 return
             except AdminError as error:
                 # An older agent lacks the route, and a user may have rights on each workload, but not on their prefix.
-                is_older = "has no route" in str(error)
-                if is_search or printer.count or (application and task) or not (is_older or error.status == HTTPStatus.FORBIDDEN):
+                may_read_raw = error.code in (ErrorCode.UNKNOWN_ENDPOINT, ErrorCode.FORBIDDEN)
+                needs_search = is_search or bool(application and task)
+                if needs_search or printer.count or not may_read_raw:
                     raise
         if application:
             _application_logs(api, application, lines, is_following=is_following, as_json=as_json)
@@ -84,29 +93,40 @@ def logs(
 
 
 def _has_times(api: FleetClient, name: str, task: int) -> bool:
-    """Return whether a name is that of an application's service, or of what only the nodes may remember."""
-    if "." not in name.strip("."):
+    """Return whether to search for a workload's output, although no option asks for that.
+
+    That is so for a service of an application. It is also so for a workload or task that the fleet has forgotten, since only a
+    search finds what the nodes still have of it.
+    """
+    if "." not in name.strip("."):  # It belongs to no application.
         return False
     try:
-        listed = msgspec.convert(api.call("fleet.list", names=[name]), Listing).workloads
+        listed = api.send(FLEET_LIST(names=(name,))).workloads
         if listed and task:
-            read_logs(api, name, task=task, tail_bytes=1)
+            read_logs(api, name, task=task, tail_bytes=1)  # raises if the fleet has forgotten the task
     except AdminError as error:
-        return error.status == HTTPStatus.NOT_FOUND
-    prefix = name.partition(".")[0] + "."
-    return not listed or (not task and listed[0].kind == "service" and find_application(api, prefix) is not None)
+        return error.code is ErrorCode.NOT_FOUND
+    if not listed:
+        return True
+    application, _, _ = name.partition(".")
+    return not task and listed[0].kind == "service" and find_application(api, f"{application}.") is not None
 
 
-def _workload_logs(api: FleetClient, name: str, printer: Printer, lines: int | None, *, is_following: bool, **which: int) -> None:
-    latest = _print_existing(api, name, printer, lines, **which)
-    for more in follow(api, name, latest.cursor, **which) if is_following and not latest.is_finished else ():
-        printer.write_all(more)
+def _workload_logs(
+    api: FleetClient, name: str, printer: Printer, lines: int | None, *, is_following: bool, task: int, run: int
+) -> None:
+    """Print the raw output of one workload, or of its `task` or `run` if that is not 0."""
+    latest = _print_existing(api, name, printer, lines, task=task, run=run)
+    if is_following and not latest.is_finished:
+        for more in follow(api, name, latest.cursor, task=task, run=run):
+            printer.write_all(more)
     printer.finish()
 
 
 def _application_logs(
     api: FleetClient, application: ApplicationView, lines: int | None, *, is_following: bool, as_json: bool
 ) -> None:
+    """Print the raw output of all of an application's workloads. Following polls them in turn, until the application stops."""
     printers = {each.name: Printer(as_json=as_json, workload=each.name) for each in application.workloads}
     cursors = {name: _print_existing(api, name, printer, lines).cursor for name, printer in printers.items()}
     while is_following and application.state != "stopped":
@@ -117,7 +137,7 @@ def _application_logs(
             try:
                 more = read_logs(api, name, cursor, retry_s=OUTAGE_S)
             except AdminError as error:
-                if error.status != HTTPStatus.NOT_FOUND:  # A release may just have removed it.
+                if error.code is not ErrorCode.NOT_FOUND:  # A release may just have removed it.
                     raise
                 continue
             for note in sorted(set(more.cursor.notes) - set(cursor.notes)):
@@ -130,12 +150,12 @@ def _application_logs(
         printer.finish()
 
 
-def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | None, **which: int) -> Logs:
+def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | None, *, task: int = 0, run: int = 0) -> Logs:
     """Print what a workload has written so far, or its last `lines`, and return the last response."""
     tail_bytes = 0 if lines is None else (lines + 1) * LINE_BYTES
-    kept: dict[tuple[int, str], list[Output]] = {}
+    kept: dict[tuple[int, str], list[Output]] = {}  # by task and stream
     notes: dict[str, None] = {}
-    for latest in _existing_output(api, name, tail_bytes=tail_bytes, **which):
+    for latest in _existing_output(api, name, tail_bytes=tail_bytes, task=task, run=run):
         notes |= dict.fromkeys(latest.cursor.notes)
         for output in latest.output:
             if lines is None:
@@ -150,15 +170,16 @@ def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | 
     return latest
 
 
-def _existing_output(api: FleetClient, name: str, **arguments: int) -> Iterator[Logs]:
+def _existing_output(api: FleetClient, name: str, *, tail_bytes: int, task: int, run: int) -> Iterator[Logs]:
     """Yield what tasks had written at the first call, so that this ends even while they write faster than it reads."""
-    latest = read_logs(api, name, None, **arguments)
-    owed = {(each.task, each.stream): each.remaining for each in latest.output}
+    latest = read_logs(api, name, None, tail_bytes=tail_bytes, task=task, run=run)
+    unread_bytes = {(output.task, output.stream): output.remaining for output in latest.output}
     yield latest
-    while any(owed.get((each.task, each.stream), 0) > 0 for each in latest.output):
-        latest = read_logs(api, name, latest.cursor, **arguments)
-        for each in latest.output:
-            owed[each.task, each.stream] = owed.get((each.task, each.stream), 0) - each.skipped - len(each.data)
+    while any(unread_bytes.get((output.task, output.stream), 0) > 0 for output in latest.output):
+        latest = read_logs(api, name, latest.cursor, tail_bytes=tail_bytes, task=task, run=run)
+        for output in latest.output:
+            stream = (output.task, output.stream)
+            unread_bytes[stream] = unread_bytes.get(stream, 0) - output.skipped - len(output.data)
         yield latest
 
 

@@ -1,4 +1,8 @@
-"""`loggos plan measure`: starts a measurement, prints its progress, and then the service's headroom."""
+"""`loggos plan measure`: starts a measurement, prints its progress, and then the service's headroom.
+
+The agent runs the measurement, which finds the requests per second that one replica can take. The *headroom* compares what all
+replicas can take with the load that the service gets when it is busy.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,9 @@ import os
 import signal
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Final
 from urllib.parse import quote
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import InputError, LoggosError
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
 
 RETRY_S: Final = 5.0  # an agent ends a measurement whose client is silent for longer
 DURATION: Final = WHOLE_SECONDS.within("30s", "1h")
+_NOTABLE_GAIN: Final = 1.02  # above this factor, the output explains why the replicas take more than the sum of their capacities
+_URL_PUNCTUATION: Final = "/?&=%:+,;@!$'()*[]"  # which is sent as the user has typed it
 
 
 def measure(
@@ -48,9 +53,7 @@ def measure(
     """
     from loggos.capacity.planning.headroom import read_headroom
 
-    if wrong := [each for each in path or () if not each.startswith("/")]:
-        raise InputError(f"--path: {one_line(wrong[0])!r} is not a path: begin it with /, and leave out the host")
-    paths = [quote(each.partition("#")[0], safe="/?&=%:+,;@!$'()*[]") for each in path or ()]
+    paths = tuple(_request_path(typed) for typed in path or ())
     with fleet_client(cluster) as api:
         progress = _run(api, service, paths, duration, as_json)
         assert progress.result is not None
@@ -61,18 +64,28 @@ def measure(
         print("\n" + "\n".join(wrapped(one_line(line)) for line in (*_sentences(progress.result, headroom), *progress.notes)))
 
 
-def _run(api: FleetClient, service: str, paths: list[str], duration_s: int, as_json: bool) -> Progress:
-    """Print a measurement's progress, and return its end. Raises CommandError if it has no result."""
-    from loggos.capacity.measure.endpoints import Progress
+def _request_path(typed: str) -> str:
+    """Return a --path as a browser would send it: escaped, and without its fragment. Raises InputError."""
+    if not typed.startswith("/"):
+        raise InputError(f"--path: {one_line(typed)!r} is not a path: begin it with /, and leave out the host")
+    path, _, _ = typed.partition("#")
+    return quote(path, safe=_URL_PUNCTUATION)
 
-    names: dict[str, Any] = {"name": service, "id": os.urandom(4).hex()}
-    lines = 0
-    former = {number: signal.signal(number, signal.default_int_handler) for number in stop_signals()}
+
+def _run(api: FleetClient, service: str, paths: tuple[str, ...], duration_s: int, as_json: bool) -> Progress:
+    """Print a measurement's progress, and return its end. Raises CommandError if it has no result."""
+    from loggos.capacity.measure.endpoints import MEASURE_FOLLOW, MEASURE_START, MEASURE_STOP
+
+    measurement_id = os.urandom(4).hex()
+    lines_seen = 0
+    # Every signal that stops a command raises KeyboardInterrupt, as Ctrl-C does.
+    former_handlers = {number: signal.signal(number, signal.default_int_handler) for number in stop_signals()}
     try:
-        api.call_through_election("measure.start", is_repeatable=False, paths=paths, duration_s=duration_s, **names)
+        start = MEASURE_START(name=service, id=measurement_id, paths=paths, duration_s=duration_s)
+        api.send_through_election(start, is_repeatable=False)
         while True:
-            progress = msgspec.convert(api.call("measure.follow", retry_s=RETRY_S, lines=lines, **names), Progress)
-            lines += len(progress.lines)
+            progress = api.send(MEASURE_FOLLOW(name=service, id=measurement_id, lines=lines_seen), retry_s=RETRY_S)
+            lines_seen += len(progress.lines)
             for line in progress.lines:
                 print(escape_controls(line), file=sys.stderr if as_json else sys.stdout, flush=True)
             if progress.failure:
@@ -81,30 +94,30 @@ def _run(api: FleetClient, service: str, paths: list[str], duration_s: int, as_j
                 return progress
     except KeyboardInterrupt:
         with suppress(LoggosError):  # if this fails, the agent notices the silence
-            api.call("measure.stop", **names)
+            api.send(MEASURE_STOP(name=service, id=measurement_id))
             warn(f"stopped the measurement of {service}")
         raise
     finally:
-        for number, handler in former.items():
+        for number, handler in former_handlers.items():
             signal.signal(number, handler)
 
 
 def _sentences(result: Measurement, headroom: Headroom) -> list[str]:
+    """Return the result in words: what one replica takes, what limits it, what all replicas take, and the headroom."""
     from loggos.fleet.state.headroom import LIMITS, figure, rate
 
-    at_least = "at least " * result.is_lower_bound
+    at_least = "at least " if result.is_lower_bound else ""
     sentences = [f"One replica of {result.service} takes {at_least}{rate(result.requests_per_s)} within its objective."]
+    shared_per_s = result.shared_milli / 1000  # the rate at which `shared`, a backend of all replicas, saturates
     if result.limit == "shared":
-        sentences.append(f"The limit is {result.shared}, which saturates at {rate(result.shared_milli / 1000)} for all replicas.")
+        sentences.append(f"The limit is {result.shared}, which saturates at {rate(shared_per_s)} for all replicas.")
     elif result.limit:
         sentences.append(f"It is limited by {LIMITS[result.limit]}. A request takes {figure(result.cpu_us / 1000)} ms of CPU.")
     if result.shared and result.limit != "shared":
-        sentences.append(
-            f"More replicas stop helping at about {rate(result.shared_milli / 1000)}, when {result.shared} saturates."
-        )
+        sentences.append(f"More replicas stop helping at about {rate(shared_per_s)}, when {result.shared} saturates.")
     if headroom.capacity_per_s is not None and headroom.replicas != 1:
-        is_more = headroom.capacity_per_s > 1.02 * headroom.replicas * result.requests_per_s
-        why = ", because they share the bursts" * is_more
+        is_more = headroom.capacity_per_s > _NOTABLE_GAIN * headroom.replicas * result.requests_per_s
+        why = ", because they share the bursts" if is_more else ""
         sentences.append(f"Its {headroom.replicas} replicas take {at_least}{rate(headroom.capacity_per_s)}{why}.")
     if headroom.is_extrapolated:
         sentences.append(

@@ -7,6 +7,7 @@ from functools import partial
 from math import ceil
 
 from loggos.base.errors import InputError
+from loggos.capacity.api.endpoints import PLAN_KEEP
 from loggos.capacity.planning.filling_reader import read_fillings
 from loggos.capacity.planning.plan import ClusterPlan, add_fillings, make_plan
 from loggos.capacity.planning.prices import parse_prices, spending
@@ -22,7 +23,7 @@ from loggos.planner.fit.fit import RANGE_FACTOR
 
 
 def plan_cluster(cluster: ClusterChoice, months: float, load: float, force: bool, price: Sequence[str] = ()) -> ClusterPlan:
-    """Return the plan for a running cluster. Raises InputError for an invalid option, and what `FleetClient.call` raises."""
+    """Return the plan for a running cluster. Raises InputError for an invalid option, and what `FleetClient.send` raises."""
     if not 0 < months <= 24:
         raise InputError(f"--months {months:g}: must be above 0 and at most 24")
     if not 0 < load <= 1000:
@@ -44,7 +45,7 @@ def plan_cluster(cluster: ClusterChoice, months: float, load: float, force: bool
 def _keep(api: FleetClient, plan: ClusterPlan) -> None:
     if peaks := plan.checkpoints():
         try:
-            is_kept = api.call("plan.keep", peaks=peaks)
+            is_kept = api.send(PLAN_KEEP(peaks={resource: tuple(of_resource) for resource, of_resource in peaks.items()}))
         except (AdminError, ConnectError, OutcomeUnknown) as error:
             plan.add_caveat(f"The cluster did not confirm that it keeps this forecast: {error}.")
         else:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import time
 from contextlib import suppress
-from http import HTTPStatus
 from math import inf
 from typing import Final
 
@@ -18,11 +17,18 @@ from loggos.cli.fleet.rollout import Progress
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.deployment.workloads.logs import last_lines, read_logs
-from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Details, Finding, LogCursor, ReleaseView
+from loggos.fleet.api.endpoints.applications import (
+    APP_SHOW,
+)
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_SHOW,
+)
+from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Finding, LogCursor, ReleaseView
 from loggos.fleet.code.request import BUILD
 from loggos.fleet.managed.views import LOCKS
 from loggos.fleet.specs import lock_timeout
 from loggos.fleet.specs.workloads import RELEASE, scoped
+from loggos.protocols.api.error_codes import ErrorCode
 
 OUTPUT_WAIT_MS: Final = 300  # between two reads of a running command's output
 READS_MAX: Final = 100  # in a row: enough for all that a node keeps, and a command that floods its log cannot outlast --timeout
@@ -34,9 +40,11 @@ _GAVE_UP: Final = (
 )
 
 
-def application_details(api: FleetClient, name: str, *, retry_s: float = 0, **arguments: int) -> ApplicationDetails:
-    """Return an application with its releases. `arguments` are those of the route `app.show`."""
-    return msgspec.convert(api.call("app.show", retry_s=retry_s, application=name, **arguments), ApplicationDetails)
+def application_details(
+    api: FleetClient, name: str, *, retry_s: float = 0, after: int = 0, wait_ms: int = 0
+) -> ApplicationDetails:
+    """Return an application with its releases, once its version differs from `after` or `wait_ms` have passed."""
+    return api.send(APP_SHOW(application=name, after=after, wait_ms=wait_ms), retry_s=retry_s)
 
 
 def await_release(
@@ -73,7 +81,7 @@ def await_removal(api: FleetClient, name: str) -> None:
                 raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is still being removed: see `loggos fleet why {name}`")
             time.sleep(RETRY_PAUSE_S)
     except AdminError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
+        if error.code is not ErrorCode.NOT_FOUND:
             raise
 
 
@@ -230,7 +238,7 @@ class _Report:
         has_build = False
         for name in [self._built_by[0]] if self._built_by else release.changed:
             with suppress(AdminError):  # The workload is being added or removed.
-                details = msgspec.convert(self._api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
+                details = self._api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S)
                 has_build |= bool(details.spec.build)
                 for task in details.tasks if details.spec.build else ():
                     # A revert restores a revision, whose earlier tasks are still listed.
@@ -240,9 +248,9 @@ class _Report:
                         return self._print_output(name, task=task.id) and not task.started_wall_ms
         return has_build
 
-    def _print_output(self, name: str, **which: int) -> bool:
+    def _print_output(self, name: str, *, task: int = 0, run: int = 0) -> bool:
         for _ in range(READS_MAX):
-            logs = read_logs(self._api, name, self._cursor, retry_s=OUTAGE_S, **which)
+            logs = read_logs(self._api, name, self._cursor, retry_s=OUTAGE_S, task=task, run=run)
             for note in logs.cursor.notes:
                 if self._cursor is None or note not in self._cursor.notes:
                     warn(note)

@@ -15,6 +15,10 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, explain
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_RESTART,
+    FLEET_SHOW,
+)
 from loggos.fleet.api.views import Details, Status
 
 POLL_S: Final = 0.3
@@ -30,7 +34,7 @@ def restart(options: ChangeOptions, name: Annotated[str, Argument(metavar="NAME"
     Example: loggos fleet restart notes.web
     """
     with fleet_client(options.cluster) as api:
-        replaced = api.call_through_election("fleet.restart", target=name)
+        replaced = api.send_through_election(FLEET_RESTART(target=name))
         for service, tasks in () if options.as_json else replaced.items():
             print(f"{service}: restarting {text.counted(len(tasks), 'replica')}", flush=True)
         progress = None if options.as_json else Progress()
@@ -51,7 +55,7 @@ def _await_restart(
     while True:
         statuses = []
         for name, old in replaced.items():
-            details = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
+            details = api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S)
             earlier = ended.setdefault(name, {task.id for task in details.tasks if task.state == "ended"})
             status = msgspec.structs.replace(details.status, state=_state(details, {*old, *earlier}))
             if status.state == "rolling":  # Old replicas have the same revision, so the cluster counts them as ready.

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-import msgspec
 from typer import Option
 
 from loggos.cli.exit_codes import CommandError, Situation, warn
@@ -20,7 +19,10 @@ from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, Opti
 from loggos.cli.options import SECONDS, as_typed
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.deployment.workloads.logs import last_lines
-from loggos.fleet.api.views import Finding, Listing, Status
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_LIST,
+)
+from loggos.fleet.api.views import Finding, Status
 from loggos.fleet.managed.registry import BUILT_IN
 
 GOOD: Final = ("ready", "succeeded", "scheduled")
@@ -92,11 +94,11 @@ def watch(
 ) -> list[Status]:
     """Return the states of those workloads that exist, once each `is_done`, or after `timeout_s` unless that is 0."""
     deadline_s = time.monotonic() + (timeout_s or float("inf"))
-    names = list(names)
+    names = tuple(names)
     version = 0
     while names:
         wait_ms = int(min(max(deadline_s - time.monotonic(), 0) * 1000, WAIT_MS))
-        listing = msgspec.convert(api.call("fleet.list", retry_s=OUTAGE_S, names=names, after=version, wait_ms=wait_ms), Listing)
+        listing = api.send(FLEET_LIST(names=names, after=version, wait_ms=wait_ms), retry_s=OUTAGE_S)
         if progress is not None and listing.version != version:
             progress.show(listing.workloads)
         version = listing.version

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 import typer
@@ -25,15 +25,21 @@ from loggos.cli.options import MILLISECONDS, RESERVED_MIB, as_typed
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Details, Submission
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_APPLY,
+    FLEET_SHOW,
+    FLEET_STOP,
+    Submit,
+)
+from loggos.fleet.api.views import Submission
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.specs.workloads import Kind, Pairs, SecretRef, WorkloadSpec
 from loggos.host.signals import stop_signals
+from loggos.protocols.api.error_codes import ErrorCode
 
 T = TypeVar("T")
 _SUFFIX_BYTES: Final = 4  # of a name; a fleet keeps at most 1,000 workloads, so a clash is as likely as 1 in 4 million
-_NOT_FOUND: Final = 404
 _OPTION_ADVICE: Final = {  # in place of advice about a fleet file
     "out_of_memory": "Raise --memory.",
     "out_of_disk": "Raise --disk.",
@@ -144,17 +150,18 @@ def _run(api: FleetClient, spec: WorkloadSpec, *, is_detached: bool, as_json: bo
     raise typer.Exit(code)
 
 
-def call_apply(api: FleetClient, **arguments: Any) -> object:
+def call_apply(api: FleetClient, arguments: Submit) -> Submission:
     """Call `fleet.apply`. If the outcome is unknown, repeat that for as long as a node may need to restart."""
+    request = FLEET_APPLY.request(arguments)
     try:
-        return api.call_through_election("fleet.apply", is_repeatable=False, **arguments)
+        return api.send_through_election(request, is_repeatable=False)
     except OutcomeUnknown:
-        return api.call("fleet.apply", retry_s=OUTAGE_S, **arguments)
+        return api.send(request, retry_s=OUTAGE_S)
 
 
 def submit(api: FleetClient, spec: WorkloadSpec, *, is_dry_run: bool = False) -> None:
     """Submit a task with a name of its own. If the outcome is unknown, that is repeated, which cannot run it twice."""
-    for refusal in msgspec.convert(call_apply(api, specs=[spec], is_dry_run=is_dry_run), Submission).refusals:
+    for refusal in call_apply(api, Submit(specs=(spec,), is_dry_run=is_dry_run)).refusals:
         option = "secret" if refusal.key == "secrets" else refusal.key
         raise InputError(f"--{option}: {refusal.reason}")
 
@@ -170,7 +177,7 @@ def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = 
         printer.write_all(logs)
         has_gap |= any(each.skipped and each.stream == "stdout" for each in logs.output)
         has_gap |= logs.cursor.has_gap
-    details = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
+    details = api.send(FLEET_SHOW(name=name), retry_s=OUTAGE_S)
     ended = next((each for each in reversed(details.runs) if number in (0, each.id)), None)
     if ended is None or ended.exit_code is None:
         raise CommandError(Situation.NOT_FOUND, f"the end of the run of {name} is not known: see `loggos fleet show {name}`")
@@ -221,9 +228,9 @@ class _Interrupted(BaseException):
 
 def _stop(api: FleetClient, name: str, *, is_announced: bool) -> None:
     try:
-        api.call("fleet.stop", retry_s=OUTAGE_S if api.has_connected else 0, name=name)
+        api.send(FLEET_STOP(name=name), retry_s=OUTAGE_S if api.has_connected else 0)
     except LoggosError as error:
-        if api.has_connected and not (isinstance(error, AdminError) and error.status == _NOT_FOUND):
+        if api.has_connected and not (isinstance(error, AdminError) and error.code is ErrorCode.NOT_FOUND):
             warn(f"{name} may still be running ({error}): stop it with `loggos fleet stop {name}`")
     else:
         if is_announced:

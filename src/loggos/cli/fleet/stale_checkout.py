@@ -1,4 +1,7 @@
-"""Keeps `apply` from undoing a colleague's release unnoticed."""
+"""Keeps `apply` from undoing a colleague's release unnoticed.
+
+A release records its git commit. A checkout whose history lacks the commit of the running release would deploy older code.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def running_release(api: FleetClient, application: str) -> ReleaseView | None:
-    """Return an application's last good release, or None if it has none."""
+    """Return an application's last good release, or None if it has none, or if the cluster does not show it."""
     with suppress(AdminError):
         details = application_details(api, application)
         return next((each for each in details.releases if each.number == details.application.good), None)

@@ -1,8 +1,11 @@
-"""`loggos fleet start` and `loggos fleet maintenance`."""
+"""`loggos fleet start` and `loggos fleet maintenance`.
+
+What `start` does depends on the name. It starts a stopped application, resumes a workload of an application that was stopped by
+name, or starts a run of a task.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated
@@ -23,7 +26,16 @@ from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.fleet.run import follow_run
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.client.admin_api import AdminError
-from loggos.fleet.api.views import ApplicationView, Applied, Details, MaintenanceView, Submission
+from loggos.fleet.api.endpoints.applications import (
+    APP_MAINTENANCE,
+    APP_START,
+)
+from loggos.fleet.api.endpoints.workloads import (
+    FLEET_RESUME,
+    FLEET_SHOW,
+    FLEET_START,
+)
+from loggos.fleet.api.views import ApplicationView, Applied, Submission
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -58,46 +70,55 @@ def start(options: ChangeOptions, name: AnyName) -> None:
 
 def _start_application(api: FleetClient, application: ApplicationView, options: ChangeOptions) -> None:
     name = application.name
-    release = api.call_through_election("app.start", application=name)
+    release = api.send_through_election(APP_START(application=name))  # None if it was not stopped
     if not options.as_json:
-        what = f"release {release['number']} is the {release['reason']}" if release else "not stopped, so nothing is started"
-        print(text.wrapped(f"{name}: {what}", "", "  "), *chosen_lines(application.workloads), sep="\n")
+        outcome = f"release {release.number} is the {release.reason}" if release else "not stopped, so nothing is started"
+        print(text.wrapped(f"{name}: {outcome}", "", "  "), *chosen_lines(application.workloads), sep="\n")
     if release:
-        databases = _started_databases(api, application, release["revisions"])
-        finish_release(api, Submission(databases, application=name, release=release["number"]), options)
+        databases = _started_databases(api, name, release.revisions)
+        finish_release(api, Submission(databases, application=name, release=release.number), options)
     elif options.as_json:
         text.print_json({"application": name, "release": 0, "applied": [], "removed": [], "workloads": application.workloads})
 
 
-def _started_databases(api: FleetClient, before: ApplicationView, members: dict[str, int]) -> tuple[Applied, ...]:
-    """Return the services that run but belong to no release, which waits only for those that it uses."""
-    workloads = application_details(api, before.name, retry_s=OUTAGE_S).application.workloads
+def _started_databases(api: FleetClient, application: str, members: dict[str, int]) -> tuple[Applied, ...]:
+    """Return the running services that are not `members` of the release, which are the application's databases.
+
+    The release waits only for the databases that it uses, so the command waits for all of them afterwards.
+    """
+    workloads = application_details(api, application, retry_s=OUTAGE_S).application.workloads
     running = (each for each in workloads if each.kind == "service" and each.wanted and each.name not in members)
     return tuple(Applied(each.name, "resumed", each.revision) for each in running)
 
 
 def _resume(api: FleetClient, name: str, options: ChangeOptions) -> bool:
     """Undo the stop of an application's workload. Return whether that was all, so that no run is to be started."""
-    details = None
-    with suppress(AdminError):  # the call that starts a run reports it
-        details = msgspec.convert(api.call_through_election("fleet.show", name=name), Details) if "." in name else None
-    if details is None or not details.spec.application:
+    if "." not in name:  # It belongs to no application.
+        return False
+    try:
+        details = api.send_through_election(FLEET_SHOW(name=name))
+    except AdminError:  # The call that starts a run reports it.
+        return False
+    if not details.spec.application:
         return False
     kind = details.status.kind
-    if kind != "service" and all(each.kind != "stopped" for each in details.status.findings):
+    is_stopped = any(finding.kind == "stopped" for finding in details.status.findings)
+    if kind != "service" and not is_stopped:
         return False
-    applied = msgspec.convert(api.call_through_election("fleet.resume", name=name), Applied)
-    if kind == "task":
+    applied = api.send_through_election(FLEET_RESUME(name=name))
+    if kind == "task":  # which has no schedule, and so runs now
         return False
     if not options.as_json:
-        note = "; it runs when it is next due, or at once if you repeat this command" * (kind == "schedule")
-        print(text.wrapped(f"{name}: {'is running' if applied.action == 'unchanged' else 'started'}{note}", "", "  "))
+        outcome = "is running" if applied.action == "unchanged" else "started"
+        if kind == "schedule":
+            outcome += "; it runs when it is next due, or at once if you repeat this command"
+        print(text.wrapped(f"{name}: {outcome}", "", "  "))
     finish(api, [applied], replace(options, detach=True) if kind == "schedule" else options)
     return True
 
 
 def _run_now(api: FleetClient, name: str, options: ChangeOptions) -> None:
-    number = api.call_through_election("fleet.start", is_repeatable=False, name=name)["run"]
+    number = api.send_through_election(FLEET_START(name=name), is_repeatable=False)["run"]
     if not options.detach:
         raise typer.Exit(follow_run(api, name, number, as_json=options.as_json))
     if options.as_json:
@@ -121,15 +142,16 @@ def maintenance(
     """
     name = application.removesuffix(".")
     with fleet_client(cluster) as api:
-        result = api.call_through_election("app.maintenance", application=name, is_on=mode is Mode.ON)
-        view = msgspec.convert(result, MaintenanceView)
+        view = api.send_through_election(APP_MAINTENANCE(application=name, is_on=mode is Mode.ON))
+        # A long poll reads only the fleet's tables, so the agent does not try the proxies again.
         shown = application_details(api, name, retry_s=OUTAGE_S, wait_ms=1).application
     if as_json:
         text.print_json({"application": name, **msgspec.structs.asdict(view)})
     else:
         print(*maintenance_lines(name, view), sep="\n", flush=True)
-    if view.is_on and (ports := [route for route in shown.routes if route.startswith("tcp:")]):
-        warn(f"maintenance mode does not close {', '.join(ports)}")
+    tcp_routes = [route for route in shown.routes if route.startswith("tcp:")]
+    if view.is_on and tcp_routes:
+        warn(f"maintenance mode does not close {', '.join(tcp_routes)}")
     if not view.is_on and shown.state != "ready":
         warn(f"{name} is {shown.state}: see `loggos fleet why {name}`")
     if view.unconfirmed:

@@ -8,8 +8,9 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final
+from typing import Annotated, Final, cast
 
+import msgspec
 import typer
 
 from loggos.base.durations import duration
@@ -21,6 +22,8 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.cli.options import MILLISECONDS, as_typed
 from loggos.cli.tables import show
+from loggos.fleet.history.endpoints import HISTORY_CURRENT, HISTORY_QUERY, CurrentUse, History
+from loggos.fleet.history.merge import Series
 from loggos.fleet.history.series import ALL_FILES, BACKLOG_METRICS, UNITS, Scope
 
 CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
@@ -29,6 +32,7 @@ RETRY_S: Final = 30.0  # for which the live view waits for an agent, for example
 _SPAN_MS: Final = MILLISECONDS.within("0", "9999d")  # the history is kept for longer than a year
 QUEUE_PREFIX: Final = "queue/"
 TABLE_ROWS: Final = 60  # for which the default step of a table is chosen
+METRICS_WITH_MAXIMA: Final = 3  # a table of more has no space for their maxima
 TABLE_STEPS_S: Final = (1, 10, 60, 300, 900, 3_600, 6 * 3_600, 86_400, 7 * 86_400)
 
 # The tables of `top`. A column shows one metric, or one as a part of another.
@@ -72,28 +76,28 @@ def top(
         raise InputError("--once and --live contradict each other: give one of them")
     is_screen = sys.stdout.isatty() and not as_json and not once
     with fleet_client(cluster) as api:
-        use = api.call("history.current")
+        use = api.send(HISTORY_CURRENT())
         while True:
             if as_json:
-                print(json.dumps(use))
+                print(json.dumps(msgspec.to_builtins(use)))
             else:
                 print(CLEAR_SCREEN if is_screen else "", end="")
                 _show_use(use)
             sys.stdout.flush()
             if not (live or is_screen):
                 return
-            time.sleep(min(use["sample_s"], REFRESH_MAX_S) if is_screen else use["sample_s"])
-            use = api.call("history.current", retry_s=RETRY_S)
+            time.sleep(min(use.sample_s, REFRESH_MAX_S) if is_screen else use.sample_s)
+            use = api.send(HISTORY_CURRENT(), retry_s=RETRY_S)
 
 
-def _show_use(use: Mapping[str, Any]) -> None:
+def _show_use(use: CurrentUse) -> None:
     for scope, columns in COLUMNS.items():
-        things = sorted(use["values"][scope].items(), key=lambda item: (len(item[0]) if scope == "node" else 0, item[0]))
+        things = sorted(use.values[scope].items(), key=lambda item: (len(item[0]) if scope == "node" else 0, item[0]))
         rows = [[name, *(_cell(scope, values, metrics) for metrics in columns.values())] for name, values in things]
         if rows:
             show(scope if scope == "files" else f"{scope}s", (scope, *columns), rows)
             print()
-    backlogs = sorted(use.get("backlogs", {}).items())  # an older agent has none
+    backlogs = sorted(use.backlogs.items())
     if queues := [[f"{redis}/{name}", str(jobs)] for redis, own in backlogs for name, jobs in own.items()]:
         show("job queues", ("queue", "backlog"), queues)
         print()
@@ -107,8 +111,8 @@ def _cell(scope: Scope, values: Mapping[str, float], metrics: Sequence[str]) -> 
     return "/".join(format_value(values[metric], UNITS[scope][metric]) for metric in metrics)
 
 
-def _missing(result: Mapping[str, Any]) -> list[str]:
-    return [escape_controls(f"node {node} is not included: {why}") for node, why in result["missing"].items()]
+def _missing(result: CurrentUse | History) -> list[str]:
+    return [escape_controls(f"node {node} is not included: {why}") for node, why in result.missing.items()]
 
 
 def format_value(value: float, unit: str) -> str:
@@ -121,7 +125,14 @@ def format_value(value: float, unit: str) -> str:
 
 
 def _digits(value: float) -> str:
-    return f"{round(value, 0 if value >= 100 else 1 if value >= 10 else 2):.15g}"
+    """Return a value with as many decimals as give three digits, but at most two."""
+    if value >= 100:
+        decimals = 0
+    elif value >= 10:
+        decimals = 1
+    else:
+        decimals = 2
+    return f"{round(value, decimals):.15g}"
 
 
 def history(
@@ -152,18 +163,18 @@ def history(
     if not (step_s or as_csv or as_json):
         step_s = next((one for one in TABLE_STEPS_S if since_s <= one * TABLE_ROWS), TABLE_STEPS_S[-1])
     with fleet_client(cluster) as api:
-        names = [] if name == "*" else [name]
-        result = api.call("history.query", scope=scope, names=names, metrics=metrics or [], since_s=since_s, step_s=step_s)
+        names = () if name == "*" else (name,)
+        result = api.send(HISTORY_QUERY(scope=scope, names=names, metrics=tuple(metrics or ()), since_s=since_s, step_s=step_s))
     if as_json:
-        print(json.dumps(result))
+        print(json.dumps(msgspec.to_builtins(result)))
         return
     if as_csv:
-        _print_csv(result["series"])
+        _print_csv(result.series)
     else:
-        _show_history(result["series"])
+        _show_history(result.series)
     for line in _missing(result):
         warn(line)
-    if not result["series"]:
+    if not result.series:
         warn(escape_controls(no_history(series, metrics or [], since_ms)))
 
 
@@ -176,7 +187,7 @@ def no_history(series: str, metrics: Sequence[str], since_ms: int) -> str:
     return f"there is no history of {what} in the last {duration(since_ms)}: {hint}"
 
 
-def _parse_series(text: str) -> tuple[str, str]:
+def _parse_series(text: str) -> tuple[Scope, str]:
     scope, slash, name = text.partition("/")
     if not slash:
         return ("files", ALL_FILES) if text == "files" else ("service", text)
@@ -185,35 +196,32 @@ def _parse_series(text: str) -> tuple[str, str]:
     if scope not in UNITS:
         forms = "a service, node/ID, topic/NAME, group/NAME, queue/REDIS/NAME or files"
         raise InputError(f"{text!r} names nothing that has a history: write {forms}")
-    return scope, name
+    return cast(Scope, scope), name
 
 
-def _print_csv(series: Sequence[Mapping[str, Any]]) -> None:
+def _print_csv(series: Sequence[Series]) -> None:
     writer = csv.writer(sys.stdout, lineterminator="\n")
     writer.writerow(("time", "scope", "name", "metric", "unit", "mean", "max", "covered_s"))
     for one in series:
-        about = (one["scope"], escape_controls(one["name"]), one["metric"], one["unit"])
-        for point in one["points"]:
-            when = datetime.fromtimestamp(point["time_s"], UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-            writer.writerow((when, *about, f"{point['mean']:.9g}", f"{point['max']:.9g}", round(point["covered_s"])))
+        about = (one.scope, escape_controls(one.name), one.metric, one.unit)
+        for point in one.points:
+            when = datetime.fromtimestamp(point.time_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+            writer.writerow((when, *about, f"{point.mean:.9g}", f"{point.max:.9g}", round(point.covered_s)))
 
 
-def _show_history(series: Sequence[Mapping[str, Any]]) -> None:
-    """Print a table for each name, with the mean of each metric. With up to three metrics there is space for the maxima too."""
-    for name in dict.fromkeys(one["name"] for one in series):
-        own = [one for one in series if one["name"] == name]
-        fields = ("mean", "max") if len(own) <= 3 else ("mean",)
-        cells = {
-            one["metric"] if field == "mean" else f"{one['metric']} max": {
-                point["time_s"]: format_value(point[field], one["unit"]) for point in one["points"]
-            }
-            for one in own
-            for field in fields
-        }
+def _show_history(series: Sequence[Series]) -> None:
+    """Print a table for each name, with the mean of each metric."""
+    for name in dict.fromkeys(one.name for one in series):
+        own = [one for one in series if one.name == name]
+        cells: dict[str, dict[int, str]] = {}  # by column and time
+        for one in own:
+            cells[one.metric] = {point.time_s: format_value(point.mean, one.unit) for point in one.points}
+            if len(own) <= METRICS_WITH_MAXIMA:
+                cells[f"{one.metric} max"] = {point.time_s: format_value(point.max, one.unit) for point in one.points}
         times = sorted({time_s for column in cells.values() for time_s in column})
         rows = [
             [time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_s)), *(column.get(time_s, "-") for column in cells.values())]
             for time_s in times
         ]
-        kind = "queue" if own[0]["metric"] in BACKLOG_METRICS else own[0]["scope"]
+        kind = "queue" if own[0].metric in BACKLOG_METRICS else own[0].scope
         show(f"{kind} {name}", ("time", *cells), rows)

@@ -1,4 +1,8 @@
-"""The options that choose an environment or a preview of a fleet file."""
+"""The options that choose an environment or a preview of a fleet file.
+
+An environment, such as staging, is the file's application under another name, with the overrides in its table [env.NAME]. A
+preview is such a copy for one branch, and expires.
+"""
 
 from __future__ import annotations
 
@@ -38,12 +42,13 @@ def read_chosen(
         if given is not None and not preview:
             raise InputError(f"{option} is for a preview: add --preview BRANCH, or leave it out")
     host = "" if host is None else parsed("--host", parse_host, host)
-    return read_fleet_file(path, POLICIES, Choice(env or "", preview or "", host, expires_ms or 0) if env or preview else None)
+    choice = Choice(env or "", preview or "", host, expires_ms or 0) if env or preview else None
+    return read_fleet_file(path, POLICIES, choice)
 
 
 def without_shared_tables(file: FleetFile, as_json: bool) -> FleetFile:
     """Return a file without the proxy and the queues, which belong to the whole cluster, and say so if it has them."""
-    specs = tuple(spec for spec in file.specs if spec.application)
+    specs = tuple(spec for spec in file.specs if spec.application)  # The proxy belongs to no application.
     if (file.queues or specs != file.specs) and not as_json:
         print(text.wrapped("The cluster's proxy and queues stay as they are: only a plain `loggos fleet apply` changes them."))
     return replace(file, specs=specs, queues=())

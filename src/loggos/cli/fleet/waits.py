@@ -1,10 +1,13 @@
-"""What `loggos fleet why` leads with: the resource that requests wait for, and its remedy."""
+"""What `loggos fleet why` leads with: the resource that requests wait for, and its remedy.
+
+Such a resource is called a *wait*. operations/problems/waits.py finds the waits, from the nodes' resources, the services'
+objectives and the databases. This module reads those inputs, and prints the result.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,6 +20,7 @@ from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import Finding
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView
 from loggos.operations.problems.waits import OLDER_AGENT, Waits, find_waits
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.cli.cluster_choice import ClusterChoice
@@ -33,6 +37,7 @@ def read_waits(api: FleetClient, cluster: ClusterChoice, workloads: Sequence[str
 
 
 def _read_resources(api: FleetClient) -> Resources | str:
+    """Return the use of the nodes' resources, or why it is unknown."""
     try:
         return ask_resources(api) or OLDER_AGENT
     except LoggosError as error:
@@ -40,11 +45,12 @@ def _read_resources(api: FleetClient) -> Resources | str:
 
 
 def _read_databases(cluster: ClusterChoice) -> Sequence[DatabaseView] | str:
+    """Return the databases, or why they are unknown."""
     try:
         return msgspec.convert(status_client(cluster).read_page(PAGE), DatabaseList).databases
     except (LoggosError, OSError) as error:
-        has_no_databases = isinstance(error, AdminError) and error.status == HTTPStatus.NOT_FOUND  # an earlier release
-        return () if has_no_databases else str(error)
+        lacks_page = isinstance(error, AdminError) and error.code is ErrorCode.NOT_FOUND  # a node of a release without databases
+        return () if lacks_page else str(error)
 
 
 def waits_json(waits: Waits) -> dict[str, object]:
@@ -54,8 +60,9 @@ def waits_json(waits: Waits) -> dict[str, object]:
 
 def wait_paragraphs(waits: Waits, *, confirms_none: bool) -> Iterator[str]:
     """Yield a paragraph for each wait, and one for what is unknown. With `confirms_none`, also say that there is no wait."""
-    for each in waits.found:
-        finding = Finding(each.kind, f"{_sentence(each.what)} {_sentence(each.cause)}", _sentence(each.remedy), each.is_problem)
+    for wait in waits.found:
+        what = f"{_sentence(wait.what)} {_sentence(wait.cause)}"
+        finding = Finding(wait.kind, what, advice=_sentence(wait.remedy), is_problem=wait.is_problem)
         yield "\n".join(text.finding_lines(finding))
     if waits.unknown or (confirms_none and waits.summary):
         yield text.wrapped(waits.summary, "- ")
@@ -73,5 +80,5 @@ def all_clear(waits: Waits) -> str:
 
 
 def _sentence(clause: str) -> str:
-    """Only a plain first word is capitalised, since a name such as shop.db must stay as it is."""
+    """Return a clause as a sentence. Only a plain first word is capitalised, since a name such as shop.db must stay as it is."""
     return re.sub(r"^[a-z]+(?= )", lambda word: word[0].capitalize(), clause.rstrip(".")) + "."

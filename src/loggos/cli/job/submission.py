@@ -33,6 +33,8 @@ from loggos.deployment.workloads.job_workloads import (
     start_workloads,
     workload_name,
 )
+from loggos.fleet.api.endpoints.secrets import SECRET_REMOVE, SECRET_SET
+from loggos.fleet.api.endpoints.workloads import FLEET_STOP
 from loggos.fleet.api.views import Details
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
@@ -177,14 +179,14 @@ def submit(api: FleetClient, job: str, specs: Sequence[WorkloadSpec], folder: Pa
     apply_workloads(api, [replace(spec, secrets=()) for spec in specs], OUTAGE_S, is_dry_run=True)
     code = upload_folder(folder, api, report=warn) if folder is not None else None
     secret = specs[0].secrets[0].name
-    api.call("secret.set", retry_s=OUTAGE_S, name=secret, value=job_key(job), is_temporary=True)
+    api.send(SECRET_SET(name=secret, value=job_key(job), is_temporary=True), retry_s=OUTAGE_S)
     with closing(LocalBackend()) as local:
         local.remember_cluster(job, api.cluster)
     try:
         start_workloads(api, [replace(spec, code=code) for spec in specs], OUTAGE_S)
     except (AdminError, InputError):
         with suppress(LoggosError):
-            api.call("secret.remove", name=secret)
+            api.send(SECRET_REMOVE(name=secret))
         raise
 
 
@@ -238,6 +240,6 @@ def kill_unstarted(job: str, cluster: ClusterChoice) -> bool:
     if (details := find_unstarted(job, cluster)) is None:
         return False
     with FleetClient(cluster.hosts, cluster.profile) as api:
-        api.call("fleet.stop", retry_s=OUTAGE_S, name=details.spec.name)
+        api.send(FLEET_STOP(name=details.spec.name), retry_s=OUTAGE_S)
     print(f"killed job {job} before it started")
     return True
