@@ -28,7 +28,7 @@ from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
 from loggos.client.fleet.api import FleetClient
 from loggos.deployment.workloads.logs import read_logs
-from loggos.fleet.api.views import Submission
+from loggos.fleet.api.endpoints.workloads import Submit
 from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
 from loggos.fleet.specs.workloads import WorkloadSpec
 
@@ -61,7 +61,7 @@ def restore(
         spec = msgspec.structs.replace(spec, count=replicas or spec.count)
         if plan["warning"]:
             warn(plan["warning"])
-        submission = msgspec.convert(call_apply(api, specs=[spec]), Submission)
+        submission = call_apply(api, Submit(specs=(spec,)))
         if submission.refusals:
             raise CommandError(Situation.REJECTED, submission.refusals[0].reason)
         if not options.as_json:

@@ -1,11 +1,14 @@
 """Changes that meet an election, with a client whose replies are written by hand."""
 
+import msgspec
 import pytest
 
 from loggos.cli.fleet.changes import _request_stop
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.status import details_of
+from tests.fleet.api.test_diagnosis import NOW_MS, rows
 
 
 class Scripted(FleetClient):
@@ -38,6 +41,7 @@ def test_a_cluster_that_does_not_run_is_not_waited_for():
 
 def test_a_removal_whose_response_was_lost_succeeds():
     listing = {"applications": [], "wall_ms": 0, "is_current": True}
-    api = Scripted(listing, {}, OutcomeUnknown("the leader changed"), AdminError("there is no service", 404))
+    details = msgspec.to_builtins(details_of(rows(), NOW_MS))
+    api = Scripted(listing, details, OutcomeUnknown("the leader changed"), AdminError("there is no service", 404))
     _request_stop(api, ["api"], is_removed=True)
     assert not api.replies

@@ -7,16 +7,17 @@ import pytest
 
 from loggos.cli.exit_codes import CommandError
 from loggos.cli.fleet.run import follow_run, stopped_on_interrupt
+from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.status import details_of
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.state.table_rows import Cause, Run, RunState
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
 
 
-class Agent:
-    has_connected = True
-
+class Agent(FleetClient):
     def __init__(self, *output, has_gap=False, code=0):
+        super().__init__(agents=["never used"])
+        self.has_connected = True
         run = Run(1, "api", 1, state=RunState.FAILED if code else RunState.SUCCEEDED)
         self.called = []
         self._replies = {

@@ -17,9 +17,9 @@ def test_a_promoted_build_is_not_said_to_follow_its_variables():
 
 
 def test_a_user_who_may_not_view_the_proxy_learns_the_host_of_a_preview(capsys):
-    def refuse(route, **_):
+    def refuse(request):
         raise AdminError("user ci may not view proxy", 403)
 
-    show_routes(SimpleNamespace(call=refuse), ["cart-ba2c42.preview.example.org"])
+    show_routes(SimpleNamespace(send=refuse), ["cart-ba2c42.preview.example.org"])
     said = " ".join(capsys.readouterr().out.split())
     assert said == "Whether the proxy serves cart-ba2c42.preview.example.org is unknown: user ci may not view proxy"

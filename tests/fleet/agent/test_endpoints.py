@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from loggos.client.errors import ConnectError
+from loggos.client.fleet.api import FleetClient
 from loggos.client.fleet.service import Watcher, _PoolFollower
 from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints
 from loggos.fleet.history.sampler import Readings, Sampler
@@ -272,12 +273,12 @@ def test_a_quantile_is_the_upper_bound_of_its_bucket():
     assert Traffic().quantile_s(0.99) is None
 
 
-class Scripted:
+class Scripted(FleetClient):
     """A watcher's client and its follower."""
 
     def __init__(self, *replies):
+        super().__init__(agents=["first", "second"])
         self.replies = list(replies)
-        self.agents = ["first", "second"]
         self.calls = []
         self.taken = []
         self.errors = []
@@ -285,7 +286,7 @@ class Scripted:
         self.failed = self.errors.append
 
     def call(self, route, **arguments):
-        self.calls.append((self.agents[0], arguments["index"], arguments["holding"]))
+        self.calls.append((self.agents[0], arguments.get("index", 0), list(arguments.get("holding", ()))))
         reply = self.replies.pop(0)
         if isinstance(reply, Exception):
             raise reply

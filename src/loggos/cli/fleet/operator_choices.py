@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypedDict
 
 from msgspec.structs import replace
 
@@ -14,9 +14,17 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 if TYPE_CHECKING:
     from loggos.fleet.api.views import ApplicationView, Applied, ChoiceView, MaintenanceView, Status
     from loggos.fleet.fleet_file.reader import FleetFile
+    from loggos.fleet.state.choices import Pages
 
 
-def release_settings(file: FleetFile) -> dict[str, Any]:
+class ReleaseSettings(TypedDict, total=False):
+    """Arguments of `fleet.apply`. Only an application has `keeps`, and only one with pages of its own has `pages`."""
+
+    keeps: list[str]
+    pages: Pages
+
+
+def release_settings(file: FleetFile) -> ReleaseSettings:
     """Return the arguments of `fleet.apply` that no specification has, so that they restart nothing. Raises InputError."""
     from loggos.fleet.choices.rules import is_lasting
     from loggos.fleet.fleet_file.pages import read_pages
@@ -25,7 +33,12 @@ def release_settings(file: FleetFile) -> dict[str, Any]:
     lasting = [spec.name for spec in file.specs if is_released(spec) and is_lasting(spec)]
     keeps = [name for name in lasting if "replicas" not in file.sections[name]]
     pages = read_pages(file)
-    return ({"keeps": keeps} if file.application else {}) | ({"pages": pages} if pages else {})
+    settings = ReleaseSettings()
+    if file.application:
+        settings["keeps"] = keeps
+    if pages:
+        settings["pages"] = pages
+    return settings
 
 
 def with_kept_counts(specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadSpec]:

@@ -19,6 +19,7 @@ from loggos.cli.fleet.run import parsed
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption
 from loggos.cli.options import RESERVED_MIB
 from loggos.deployment.workloads.session_client import SessionClient, is_in_foreground
+from loggos.fleet.api.endpoints.sessions import EXEC_TARGET
 from loggos.fleet.fleet_file import values
 
 
@@ -39,7 +40,8 @@ def exec_command(
     """
     words = _words(command or ())
     with fleet_client(cluster) as api:
-        session = SessionClient(api, api.call_through_election("exec.target", target=name), warn, _has_terminal() and not no_tty)
+        workload = api.send_through_election(EXEC_TARGET(target=name))
+        session = SessionClient(api, workload, warn, _has_terminal() and not no_tty)
         _run(session, lambda: session.open_command(words, memory_mib=memory or 0))
 
 

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Annotated, Final, cast
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -196,7 +196,7 @@ def _parse_series(text: str) -> tuple[Scope, str]:
     if scope not in UNITS:
         forms = "a service, node/ID, topic/NAME, group/NAME, queue/REDIS/NAME or files"
         raise InputError(f"{text!r} names nothing that has a history: write {forms}")
-    return cast(Scope, scope), name
+    return scope, name
 
 
 def _print_csv(series: Sequence[Series]) -> None:

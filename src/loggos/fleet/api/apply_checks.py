@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The result of a check: the specifications to go on with, unless there are `refusals`.
+    """The result of a check: the specifications to continue with, unless there are `refusals`.
 
     Unless this check has refused, `warnings_for` is called with the submission's result, also if a later step has refused it.
     """

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 ATTEMPTS: Final = 3  # to reach a node that the cluster counts as live, and that may only be busy
-RECENT_MS: Final = 60_000  # for this long after a task's end, a following client is told that its lines have no times
+RECENT_MS: Final = 60_000  # for this long after a task's end, a client that follows may learn that its lines have no times
 ARCHIVE_NODES_S: Final = 3.0  # for the archive's list of nodes, in case the archive exceeds its own, shorter timeout
 _BY_TIME: Final = ("search", "begin")  # the modes that read a range of time; the others continue from a position
 
