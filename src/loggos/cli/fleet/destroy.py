@@ -1,7 +1,7 @@
 """`loggos fleet destroy`, and the question that precedes a removal on a terminal.
 
 Both show an *inventory*, in which the cluster lists what a removal would delete (`goes`) and what it would leave (`stays`). While
-an application is being destroyed, its inventory `is_busy`, and lists what is left to delete.
+the live nodes are destroying an application, its inventory `is_busy` and lists nothing.
 """
 
 from __future__ import annotations
