@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Authorities:
-    """Each seed is unsealed once."""
+    """Derives each database's CA from its seed, a sealed secret of the cluster. A cache saves unsealing a seed again."""
 
     def __init__(self, agent: Agent, keys: Callable[[], Sequence[bytes]]) -> None:
         self._agent = agent

@@ -1,4 +1,8 @@
-"""A primary's duties for its archive: base backups, the retention, and publishing its state."""
+"""A primary's duties for its archive: base backups, the retention, and publishing the archive's status.
+
+A thread wakes every STATUS_S and publishes the status if it has changed. Every CATALOG_S, or sooner on request, it also starts
+`maintain`, which reads the *catalog* (the list of base backups), takes a base backup if one is needed, and deletes expired ones.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,13 @@ from loggos.fleet.managed.repeats import Repeats
 from loggos.host.heap import trim_heap
 
 DAY_MS: Final = 86_400_000  # between base backups
-STATUS_S: Final = 15
+STATUS_S: Final = 15  # between two checks of the status
+END_PRECISION_MS: Final = 1_000  # a base backup's end is rounded up to a second
+OVERDUE_MS: Final = 2 * DAY_MS  # a newest base backup of this age counts as a failure
 CATALOG_S: Final = 600  # between two readings of the archive, and so between the attempts at a base backup
 RECHECK_MS: Final = 3_600_000  # between the checks of damaged pages, which a user may have repaired
 LATE_S: Final = 120  # a segment that has waited this long counts as a failure, since a hanging upload reports none
+# When the last segment was archived, how many segments wait, and whether archiving is failing.
 _ARCHIVER: Final = f"""
 SELECT coalesce(extract(epoch FROM last_archived_time) * 1000, 0)::bigint, waiting,
        waiting > 0 AND (oldest < now() - interval '{LATE_S} s' OR last_failed_time > coalesce(last_archived_time, 'epoch'))
@@ -44,13 +51,13 @@ logger = logging.getLogger("loggos.fleet.postgres")
 
 
 def status_of(backups: Sequence[BaseBackup]) -> ArchiveStatus:
-    """Return what follows from an archive's complete base backups."""
-    whole = [backup for backup in backups if not backup.defect]
-    if not whole:
+    """Return the status that follows from an archive's base backups, ignoring those with a defect."""
+    usable = [backup for backup in backups if not backup.defect]
+    if not usable:
         return ArchiveStatus()
-    last = whole[-1]
+    last = usable[-1]
     damage = f"base backup {last.id} has damaged pages in {last.damage}" if last.damage else ""
-    return ArchiveStatus(whole[0].end_ms, last.end_ms, last.end_ms, len(whole), damage=damage)
+    return ArchiveStatus(usable[0].end_ms, last.end_ms, last.end_ms, len(usable), damage=damage)
 
 
 class BaseBackups:
@@ -60,14 +67,14 @@ class BaseBackups:
         self, instance: Instance, archive: Archive, publish: Callable[[ArchiveStatus], None], wanted: Callable[[], int] = int
     ) -> None:
         self._wanted = wanted
-        self._served_ms = 0  # the last such request that was met
-        self._checked_ms = 0
+        self._served_ms = 0  # the time of the last request for a backup that was met
+        self._checked_ms = 0  # when the pages were last checked for damage
         self._instance = instance
         self._archive = archive
         self._publish = publish
         self._catalog = ArchiveStatus()
-        self._due_s = 0.0
-        self._archiver = ["0", "0", "f"]
+        self._due_s = 0.0  # when `maintain` runs next
+        self._archiver = ["0", "0", "f"]  # the last row of _ARCHIVER
         self._repeats = Repeats()
 
     def start(self) -> None:
@@ -93,7 +100,8 @@ class BaseBackups:
                 archive.back_up(generation, self._instance.server.libpq("postgres"))
                 backups = archive.backups(generation)
             self._served_ms = wanted_ms
-            if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
+            newest = self._newest(backups)
+            if newest and newest.damage is None:  # It has not been checked yet, which also holds for a generation's first one.
                 archive.record(newest, ", ".join(damaged_files(self._instance)[:NAMED_MAX]))
                 self._checked_ms = now_ms
             archive.prune(generation, expired_ms)
@@ -109,9 +117,11 @@ class BaseBackups:
         return max((backup for backup in backups if backup.generation == int(self._instance.scope)), default=None)
 
     def _needs_backup(self, newest: BaseBackup | None, now_ms: int, wanted_ms: int) -> bool:
+        """Return whether the newest base backup is unusable or old, predates a request or a repair, or lacks later WAL."""
         if newest is None or newest.defect or abs(now_ms - newest.end_ms) >= DAY_MS:
             return True
-        if wanted_ms != self._served_ms and wanted_ms > newest.end_ms - 1_000:  # which is rounded up to a second
+        is_requested = wanted_ms != self._served_ms
+        if is_requested and wanted_ms > newest.end_ms - END_PRECISION_MS:
             return True
         if newest.damage and abs(now_ms - self._checked_ms) >= RECHECK_MS:
             self._checked_ms = now_ms
@@ -122,7 +132,8 @@ class BaseBackups:
 
     def _read_archiver(self) -> list[str]:
         """Return the row of _ARCHIVER. It stays the same while no segment waits, and none has been added."""
-        is_waiting = self._archiver[1] != "0"
+        _, waiting_segments, _ = self._archiver
+        is_waiting = waiting_segments != "0"
         state = None if is_waiting else modified_ns(self._instance.data / "pg_wal/archive_status")
         if self._repeats.is_needed(state, time.monotonic()):
             self._archiver = self._instance.server.sql(_ARCHIVER, database="postgres").split("|")
@@ -134,7 +145,7 @@ class BaseBackups:
         status = replace(self._catalog, latest_ms=max(self._catalog.latest_ms, int(archived_ms)), waiting_segments=int(waiting))
         if is_failing == "t":
             return replace(status, failure=f"WAL is not being archived: see `loggos fleet logs {self._instance.name}`")
-        if not status.failure and 0 < status.base_backup_ms < now_ms - 2 * DAY_MS:
+        if not status.failure and 0 < status.base_backup_ms < now_ms - OVERDUE_MS:
             return replace(status, failure=f"the last base backup is from {utc_text(status.base_backup_ms)}")
         return status
 

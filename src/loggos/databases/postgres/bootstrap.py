@@ -1,4 +1,10 @@
-"""Creates a generation's first data directory, which Patroni adopts. It is renamed into place only when it is complete."""
+"""Creates a generation's first data directory, which Patroni adopts.
+
+A *generation* is one line of a database's history, with its own Patroni scope and its own folder in the archive. A recovery or an
+upgrade begins the next one, and it is *founded* once it may have accepted commits (generations.py). One replica fills the first
+data directory, by initdb or from an archive, and Patroni clones the others from it. The directory is prepared under the name
+`staging`, and is renamed into place only when it is complete. A volume's *label* is a file with the number of its generation.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +71,7 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
     write_label(instance, generation.number)
     staging = instance.volume / "staging"
     shutil.rmtree(staging, ignore_errors=True)
-    if generation.holders != (instance.volume_id,):
+    if generation.holders != (instance.volume_id,):  # another replica has the data, or creates it
         is_recovered = generation.number > 1 or instance.postgres.restore_from
         return replace(instance, added_modules=()) if is_recovered else instance
     instance = _fill(instance, generation, archive, staging)
@@ -113,7 +119,7 @@ def _fill(instance: Instance, generation: Generation, archive: Archive, director
     with archive.contents() as contents:
         plan = plan_recovery(contents, generation.founded)
     if plan.backups:
-        return recover(replace(instance, added_modules=()), archive, plan, directory, 0)
+        return recover(replace(instance, added_modules=()), archive, plan, directory, until_ms=0)
     if postgres.restore_from and not generation.founded:
         return _restore_source(replace(instance, added_modules=()), directory)
     if generation.founded:
@@ -129,6 +135,7 @@ def _fill(instance: Instance, generation: Generation, archive: Archive, director
 
 
 def _restore_source(instance: Instance, directory: Path) -> Instance:
+    """Recover a copy from the archive of the database that `restore_from` names. Raises DatabaseError."""
     source = Archive(archive_bucket(instance.postgres.restore_from))
     until_ms = instance.postgres.restore_ms
     with source.contents() as contents:
@@ -188,7 +195,7 @@ def set_passwords(instance: Instance, directory: Path) -> None:
 
 
 def _run_offline(instance: Instance, directory: Path, database: str, lines: str) -> None:
-    """Use single-user mode, which needs no rule in pg_hba.conf."""
+    """Run statements on stopped data. This uses single-user mode, which needs no rule in pg_hba.conf."""
     libraries = dict(instance.postgres.settings).get("shared_preload_libraries", "")
     options = ["--exit_on_error=on", "--synchronous_commit=local", f"--shared_preload_libraries={libraries}"]
     options += [f"--{name}={value}" for name, value in instance.postgres.settings if name == "max_prepared_transactions"]

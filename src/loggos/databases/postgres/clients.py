@@ -51,6 +51,7 @@ def _superuser_settings() -> dict[str, str]:
 
 
 def _options(settings: dict[str, str]) -> str:
+    """Return settings as the value of $PGOPTIONS, in which a backslash escapes spaces and itself."""
     return " ".join("--" + re.sub(r"[\s\\]", r"\\\g<0>", f"{name}={value}") for name, value in settings.items())
 
 
@@ -58,14 +59,17 @@ def dump(command: Sequence[str]) -> int:
     """Run pg_dump. If it fails, a plain dump ends with an error, so that a psql that reads it fails too."""
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process, open(1, "wb", closefd=False) as output:
         source = cast(io.BufferedReader, process.stdout)
-        is_plain = source.peek(1)[:1] in (b"-", b"")
+        is_plain = source.peek(1)[:1] in (b"-", b"")  # a script begins with a comment, unlike an archive
         if is_plain:
             output.writelines(rewritten(source, for_owner))
         shutil.copyfileobj(source, output)
         if process.wait():
-            output.write(_FAILURE if is_plain else b"")
-            advice = "For other owners' objects and row-level security, use `loggos db dump --admin`."
-            print("The dump is incomplete.", *([] if os.environ["PGUSER"] == SUPERUSER else [advice]), file=sys.stderr)
+            if is_plain:
+                output.write(_FAILURE)
+            message = "The dump is incomplete."
+            if os.environ["PGUSER"] != SUPERUSER:
+                message += " For other owners' objects and row-level security, use `loggos db dump --admin`."
+            print(message, file=sys.stderr)
     return process.returncode
 
 

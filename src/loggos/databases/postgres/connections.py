@@ -18,35 +18,53 @@ NAMED_MAX: Final = 3  # in one sentence
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The connections of one user from one `workload`, or else with one application_name. Both texts are `harmless`."""
+    """The connections of one user from one `workload`, or else with one application_name, which is `name`.
+
+    `user` and `name` have passed through `harmless`, so they can be shown and put into a command.
+    """
 
     user: str
     workload: str
     name: str
     count: int
     idle: int = 0
-    blocked: int = 0  # wait for a lock
-    of_one_task: int = 0  # the most
+    blocked: int = 0  # the connections that wait for a lock
+    of_one_task: int = 0  # the most connections that any one task has
 
     def __str__(self) -> str:
-        who = self.workload or (f'"{self.name}" as {self.user}' if self.name else f"an unnamed client as {self.user}")
+        if self.workload:
+            client = self.workload
+        elif self.name:
+            client = f'"{self.name}" as {self.user}'
+        else:
+            client = f"an unnamed client as {self.user}"
+        summary = f"{client} holds {self.count}"
         states = [f"{count} {state}" for count, state in ((self.idle, "idle"), (self.blocked, "blocked by locks")) if count]
-        return f"{who} holds {self.count} ({', '.join(states)})" if states else f"{who} holds {self.count}"
+        return f"{summary} ({', '.join(states)})" if states else summary
 
 
 def holders_of(backends: Sequence[Backend]) -> tuple[Holder, ...]:
     """Return the holders of the clients' connections, the largest first."""
     groups: dict[tuple[str, str, str], list[Backend]] = defaultdict(list)
-    for each in (each for each in backends if each.is_client):
-        workload = workload_of(each.name)
-        groups[harmless(each.user), workload, "" if workload else harmless(each.name)].append(each)
-    holders = []
-    for key, group in sorted(groups.items()):
-        idle = sum(each.state == "idle" for each in group)
-        blocked = sum(bool(each.lock) for each in group)
-        of_one_task = max(Counter(each.name for each in group).values())
-        holders.append(Holder(*key, len(group), idle, blocked, of_one_task))
-    return tuple(sorted(holders, key=lambda each: -each.count)[:HOLDERS_MAX])
+    for backend in backends:
+        if backend.is_client:
+            workload = workload_of(backend.name)
+            name = "" if workload else harmless(backend.name)
+            groups[harmless(backend.user), workload, name].append(backend)
+    holders = [
+        Holder(
+            user=user,
+            workload=workload,
+            name=name,
+            count=len(group),
+            idle=sum(backend.state == "idle" for backend in group),
+            blocked=sum(1 for backend in group if backend.lock),
+            of_one_task=max(Counter(backend.name for backend in group).values()),
+        )
+        for (user, workload, name), group in sorted(groups.items())
+    ]
+    holders.sort(key=lambda holder: -holder.count)
+    return tuple(holders[:HOLDERS_MAX])
 
 
 def holders_sentence(holders: Sequence[Holder]) -> str:
@@ -56,36 +74,44 @@ def holders_sentence(holders: Sequence[Holder]) -> str:
 
 def freeing_remedy(database: str, holders: Sequence[Holder]) -> str:
     """Return how to close the connections of the largest holder, and how to keep them from running out again."""
-    lasting = "Shrink the applications' pools, run fewer replicas, or raise `settings.max_connections`"
+    prevention = "Shrink the applications' pools, run fewer replicas, or raise `settings.max_connections`"
     if not holders:
-        return lasting
+        return prevention
     largest = holders[0]
-    if 2 * largest.blocked > largest.count:
+    is_mostly_blocked = 2 * largest.blocked > largest.count
+    is_mostly_idle = 2 * largest.idle > largest.count
+    if is_mostly_blocked:
         return f"Most of them wait for a lock, so end that first. `loggos db show {database}` says how"
     pattern = f"{largest.workload} task %" if largest.workload else largest.name
     condition = f"usename LIKE '{largest.user}' AND application_name LIKE '{pattern}'"
-    if 2 * largest.idle > largest.count:
+    if is_mostly_idle:
         effect = "the largest holder's idle connections"
         condition += " AND state = 'idle'"
     else:
         effect = "the largest holder's connections, and roll back their transactions"
     command = admin_command(database, f"SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE {condition}")
-    return f"To close {effect}, run {command}. {lasting}"
+    return f"To close {effect}, run {command}. {prevention}"
 
 
 def service_connections(holders: Sequence[Holder], replicas: Mapping[str, int]) -> tuple[ServiceConnections, ...]:
     """Return the connections of the services that use a database, given the replicas that each of them runs.
 
-    Some drivers send no name, and some programs their own. The replicas of the services without a named connection share those.
+    Some drivers send no application_name, and some programs send their own, so their connections lead to no workload. Those
+    connections are divided evenly among the replicas of the services that have no named connection.
     """
-    named = {name: [each for each in holders if each.workload == name] for name in replicas}
-    foreign = (each for each in holders if not each.workload and not is_known_name(each.name))
-    unnamed = sum(each.count for each in foreign if each.user not in (SUPERUSER, KEEPER))
-    sharing = sum(count for name, count in replicas.items() if not named[name])
-    found = []
+    named = {name: [holder for holder in holders if holder.workload == name] for name in replicas}
+    foreign = (holder for holder in holders if not holder.workload and not is_known_name(holder.name))
+    unnamed_connections = sum(holder.count for holder in foreign if holder.user not in (SUPERUSER, KEEPER))
+    sharing_replicas = sum(count for name, count in replicas.items() if not named[name])
+    services = []
     for name, count in sorted(replicas.items()):
-        if own := named[name]:
-            found.append(ServiceConnections(name, sum(each.count for each in own), max(each.of_one_task for each in own)))
+        if named[name]:
+            total = sum(holder.count for holder in named[name])
+            per_replica = max(holder.of_one_task for holder in named[name])
         elif count:
-            found.append(ServiceConnections(name, unnamed * count // sharing, ceil(unnamed / sharing)))
-    return tuple(found)
+            total = unnamed_connections * count // sharing_replicas
+            per_replica = ceil(unnamed_connections / sharing_replicas)
+        else:
+            continue
+        services.append(ServiceConnections(name, total, per_replica))
+    return tuple(services)

@@ -22,7 +22,7 @@ _MISSED: Final = "Their publishers do not send again what the original has recei
 class _Activity(NamedTuple):
     """`query` returns one row, or none: the names of what is active, the SQL that turns that off, and the SQL that undoes it."""
 
-    extension: str  # which has it, or "" for PostgreSQL itself
+    extension: str  # the extension that provides it, or "" for PostgreSQL itself
     noun: str
     query: str
     caveat: str = ""
@@ -70,7 +70,7 @@ _ACTIVITIES: Final = (
 
 
 def suspend_activities(server: Server, name: str) -> list[str]:
-    """Turn them off in each of a server's databases, and return a notice for the owner of the copy `name` about each kind.
+    """Turn off the activities in each of a server's databases. Return a notice about each kind for the owner of the copy `name`.
 
     The server must run without background workers. Raises DatabaseError.
     """

@@ -16,7 +16,8 @@ from loggos.fleet.managed.postgres.names import DATABASE
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-_END: Final = "end of result"
+_END: Final = "end of result"  # the line that psql prints after each query
+_ERROR_CHARS_MAX: Final = 500
 _OPTIONS: Final = (
     "-c search_path=pg_catalog -c statement_timeout=30s -c idle_session_timeout=0 -c default_transaction_read_only=off "
     "-c synchronous_commit=local -c client_min_messages=error -c jit=off"
@@ -75,7 +76,7 @@ class CounterReader:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._psql: subprocess.Popen[str] | None = None
-        self._statements: dict[str, tuple[float, float]] | None = None
+        self._statements: dict[str, tuple[float, float]] | None = None  # each one's calls and total seconds at the last reading
 
     def counters(self, login: str) -> Counters:
         """Return the present statistics, with the limits of the user `login`. Raises DatabaseError."""
@@ -111,6 +112,7 @@ class CounterReader:
             self._psql = None
 
     def _query(self, text: str, kind: type[T]) -> T:
+        """Run statements, and decode the last line of their output from JSON. Raises DatabaseError."""
         lines = []
         try:
             psql = self._psql = self._psql or self._connect()
@@ -122,12 +124,13 @@ class CounterReader:
         except OSError as error:
             self.close()
             raise DatabaseError(f"psql failed: {error}") from None
-        if not line:
+        if not line:  # psql has ended
             self.close()
         try:
             return msgspec.json.decode("".join(lines[-1:]), type=kind)
         except msgspec.MsgspecError:
-            raise DatabaseError(f"the statistics cannot be read: {' '.join(''.join(lines).split())[:500]}") from None
+            output = " ".join("".join(lines).split())
+            raise DatabaseError(f"the statistics cannot be read: {output[:_ERROR_CHARS_MAX]}") from None
 
     def _connect(self) -> subprocess.Popen[str]:
         login = self._instance.server.libpq("postgres")

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Rotation
 
 SEED_BYTES: Final = 32
+_PASSWORD_BYTES: Final = 16
 
 
 @lru_cache(WORKLOADS_MAX)
@@ -37,8 +38,9 @@ class Credentials:
         self._seed = seed
 
     def password(self, role: str, number: int = 0) -> str:
-        """Return a role's password in a round of credentials. It needs no quoting in a URL or in SQL."""
-        return self._derive(f"password {role} {number}" if number else f"password {role}")[:16].hex()
+        """Return a role's password after `number` rotations. It needs no quoting in a URL or in SQL."""
+        purpose = f"password {role} {number}" if number else f"password {role}"
+        return self._derive(purpose)[:_PASSWORD_BYTES].hex()
 
     def logins(self, declared: Pairs, rotation: Rotation) -> Logins:
         """Return who may sign in, given the declared roles."""
@@ -46,11 +48,12 @@ class Credentials:
         def login(role: str, number: int) -> Login:
             return Login(user_of(role, number), self.password(role, number))
 
-        roles = tuple(
-            Role(role, access, login(role, rotation.given), tuple(login(role, number) for number in rotation.accepted))
-            for role, access in ((OWNER, ""), *declared)
-        )
-        return Logins(roles, {role: self.password(role, rotation.internal) for role in (SUPERUSER, REPLICATOR, API_USER)})
+        roles = []
+        for role, access in ((OWNER, ""), *declared):
+            accepted = tuple(login(role, number) for number in rotation.accepted)
+            roles.append(Role(role, access, given=login(role, rotation.given), accepted=accepted))
+        internal = {role: self.password(role, rotation.internal) for role in (SUPERUSER, REPLICATOR, API_USER)}
+        return Logins(tuple(roles), internal)
 
     def authority(self) -> str:
         """Return the CA's certificate as PEM."""

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 60  # between two checks of all pages, so that even a failure that does not recur lasts until an alert
 CHECK_SHARE: Final = 0.1  # of the time that checks may take
-NAMED_MAX: Final = 5
+NAMED_MAX: Final = 5  # damaged files in one message
+_BLACKHOLE_VERSION: Final = 15  # of PostgreSQL, from which pg_basebackup can discard its data in the server
 _PAGE_BYTES: Final = 8_192
 _RELATION_FILE: Final = re.compile(r"(\d+)(_fsm|_vm)?(\.\d+)?")
 _OPTIONS: Final = "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"
@@ -56,11 +57,11 @@ logger = logging.getLogger("loggos.fleet.postgres")
 class _State(msgspec.Struct, frozen=True):
     failed_ms: int = 0  # the last failure that is known, also if it is repaired
     is_damaged: bool = False
-    places: tuple[str, ...] = ()
+    places: tuple[str, ...] = ()  # the damaged tables, indexes or files
 
 
 class Damage:
-    """The launcher's probe calls `check` in each round."""
+    """Tracks whether an instance has damaged pages. The launcher's probe calls `check` in each round."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -81,21 +82,30 @@ class Damage:
             self._state = replace(self._state, failed_ms=counters.damaged_ms, is_damaged=True)
         if not self._worker.is_alive():
             if self._places is not None:
-                is_repaired = not self._places and self._checks > 1 and self._state.failed_ms < self._checkpoint_ms
-                self._state = replace(self._state, is_damaged=not is_repaired, places=self._places)
-                self._checks = 0 if is_repaired else self._checks
+                self._apply_result(self._places)
                 self._places = None
             if self._state.is_damaged and now_s >= self._due_s:
                 self._checks += 1
                 self._worker = Thread(target=self._check_pages, args=(now_s,), daemon=True)
                 self._worker.start()
         if self._state != self._saved:
-            with suppress(OSError), self._file.with_suffix(".part").open("wb") as file:  # the next round tries again
-                file.write(msgspec.json.encode(self._state))
-                file.flush()
-                os.fsync(file.fileno())
-                os.replace(file.name, self._file)
-                self._saved = self._state
+            self._save()
+
+    def _apply_result(self, places: tuple[str, ...]) -> None:
+        """Take over what a check has found. The first check never ends the problem, so that it lasts until an alert."""
+        covers_last_failure = self._state.failed_ms < self._checkpoint_ms
+        is_repaired = not places and self._checks > 1 and covers_last_failure
+        self._state = replace(self._state, is_damaged=not is_repaired, places=places)
+        if is_repaired:
+            self._checks = 0
+
+    def _save(self) -> None:
+        with suppress(OSError), self._file.with_suffix(".part").open("wb") as file:  # the next round tries again
+            file.write(msgspec.json.encode(self._state))
+            file.flush()
+            os.fsync(file.fileno())
+            os.replace(file.name, self._file)
+            self._saved = self._state
 
     def findings(self) -> Iterator[Finding]:
         """Yield the problem, if there is one."""
@@ -121,6 +131,7 @@ class Damage:
         self._due_s = now_s + max((time.monotonic() - began_s) / CHECK_SHARE, CHECK_S)
 
     def _describe(self, file: str) -> str:
+        """Return the table or index that is stored in a file, or else the file's path."""
         with suppress(DatabaseError):
             if found := re.match(r"(?:base/\d+|global)/(\d+)", file):
                 return self._instance.server.sql(_RELATION.format(node=found[1], path=found[0])) or file
@@ -131,7 +142,8 @@ def damaged_files(instance: Instance) -> list[str]:
     """Check all pages of a running instance, and return the files with damaged ones. Raises DatabaseError or OSError."""
     # Without WAL, a base backup waits for the archiving of its last segment, which a standby cannot bring about.
     wal = "fetch" if (instance.data / "standby.signal").exists() else "none"
-    target = ("--target=blackhole",) if instance.server.version >= 15 else ("--pgdata=-", "--format=tar")
+    has_blackhole = instance.server.version >= _BLACKHOLE_VERSION
+    target = ("--target=blackhole",) if has_blackhole else ("--pgdata=-", "--format=tar")
     command = [str(instance.bin / "pg_basebackup"), *target, f"--wal-method={wal}", "--checkpoint=fast", "--no-manifest", "-w"]
     variables = instance.server.libpq("postgres") | {"PGOPTIONS": _OPTIONS}
     done = subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False)
@@ -143,12 +155,17 @@ def damaged_files(instance: Instance) -> list[str]:
 
 
 def _files_with_bad_headers(instance: Instance) -> list[str]:
-    """pg_basebackup skips a page whose header claims that it is newer than the backup, or that it has never been used."""
+    """Return the files with a page whose header claims that it is from the future, or that it has never been used.
+
+    pg_basebackup skips such a page, so it does not notice that damage.
+    """
     paths = {*instance.data.glob("base/[0-9]*/*"), *instance.data.glob("global/*")}
-    # An unlogged relation has an init fork. It is in no backup, and its positions are made up.
-    suspects = [
-        path for path in paths if (name := _RELATION_FILE.fullmatch(path.name)) and path.with_name(f"{name[1]}_init") not in paths
-    ]
+    suspects = []
+    for path in paths:
+        name = _RELATION_FILE.fullmatch(path.name)
+        # An unlogged relation has an init fork. It is in no backup, and its positions are made up.
+        if name and path.with_name(f"{name[1]}_init") not in paths:
+            suspects.append(path)
     for _ in range(2):  # A page that is being written may be read torn.
         claims = {path: _highest_position(path) for path in suspects}
         present = int(instance.server.sql(_POSITION, database="postgres"))
@@ -160,7 +177,9 @@ def _highest_position(path: Path) -> float:
     """Return the highest WAL position in the headers of a file's pages, or infinity if a page has content but no header."""
     highest = 0
     with suppress(FileNotFoundError), path.open("rb", buffering=128 * _PAGE_BYTES) as file:
-        while len(page := file.read(_PAGE_BYTES)) == _PAGE_BYTES:
+        while page := file.read(_PAGE_BYTES):
+            if len(page) != _PAGE_BYTES:
+                break
             high, low, upper = _PAGE.unpack(page)
             if not upper and page.count(0) < _PAGE_BYTES:
                 return inf

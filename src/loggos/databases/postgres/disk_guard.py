@@ -7,6 +7,7 @@ PostgreSQL stops when it cannot write WAL, and then nothing in it can be deleted
 3. With enough space, the first step is undone.
 
 Each WAL segment is a file, so a lack of inodes leads to step 1 too.
+The thresholds of the stages are a DiskLadder, which follows from the size of the disk.
 A primary also stops if all its standbys are short of space, because it cannot commit without one. If only its own disk is short,
 it hands over to its synchronous standby. The work has three threads, so that neither the cluster nor a checkpoint delays step 1.
 """
@@ -54,6 +55,7 @@ ROUND_S: Final = 3.0  # between two exchanges with the other instances
 MEASURE_S: Final = 10.0  # between two measurements of the tables, each of which examines all their files
 HANDOVER_S: Final = 10.0  # of shortage before a switchover. By then, standbys that fill at the same rate have reported that
 HANDOVER_RETRY_S: Final = 60.0
+SWITCHOVER_TIMEOUT_S: Final = 30
 CHECKPOINT_SEGMENTS: Final = 4  # archived since the last checkpoint, which itself makes PostgreSQL begin a segment
 CHECKPOINT_TIMEOUT_S: Final = 600
 
@@ -96,12 +98,16 @@ class Growth:
     def observe(self, space: Space, now_s: float) -> int:
         """Record a reading, and return the bytes that were taken below the threshold for writes in the last REACTION_S."""
         readings = self._readings
-        while readings and readings[0][0] < now_s - REACTION_S:
+        while readings:
+            oldest_s, _ = readings[0]
+            if oldest_s >= now_s - REACTION_S:
+                break
             readings.popleft()
         if not space.lacks_bytes(is_stopped=False):
             return 0
         readings.append((now_s, space.free_bytes))
-        return max(readings[0][1] - space.free_bytes, 0)
+        _, earlier_free_bytes = readings[0]
+        return max(earlier_free_bytes - space.free_bytes, 0)
 
 
 def stage_of(space: Space, is_stopped: bool, expected_bytes: int = 0) -> Stage:
@@ -153,7 +159,7 @@ class DiskGuard:
         self._instance = instance
         self._zookeeper = zookeeper
         self._on_resume = on_resume
-        self._own = Stage.READ_ONLY if write_stop.stop_reason(instance.data) == write_stop.OWN else Stage.AMPLE
+        self._own_stage = Stage.READ_ONLY if write_stop.stop_reason(instance.data) == write_stop.OWN else Stage.AMPLE
         self._others: dict[int, Stage] = {}  # by replica
         self._growth = Growth()
         self._is_short = Event()
@@ -162,7 +168,7 @@ class DiskGuard:
         self._published = b""
         self._handover_s: float | None = None  # when a switchover is due
         self._archived = 0  # the archived segments that the last checkpoint has left
-        self._failures: dict[str, str] = {}
+        self._failures: dict[str, str] = {}  # the last error of each step, so that it is logged only once
 
     def start(self) -> None:
         """Work in the background until the process ends."""
@@ -188,16 +194,18 @@ class DiskGuard:
         return (data / "postmaster.pid").exists() and not (data / "standby.signal").exists()
 
     def _check(self) -> float:
+        """Measure the disk, and stop or resume writes. The next check is due before a fast writer can reach the threshold."""
         space = Space.of(self._instance.volume)
-        self._own = stage_of(space, self._own >= Stage.READ_ONLY, self._growth.observe(space, time.monotonic()))
-        if self._own is Stage.AMPLE:
+        expected_bytes = self._growth.observe(space, time.monotonic())
+        self._own_stage = stage_of(space, is_stopped=self._own_stage >= Stage.READ_ONLY, expected_bytes=expected_bytes)
+        if self._own_stage is Stage.AMPLE:
             self._is_short.clear()
         else:
             self._is_short.set()
         is_primary = self._is_primary
-        stage = effective_stage(self._own, self._others.values() if is_primary else ())
+        stage = effective_stage(self._own_stage, self._others.values() if is_primary else ())
         must_stop = is_primary and stage >= Stage.READ_ONLY
-        reason = write_stop.OWN if self._own >= Stage.READ_ONLY else write_stop.STANDBYS
+        reason = write_stop.OWN if self._own_stage >= Stage.READ_ONLY else write_stop.STANDBYS
         has_changed = write_stop.set_stopped(self._instance.data, reason if must_stop else "")
         if has_changed and must_stop:
             lack = f"{space} are free here" if reason == write_stop.OWN else "its standbys have too little"
@@ -209,15 +217,16 @@ class DiskGuard:
             if count := self._terminate_writers():
                 logger.warning("sessions that were ended because they write to a full disk: %d", count)
             return CHECK_S_MAX
-        return min(max((space.free_bytes - space.ladder.databases) / WRITE_BYTES_PER_S, CHECK_S_MIN), CHECK_S_MAX)
+        until_threshold_s = (space.free_bytes - space.ladder.databases) / WRITE_BYTES_PER_S
+        return min(max(until_threshold_s, CHECK_S_MIN), CHECK_S_MAX)
 
     def _terminate_writers(self) -> int:
-        """Sign in through the socket, which needs neither TLS nor a password, because the disk is filling meanwhile."""
+        """End the writing sessions. The disk is filling meanwhile, so this uses the socket, which needs no TLS or password."""
         server = self._instance.server
         return terminate_writers(replace(server, host=socket_folder() or server.host))
 
     def _exchange(self) -> float:
-        """Read the other instances' stages, and publish this one's."""
+        """Read the other instances' stages, and publish this one's. Each is in the name of an ephemeral znode."""
         zookeeper = self._zookeeper
         replica = self._instance.replica
         parent = f"{self._instance.namespace}/{SPACE_ZNODE}"
@@ -227,8 +236,8 @@ class DiskGuard:
             names = []
         self._others = {other: stage for other, stage in stages_of(names).items() if other != replica}
         is_running = (self._instance.data / "postmaster.pid").exists()
-        self._is_counted = is_counted(self._own, is_running=is_running, was_counted=self._is_counted)
-        wanted = marker_name(replica, self._own) if self._is_counted else ""
+        self._is_counted = is_counted(self._own_stage, is_running=is_running, was_counted=self._is_counted)
+        wanted = marker_name(replica, self._own_stage) if self._is_counted else ""
         content = msgspec.json.encode(self._usage if self._is_short.is_set() else DatabaseUsage())
         for name in names:
             if name != wanted and replica in stages_of([name]):
@@ -244,19 +253,20 @@ class DiskGuard:
 
     def _relieve(self) -> float:
         """While the disk is short, measure what fills it, and do what a primary can to get out."""
-        if self._own < Stage.READ_ONLY or not self._is_primary:
+        if self._own_stage < Stage.READ_ONLY or not self._is_primary:
             self._handover_s = None
             self._archived = 0
         self._is_short.wait()
         with suppress(DatabaseError):  # the last result stays
             self._usage = measure_usage(self._instance.server, self._instance.data)
-        if self._own >= Stage.READ_ONLY and self._is_primary:
+        if self._own_stage >= Stage.READ_ONLY and self._is_primary:
             self._hand_over_if_due()
             self._remove_archived_wal()
             return ROUND_S
         return MEASURE_S
 
     def _hand_over_if_due(self) -> None:
+        """Switch over to the synchronous standby if its disk has space, once this disk has been short for HANDOVER_S."""
         now_s = time.monotonic()
         self._handover_s = self._handover_s or now_s + HANDOVER_S
         with_space = {member_name(replica) for replica, stage in self._others.items() if stage is Stage.AMPLE}
@@ -268,11 +278,12 @@ class DiskGuard:
                 self._handover_s = now_s + HANDOVER_RETRY_S
                 logger.warning("handing over to %s, whose disk has space", member["name"])
                 end_leases(server)
-                server.api("/switchover", {"leader": member_name(self._instance.replica), "candidate": member["name"]}, 30)
+                request = {"leader": member_name(self._instance.replica), "candidate": member["name"]}
+                server.api("/switchover", request, SWITCHOVER_TIMEOUT_S)
                 return
 
     def _remove_archived_wal(self) -> None:
-        """Only a checkpoint removes WAL, and a database without writes makes none for minutes."""
+        """Make a checkpoint if enough WAL is archived. Only that removes WAL, and an idle database makes none for minutes."""
         self._archived = min(self._archived, self._count_archived())
         if self._count_archived() >= self._archived + CHECKPOINT_SEGMENTS:
             self._instance.server.sql("CHECKPOINT", CHECKPOINT_TIMEOUT_S, database="postgres")

@@ -1,6 +1,8 @@
-"""The main process of a drill's task. It recovers the newest base backup in its bucket, and checks the copy.
+"""The main process of a drill's task. A *drill* tests a backup: it recovers the newest base backup, and checks the copy.
 
 The copy is in the task's working directory, which the runner deletes. It listens only on a socket in there.
+The process reads a Request from standard input, answers READY, and begins when its input ends. It writes its progress and finally
+its report to standard output, as one Message of JSON on each line.
 """
 
 from __future__ import annotations
@@ -30,7 +32,11 @@ from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE
 from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
 
 RESERVE_BYTES: Final = 512 << 20  # stays free, which is more than a node needs to take further tasks
-QUERY_S: Final = 600
+QUERY_S: Final = 600  # the timeout of the owner's drill_query
+_CHECKER_CHARS_MAX: Final = 4_000  # of a checker's output that are read
+_TRANSACTION_TIMEOUT_VERSION: Final = 17  # of PostgreSQL, which added that setting
+# The outputs of `check_query`'s statement that mean a failure, and the words for each.
+_FAILING_ROWS: Final = {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}
 _DATA: Final = Path("pgdata")
 _PORT: Final = "5432"  # only names the socket
 _SETTINGS: Final = {
@@ -75,6 +81,7 @@ SELECT format('the file of %s is %s', oid::regclass,
 FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
 WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
 """
+# The errors that are caused by the node or by the owner's query, and so do not show that the backup is damaged.
 _NOT_THE_BACKUP: Final = re.compile(
     r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
     r"|could not access file|could not load library|lock timeout"  # the node lacks an extension; a prepared transaction
@@ -89,8 +96,8 @@ class _Copy:
 
     def __init__(self, instance: Instance) -> None:
         self._bin = instance.bin
-        self._options = "-c transaction_timeout=0" if instance.version >= 17 else ""
-        # A socket's path may have 107 bytes.
+        self._options = "-c transaction_timeout=0" if instance.version >= _TRANSACTION_TIMEOUT_VERSION else ""
+        # A socket's path may have only 107 bytes, so the short name of the working directory is preferred.
         self._host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / _DATA)
 
     def _login(self, user: str, options: str) -> dict[str, str]:
@@ -106,8 +113,11 @@ class _Copy:
             login = self._login(SUPERUSER, _SUPERUSER_OPTIONS)
             if subprocess.call([self._bin / program, *options], env=login, stdout=output, stderr=output):
                 output.seek(0)
-                said = output.read(4_000).partition("Checksum operation")[0].partition("query was")[0]
-                raise DatabaseError(f"{program} has failed: {' '.join(said.replace(f'{program}: ', '').split())}")
+                complaint = output.read(_CHECKER_CHARS_MAX)
+                for trailer in ("Checksum operation", "query was"):  # statistics or SQL follow
+                    complaint = complaint.partition(trailer)[0]
+                complaint = complaint.replace(f"{program}: ", "")
+                raise DatabaseError(f"{program} has failed: {' '.join(complaint.split())}")
 
     def check_relations(self) -> None:
         """Check that each relation has its file, each table is well-formed, and each B-tree has all rows of its table."""
@@ -125,7 +135,7 @@ class _Copy:
             row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)
         except DatabaseError as error:
             raise DatabaseError(f"drill_query has failed: {str(error).partition('ERROR: ')[2] or error}") from None
-        if result := {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}.get(row):
+        if result := _FAILING_ROWS.get(row):
             raise DatabaseError(f"drill_query has returned {result}")
 
     def check_pages(self) -> None:
@@ -142,9 +152,18 @@ def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
     buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
     settings = _SETTINGS | buffers | {"hba_file": str(rules)}
     passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
-    kept = tuple(pair for pair in request.postgres.settings if pair[0] not in _CONNECTIONS)
+    kept = tuple((name, value) for name, value in request.postgres.settings if name not in _CONNECTIONS)
     postgres = replace(request.postgres, settings=kept)
-    instance = Instance(request.name, postgres, 0, 1, memory_mib, 2_048, passwords, is_secured=False)
+    instance = Instance(
+        request.name,
+        postgres,
+        replica=0,
+        replicas=1,
+        memory_mib=memory_mib,
+        size_mib=2_048,
+        passwords=passwords,
+        is_secured=False,
+    )
     backups = archive.backups()
     if not backups:
         raise DatabaseError("its archive has no complete base backup")

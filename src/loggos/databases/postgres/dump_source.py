@@ -16,6 +16,7 @@ from loggos.databases.postgres.dump_text import decoded, name_of, pattern
 from loggos.databases.postgres.programs import DatabaseError
 
 PREAMBLE: Final = b"SET client_encoding = "  # among the first statements of every dump
+# The comment with which pg_dump, or pg_dumpall with "cluster", begins a dump. With "complete", it ends one.
 _MARK: Final = pattern(r"-- PostgreSQL database (cluster )?dump( complete)?\s*\Z")
 _VERSION: Final = pattern(r"-- Dumped from database version (\d+)")
 _CREATE_DATABASE: Final = pattern(r"CREATE DATABASE (<name>)(.*)")
@@ -50,33 +51,40 @@ class Completeness:
     """Follows the lines with which pg_dump begins and ends a dump. Some tools delete them, because they are comments."""
 
     def __init__(self) -> None:
-        self.is_proven = True
+        self.is_proven = True  # every dump in the file has had a line that marks its end
         self._awaited: set[str] = set()  # the kinds of end that are due
         self._is_unmarked = False  # a dump has begun without a mark, so it may end without one
         self._has_ended = False
 
     def read(self, statement: bytes) -> None:
         """Take the next statement or line. Raises DatabaseError."""
-        mark = _MARK.match(statement)
-        if mark and mark[2]:
-            self._end("cluster" if mark[1] else "database", "restriction")
-        elif mark:
-            self._begin("cluster" if mark[1] else "database")
+        if mark := _MARK.match(statement):
+            is_cluster, is_end = mark.groups()
+            kind = "cluster" if is_cluster else "database"
+            if is_end:
+                self._end(kind, "restriction")
+            else:
+                self._begin(kind)
         elif statement.startswith(b"\\restrict "):
             self._awaited.add("restriction")
         elif statement.startswith(b"\\unrestrict "):
             self._end("restriction")
         elif statement.startswith(PREAMBLE) and not self._awaited:
-            self.is_proven &= not self._is_unmarked
+            self._leave_dump()
             self._is_unmarked = True
         elif statement.startswith(b"RESET ALL;") and self._is_unmarked:  # with which Supabase's CLI ends most files
             self._end()
+
+    def _leave_dump(self) -> None:
+        """Note that the previous dump is over. If it had no marks, nothing proves that it was whole."""
+        if self._is_unmarked:
+            self.is_proven = False
 
     def _begin(self, kind: str) -> None:
         if kind in self._awaited:
             raise DatabaseError(_NO_END)
         self._awaited.add(kind)
-        self.is_proven &= not self._is_unmarked
+        self._leave_dump()
         self._is_unmarked = False
 
     def _end(self, *kinds: str) -> None:
@@ -88,7 +96,7 @@ class Completeness:
         """Raise DatabaseError if the file lacks an end that it has announced, or is no dump."""
         if self._awaited or not (self._has_ended or self._is_unmarked):
             raise DatabaseError(_NO_END)
-        self.is_proven &= not self._is_unmarked
+        self._leave_dump()
 
 
 class Source:
@@ -102,7 +110,7 @@ class Source:
         self._databases: dict[str, SourceDatabase] = {}
         self._role_settings: dict[str, Settings] = {}  # for all databases
         self._is_cluster = False
-        self._connected = ""
+        self._connected = ""  # the database that the last \connect has named
         self._loaded = ""  # the database whose objects the dump has
 
     @property
@@ -120,8 +128,9 @@ class Source:
 
     def role_settings(self) -> dict[str, Settings]:
         """Return the settings that each role has in the database."""
-        own = self.database.role_settings
-        return {role: self._role_settings.get(role, {}) | own.get(role, {}) for role in self._role_settings | own}
+        everywhere = self._role_settings
+        in_database = self.database.role_settings
+        return {role: everywhere.get(role, {}) | in_database.get(role, {}) for role in everywhere | in_database}
 
     def read(self, statement: bytes) -> bool:
         """Take the next statement or line, and return whether it concerns only the source's server. Raises DatabaseError."""
@@ -152,23 +161,29 @@ class Source:
         target = _CONNECT.match(command)
         if target is None:
             raise DatabaseError(_OTHER_DATABASE)
-        if target[2]:
-            self._connected = name_of(target[2])
-        else:  # a connection string, in an identifier's quotes
-            self._connected = re.sub(r"\\(.)", r"\1", name_of(b'"%s"' % target[1]))
+        connection_string, name = target.groups()
+        if name:
+            self._connected = name_of(name)
+        else:  # it is in an identifier's quotes, and has backslash escapes too
+            self._connected = re.sub(r"\\(.)", r"\1", name_of(b'"%s"' % connection_string))
         if self._connected not in self._databases and not self._is_cluster:
             raise DatabaseError(_OTHER_DATABASE)
 
     def _read_property(self, statement: bytes) -> None:
-        if found := _CREATE_DATABASE.match(statement):
-            self._database(name_of(found[1])).options = dict(re.findall(r"(\w+) = '?((?<=')[^']*|\w+)", decoded(found[2])))
-        elif found := _DATABASE_OWNER.match(statement):
-            self._database(name_of(found[1])).owner = name_of(found[2])
-        elif found := _DATABASE_SETTING.match(statement):
-            self._database(name_of(found[1])).settings[_setting_name(found[2])] = decoded(found[3])
-        elif found := _ROLE_SETTING.match(statement):
-            by_role = self._database(name_of(found[2])).role_settings if found[2] else self._role_settings
-            by_role.setdefault(name_of(found[1]), {})[_setting_name(found[3])] = decoded(found[4])
+        """Record what a statement about a database or a role says."""
+        if match := _CREATE_DATABASE.match(statement):
+            database, options = match.groups()
+            self._database(name_of(database)).options = dict(re.findall(r"(\w+) = '?((?<=')[^']*|\w+)", decoded(options)))
+        elif match := _DATABASE_OWNER.match(statement):
+            database, owner = match.groups()
+            self._database(name_of(database)).owner = name_of(owner)
+        elif match := _DATABASE_SETTING.match(statement):
+            database, setting, value = match.groups()
+            self._database(name_of(database)).settings[_setting_name(setting)] = decoded(value)
+        elif match := _ROLE_SETTING.match(statement):
+            role, database, setting, value = match.groups()
+            by_role = self._database(name_of(database)).role_settings if database else self._role_settings
+            by_role.setdefault(name_of(role), {})[_setting_name(setting)] = decoded(value)
         elif statement.startswith(b"CREATE ROLE "):
             self.has_roles = True
 

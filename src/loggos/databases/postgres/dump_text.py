@@ -22,8 +22,10 @@ def pattern(text: str) -> re.Pattern[bytes]:
 
 NAME: Final = pattern("<name>")
 COPY: Final = pattern(r"(?i)\s*COPY\s.*\sFROM\s+stdin\b")
+# What matters for finding a statement's end: the start of a comment, a dollar quote, a quote, a backslash, or a semicolon.
 _TOKEN: Final = pattern(r"""--.*|/\*|(?<![\w$\x80-\xff])\$[\w\x80-\xff]*\$|['"\\]|;\s*""")
-_MAY_NEST: Final = pattern(r"CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|RULE) ")
+_MAY_NEST: Final = pattern(r"CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|RULE) ")  # these can contain other statements
+# Strings, quoted names, comments and dollar-quoted bodies.
 _NO_CODE: Final = pattern(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/|(?<![\w$])(\$[\w\x80-\xff]*\$).*?\1""")
 _ATOMIC_END: Final = pattern(r"(?i)(?:;|\bATOMIC)\s*END\s*;\s*\Z")
 
@@ -38,13 +40,15 @@ class CutShortError(DatabaseError):
 
 def statements(source: IO[bytes]) -> Iterator[bytes]:
     """Yield each statement, and each line between them. After a COPY, the caller reads `rows`. Raises DatabaseError."""
-    begun: list[bytes] = []
-    closer = b""  # of the string, name or comment that is open
+    begun: list[bytes] = []  # the earlier lines of the present statement
+    closer = b""  # what ends the string, name or comment that is open
     for line in source:
         if not begun and (line.isspace() or line.startswith((b"--", b"\\"))):
             yield line
             continue
-        start = position = 0
+        start = 0  # where the present statement begins in this line
+        position = 0
+        # Skip to the end of what is open, and take the next token. If nothing is open, the empty closer is found at once.
         while (end := line.find(closer, position)) >= 0:
             token = _TOKEN.search(line, end + len(closer))
             closer = b""

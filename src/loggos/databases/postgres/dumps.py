@@ -1,5 +1,9 @@
 """Rewrites the SQL that pg_dump writes, so that it loads into a database of Loggos. Data passes unchanged.
 
+`for_owner` adapts the output of `loggos db dump`, so that the application's role can load it. `Import` adapts a dump from any
+server for `loggos db import`: it drops owners and grants, creates what the dump takes for granted, and loads everything as a
+temporary superuser, whose objects then pass to the application.
+
 The patterns match only at the start of a statement, in pg_dump's own spelling, and never within a string or a function's body.
 """
 
@@ -85,7 +89,7 @@ def rewritten(source: IO[bytes], rewrite: Callable[[bytes], bytes]) -> Iterator[
 
 
 def _unless(conditions: str, statement: bytes) -> bytes:
-    """Return a statement that ignores these errors."""
+    """Wrap a statement so that it ignores the errors that `conditions` names, as PL/pgSQL's WHEN does."""
     return b"DO %s;\n" % literal(b"BEGIN %s EXCEPTION WHEN %s THEN END" % (statement.rstrip(), conditions.encode()))
 
 
@@ -129,7 +133,7 @@ class Import:
             before, after = self._context(statement)
             yield before
             if self._omissions and self._omissions.handles(statement):
-                if not COPY.match(statement) or sum(1 for _ in rows(source)) > 1:
+                if _has_rows_to_skip(statement, source):
                     self._omissions.note_rows(statement)
             else:
                 yield self._rewrite(statement)
@@ -142,17 +146,18 @@ class Import:
 
     def differences(self) -> list[str]:
         """Return a sentence for each way in which the loaded objects differ from the source's."""
-        found = self._providers.differences()
+        sentences = self._providers.differences()
         if self._subscriptions:
             names = ", ".join(self._subscriptions)
-            found.append(f"These subscriptions are disabled, so that they take no changes away from the source: {names}.")
+            sentences.append(f"These subscriptions are disabled, so that they take no changes away from the source: {names}.")
         if self.source.has_roles:
-            found.append("The dump's roles were left out. Declare those that you need in the fleet file.")
+            sentences.append("The dump's roles were left out. Declare those that you need in the fleet file.")
         if not self._completeness.is_proven:
-            found.append("The dump has no line that marks its end, so check that the command which wrote it has succeeded.")
-        return found
+            sentences.append("The dump has no line that marks its end, so check that the command which wrote it has succeeded.")
+        return sentences
 
     def _is_left_out(self, statement: bytes) -> bool:
+        """Learn from a statement about the source, and return whether the statement must not be run."""
         self._completeness.read(statement)
         is_of_server = self.source.read(statement)
         if owner := _OWNER.match(statement):
@@ -182,6 +187,7 @@ class Import:
         return b"", b""
 
     def _rewrite(self, statement: bytes) -> bytes:
+        """Return the SQL to run for a statement, and count what it creates for the report."""
         if TABLE.match(statement):
             self.tables += 1
         if subscription := _SUBSCRIPTION.match(statement):
@@ -198,16 +204,29 @@ class Import:
         name = unquoted(quoted)
         if name.lower() == b"public" or name == OWNER.encode():
             return b""
-        self.roles[name.decode(errors="replace")] = name in self._owners
-        create = b"CREATE ROLE " + quoted + (b" ROLE " + OWNER.encode() if name in self._owners else b"")
+        was_owner = name in self._owners
+        self.roles[name.decode(errors="replace")] = was_owner
+        create = b"CREATE ROLE " + quoted
+        if was_owner:
+            create += b" ROLE " + OWNER.encode()
         return _run_if(b"pg_catalog.to_regrole(%s) IS NULL" % literal(quoted), create)
 
 
+def _has_rows_to_skip(statement: bytes, source: IO[bytes]) -> bool:
+    """Consume the data of a COPY that is left out, and return whether it had a row. Any other statement may have had rows."""
+    if not COPY.match(statement):
+        return True
+    parts = sum(1 for _ in rows(source))
+    return parts > 1  # the last part is the end mark
+
+
 def _as_role(role: str) -> tuple[bytes, bytes]:
+    """Return the statement that switches to a role, and the one that switches back."""
     return f"SET ROLE {role};\n".encode(), f"SET ROLE {IMPORTER};\n".encode()
 
 
 def _run_if(condition: bytes, statement: bytes) -> bytes:
+    """Return input for psql that runs a statement only if a condition in SQL holds."""
     return b"SELECT %s WHERE %s \\gexec\n" % (literal(statement), condition)
 
 

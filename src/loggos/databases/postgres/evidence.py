@@ -1,4 +1,8 @@
-"""What an instance's probe measures, what follows from it, and the report that it publishes (docs/decisions/databases.md)."""
+"""What an instance's probe measures, what follows from it, and the report that it publishes (docs/decisions/databases.md).
+
+The probe (probe.py) reads `Counters` from PostgreSQL. The functions here turn them into *findings*, which are problems with a
+cause and a remedy. The probe publishes those in a znode as `InstanceEvidence`, from which status.py derives the database's state.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from loggos.fleet.managed.views import Activity, Finding
 from loggos.fleet.resources import kinds as resources
 
 REPORT_S: Final = 30  # between two reports with the same verdict
-STALE_MS: Final = 3 * REPORT_S * 1000
+STALE_MS: Final = 3 * REPORT_S * 1000  # a report of this age no longer describes the instance
 _CONNECTIONS_RESOURCE: Final = resources.KINDS["connections"]
 CONNECTIONS_SHARE_MAX: Final = 0.8  # a warning, before the resource is scarce
 IDLE_S_MAX: Final = 300  # for a transaction that is idle or prepared
@@ -103,12 +107,12 @@ def counter_findings(name: str, counters: Counters, refused_per_s: float = 0.0) 
     is_refusing = refused_per_s >= _CONNECTIONS_RESOURCE.wait_min
     if is_refusing or counters.connections >= CONNECTIONS_SHARE_MAX * counters.connections_max:
         yield _connections_finding(name, counters, refused_per_s)
-    if old := next((each for each in counters.ages if each.age > min(2 * each.freeze_age, AGE_MAX)), None):
+    if old := next(filter(_is_overdue, counters.ages), None):
         cause = f"The oldest in `{old.database}` has the age {old.age:,}. At about 2.1 billion, PostgreSQL refuses writes"
         remedy = f"End long transactions, and drop unused slots. Then run `VACUUM FREEZE` on `{old.database}` in {psql}"
         yield Finding(_AGE, f"Database {name} is not freezing its {old.ids}", cause, remedy)
-    if long := [each for each in counters.transactions if each.open_s > TRANSACTION_S_MAX or each.idle_s > IDLE_S_MAX]:
-        oldest = max(long, key=lambda each: each.open_s)
+    if long := list(filter(_is_long, counters.transactions)):
+        oldest = max(long, key=lambda transaction: transaction.open_s)
         cause = f"One of {oldest.owner} has been open for {oldest.open_s // 60} min, and is {oldest.state}"
         remedy = f"It keeps its locks, and VACUUM from removing dead rows. To roll it back, run `{oldest.ending}` in {psql}"
         yield Finding(_TRANSACTION, f"Database {name} has a long transaction", cause, remedy)
@@ -133,8 +137,19 @@ def exhausted(name: str, counters: Counters) -> Finding:
     return unusable(name, f"All connections are in use. {holders_sentence(holders[:1])}", freeing_remedy(name, holders))
 
 
+def _is_overdue(age: Age) -> bool:
+    """Return whether ids are twice as old as autovacuum should let them get, or are close to PostgreSQL's limit."""
+    return age.age > min(2 * age.freeze_age, AGE_MAX)
+
+
+def _is_long(transaction: Transaction) -> bool:
+    return transaction.open_s > TRANSACTION_S_MAX or transaction.idle_s > IDLE_S_MAX
+
+
 def _is_neglected(slot: Slot) -> bool:
-    return not slot.is_active or (slot.safe_bytes is not None and slot.retained_bytes > slot.safe_bytes)
+    """Return whether a slot has no consumer, or has used more than half of the WAL that it may retain."""
+    is_far_behind = slot.safe_bytes is not None and slot.retained_bytes > slot.safe_bytes
+    return not slot.is_active or is_far_behind
 
 
 def unusable(name: str, cause: str, remedy: str) -> Finding:

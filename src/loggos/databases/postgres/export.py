@@ -1,4 +1,7 @@
-"""A database as a Cluster of CloudNativePG, which also calls its database and its owner `app`. The data moves as a dump."""
+"""Exports a database to Kubernetes, as a Cluster of the operator CloudNativePG.
+
+That operator also calls its database and its owner `app`. The data is not exported: the user moves it as a dump.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
     extensions = [f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE' for name in spec.postgres.extensions]
     parameters = {"shared_buffers": f"{spec.resources.memory_mib // 4}MB", **dict(spec.postgres.settings)}
     libraries = parameters.pop("shared_preload_libraries", "").replace(",", " ").split()
+    roles = [_role(spec, name, access) for name, access in spec.database_roles]
     body = {
         "instances": spec.count,
         "storage": {"size": f"{spec.volumes[0].size_mib}Mi"},
@@ -30,7 +34,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
             "shared_preload_libraries": libraries,
             "synchronous": {"method": "any", "number": 1} if spec.count > 1 else None,
         },
-        "managed": {"roles": [_role(spec, *each) for each in spec.database_roles]} if spec.database_roles else None,
+        "managed": {"roles": roles} if roles else None,
         "bootstrap": {"initdb": {"postInitApplicationSQL": extensions}},
     }
     return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
@@ -52,13 +56,15 @@ def address(spec: WorkloadSpec) -> tuple[str, int]:
 
 def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
     """Return the variables with a Cluster's URL and its parts, from the Secret that the operator writes."""
-    keys = {f"{prefix}_{part}": key for part, key in _SECRET_KEYS.items()} | ({"DATABASE_URL": "uri"} if is_only else {})
+    keys = {f"{prefix}_{part}": key for part, key in _SECRET_KEYS.items()}
+    if is_only:  # the workload uses no other database
+        keys["DATABASE_URL"] = "uri"
     secret = f"{workload_name(spec)}-app"
     return [{"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}} for name, key in keys.items()]
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    """Yield what behaves differently under the operator."""
+    """Yield what behaves differently under the operator, as pairs of a key of the fleet file (or "") and a sentence."""
     yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
     yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
     for name, _ in spec.database_roles:

@@ -25,6 +25,9 @@ from loggos.databases.postgres.psql_pipe import SCRIPT_ERROR, PsqlPipe
 from loggos.databases.postgres.source_settings import Adopted, adopt
 from loggos.fleet.managed.postgres.names import OWNER
 
+_GZIP_MAGIC: Final = b"\x1f\x8b"
+_CUSTOM_MAGIC: Final = b"PGDMP"  # with which pg_dump's custom format begins
+_TAR_MAGIC: Final = b"toc.dat"  # the name of the first member in its tar format
 _UNREADABLE: Final = (DatabaseError, OSError, EOFError, zlib.error)
 _ABSENT_SCHEMA: Final = re.compile(r'ERROR: +(?:schema "([^"]+)"|relation "([^".]+)\.[^"]+") does not exist')
 _ABSENT_IN_FUNCTION: Final = re.compile(r'does not exist.*\nCONTEXT: +(?:SQL|PL/pgSQL) function "?([^\s"(]+)', re.DOTALL)
@@ -57,7 +60,7 @@ def load(without: Collection[str], *, as_json: bool) -> str:
         adopted.differences += refresh_views(psql, loaded.unfilled_views, adopted.search_path)
         psql.run("COMMIT;")
         psql.ask("true")  # the answer proves the commit
-        report = _Report(loaded, omissions, adopted)
+        report = _ImportSummary(loaded, omissions, adopted)
         psql.run("RESET search_path; ANALYZE;")
     except BrokenPipeError:  # psql has ended, and its messages say why
         pass
@@ -76,6 +79,7 @@ def load(without: Collection[str], *, as_json: bool) -> str:
 
 
 def _failure(code: int, messages: str, without: Collection[str]) -> str:
+    """Return the error for an import whose psql has failed, with advice that fits psql's messages."""
     if code != SCRIPT_ERROR:
         return "The import has lost its connection. Look whether its tables exist, and otherwise repeat it."
     absent = _ABSENT_SCHEMA.search(messages)
@@ -95,13 +99,13 @@ def _failure(code: int, messages: str, without: Collection[str]) -> str:
 
 def _script(loaded: Import, source: io.BufferedReader) -> Iterator[bytes]:
     """Yield the statements for a dump in any format that is one file."""
-    if source.peek(2).startswith(b"\x1f\x8b"):
+    if source.peek(len(_GZIP_MAGIC)).startswith(_GZIP_MAGIC):
         source = io.BufferedReader(cast(io.RawIOBase, gzip.open(source)))  # noqa: SIM115
-    if not source.peek(7).startswith((b"PGDMP", b"toc.dat")):
+    if not source.peek(len(_TAR_MAGIC)).startswith((_CUSTOM_MAGIC, _TAR_MAGIC)):
         yield from loaded.script(source)
         return
     form = "--format=custom" if source.peek(1).startswith(b"P") else "--format=tar"
-    # The newest reads the most versions of the format. Only with --create does it write the database's locale and settings.
+    # The newest pg_restore reads the most versions of the format. Only with --create does it write the locale and the settings.
     command = [str(find_programs() / "pg_restore"), form, "--create", "--file=-"]
     restore = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
@@ -116,7 +120,9 @@ def _script(loaded: Import, source: io.BufferedReader) -> Iterator[bytes]:
     yield from loaded.script(converted)
 
 
-class _Report:
+class _ImportSummary:
+    """The result of a complete import: `fields` for JSON, and `lines` for a reader."""
+
     def __init__(self, loaded: Import, omissions: Omissions, adopted: Adopted) -> None:
         self._loaded = loaded
         self._omissions = omissions
@@ -153,10 +159,10 @@ class _Report:
         yield from _section("What may differ from the source:", self._differences())
 
     def _differences(self) -> list[str]:
-        found = self._adopted.differences + self._loaded.differences()
+        sentences = self._adopted.differences + self._loaded.differences()
         if self._omissions.extensions or self._omissions.objects:
-            found.append("A function whose body uses something that was left out still exists, and fails when it is called.")
-        return found
+            sentences.append("A function whose body uses something that was left out still exists, and fails when it is called.")
+        return sentences
 
 
 def _section(heading: str, items: list[str]) -> Iterator[str]:

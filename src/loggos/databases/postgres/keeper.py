@@ -41,12 +41,12 @@ def socket_folder() -> str:
 
 
 class Keeper:
-    """The launcher calls `check` periodically, and once more before it stops."""
+    """Repairs the internal passwords. The launcher calls `check` periodically, and once more before it stops."""
 
     def __init__(self, instance: Instance, patroni_pid: int) -> None:
         self._instance = instance
         self._patroni_pid = patroni_pid
-        self._checked: dict[str, str] = {}
+        self._checked: dict[str, str] = {}  # the passwords at the last check
         self._due_s = 0.0
         self._repeats = Repeats()
         self._failure = ""
@@ -59,12 +59,16 @@ class Keeper:
             return
         self._checked = passwords
         self._due_s = time.monotonic() + CHECK_S
+        # A changed role leaves a trace in the WAL. So a check can be skipped while that and the passwords stay the same.
         written = None if is_last else wal_signs(self._instance.data)
-        if not self._repeats.is_needed(written and (written, passwords), time.monotonic()):
+        state = (written, passwords) if written else written
+        if not self._repeats.is_needed(state, time.monotonic()):
             return
         try:
             self._reload_patroni(passwords)
-            if not (self._instance.data / "standby.signal").exists() and (self._instance.data / "postmaster.pid").exists():
+            data = self._instance.data
+            is_running_primary = not (data / "standby.signal").exists() and (data / "postmaster.pid").exists()
+            if is_running_primary:
                 for statement in self._repair(passwords):
                     logger.warning("reconciled a role: %s", statement)
                 self._repeats.passed(time.monotonic())
@@ -75,6 +79,7 @@ class Keeper:
             self._failure = str(error)
 
     def _reload_patroni(self, passwords: dict[str, str]) -> None:
+        """Write the passwords into Patroni's configuration, and make it reload that, unless it has them already."""
         configuration = json.loads(PATRONI_FILE.read_text())
         logins: list[dict[str, Any]] = [configuration["restapi"]["authentication"]]
         logins += configuration["postgresql"]["authentication"].values()
@@ -89,6 +94,7 @@ class Keeper:
         os.kill(self._patroni_pid, signal.SIGHUP)
 
     def _repair(self, passwords: dict[str, str]) -> list[str]:
+        """Reconcile the internal roles as either superuser, and return the statements that were needed."""
         try:
             return reconcile_internal(partial(self._sql, KEEPER), passwords)
         except DatabaseError:

@@ -1,4 +1,9 @@
-"""The launch step that gives a database's instances their settings, and the workloads that use a database its URL."""
+"""The launch step that gives a database's instances their settings, and the workloads that use a database its URL.
+
+Before an agent starts a task, it passes the task's `Launch` (its command, variables and files) through steps such as this one.
+A task is either an *instance*, which runs PostgreSQL, or a *client*. A *session* is a client that a user has started with a
+command such as `loggos db psql`. All passwords and certificates are derived from one *seed*, a secret of the cluster.
+"""
 
 from __future__ import annotations
 
@@ -58,10 +63,13 @@ class DatabaseStep:
             return await self._with_instance(task, spec, launch)
         machine = self._agent.machine
         used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
-        databases = {each.name: each for each in used if each.postgres}
+        databases = {used_spec.name: used_spec for used_spec in used if used_spec.postgres}
         for name in databases:
             launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
-        if spec.session is not None and (database := databases.get(spec.session.workload)) and database.postgres:
+        if spec.session is None:
+            return launch
+        database = databases.get(spec.session.workload)
+        if database and database.postgres:
             launch = _with_clients(launch, await self._data_version(database.name) or database.postgres.version)
             passwords = (await self.logins(database.name)).internal
             launch = complete_session(launch, spec.session, database, passwords[names.SUPERUSER])
@@ -109,7 +117,7 @@ class DatabaseStep:
         return credentials.logins(machine.spec_of(workload).database_roles if workload else (), machine.rotation_of(name))
 
     async def server(self, task: Task) -> Server:
-        """Return the way to a running instance on any node. Raises LaunchError or OSError."""
+        """Return a client of a running instance on any node. Raises LaunchError or OSError."""
         from loggos.databases.postgres.server import Server
 
         config = self._agent.config
@@ -123,20 +131,21 @@ class DatabaseStep:
         return Server(host, task.port, task.port_of(names.API_PORT), str(authority), passwords)
 
     async def _with_instance(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+        """Add the files from which an instance's launcher reads its settings, its logins and its certificates."""
         from loggos.databases.postgres.instance import Instance
         from loggos.databases.postgres.modules import modules_of
         from loggos.databases.postgres.programs import DatabaseError, find_programs
 
         assert spec.postgres is not None
         machine = self._agent.machine
-        volumes = [each for each in machine.volumes_of(spec.name) if each.state in (VolumeState.NEW, VolumeState.CREATED)]
+        volumes = [volume for volume in machine.volumes_of(spec.name) if volume.state in (VolumeState.NEW, VolumeState.CREATED)]
         workload = machine.workloads[spec.name]
         stable = machine.revisions.get((spec.name, workload.stable))
         try:
             find_programs(spec.postgres.version if stable is None else 0)  # an upgrade may have outdated that version
         except DatabaseError as error:
             raise LaunchError(str(error)) from None
-        proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()
+        proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()  # it has already run with these
         credentials = await self.credentials(spec.name)
         logins = await self.logins(spec.name)
         instance = Instance(
@@ -148,8 +157,8 @@ class DatabaseStep:
             size_mib=spec.volumes[0].size_mib,
             passwords={**logins.internal, names.OWNER: logins.of(names.OWNER).password},
             volume_id=task.volumes[0],
-            volume_ids=(task.volumes[0], *(each.id for each in volumes)),
-            left_over={each.id: each.replica for each in volumes if each.replica >= workload.replicas},
+            volume_ids=(task.volumes[0], *(volume.id for volume in volumes)),
+            left_over={volume.id: volume.replica for volume in volumes if volume.replica >= workload.replicas},
             added_modules=tuple(name for name in modules_of(spec.postgres) if name not in proven),
             is_first_rollout=stable is None,
             source_generation=await self._founded(spec.postgres.restore_from) if spec.postgres.restore_from else 0,
@@ -172,6 +181,7 @@ class DatabaseStep:
                     await self._agent.ask(task.node, ENFORCE, task.id, type(None), ENFORCE_S)
 
     async def _with_url(self, name: str, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
+        """Add the variables and the CA with which a client connects to the database `name`. `is_only` if it uses no other."""
         credentials = await self.credentials(name)
         role = dict(spec.used_roles).get(name, names.OWNER)
         try:

@@ -115,7 +115,8 @@ def _with_version(instance: Instance, zookeeper: KazooClient) -> Instance:
 
 
 def _publish(instance: Instance, zookeeper: KazooClient) -> None:
-    if (version := instance.data / "PG_VERSION").exists():
+    version = instance.data / "PG_VERSION"
+    if version.exists():
         _write(zookeeper, f"{instance.namespace}/{VERSION_ZNODE}", version.read_bytes())
     path = f"{instance.namespace}/{instance.scope}/config"
     before = json.loads(_read(zookeeper, path) or "{}")

@@ -1,5 +1,7 @@
 """Ends the relays' leases before a planned stop of the primary, so that they hold further connections.
 
+Clients connect through their node's *relay*, which remembers for LEASE_S that an instance is the primary: that is its *lease*.
+A relay renews no lease while Patroni's status shows a scheduled restart. So this module schedules one that never takes place.
 The reasons are in docs/decisions/databases.md.
 """
 
@@ -21,7 +23,7 @@ logger = logging.getLogger("loggos.postgres")
 
 
 def end_leases(server: Server) -> None:
-    """Make a primary's status unsteady, and block until its last lease has expired. A failure is logged."""
+    """Announce a primary's stop in its status, and block until its last lease has expired. A failure is logged."""
     try:
         status = server.api("/patroni")
         if status["role"] != "primary" or status.get("pause"):  # an upgrade has ended them before its pause

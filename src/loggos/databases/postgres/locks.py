@@ -67,23 +67,23 @@ class Blockage(msgspec.Struct, frozen=True):
 
 def _waiters_of(backends: Sequence[Backend]) -> list[Backend]:
     """Return the clients that wait for a lock, unless such waits are by design."""
-    return [each for each in backends if each.is_client and each.blockers and each.lock not in _BY_DESIGN]
+    return [backend for backend in backends if backend.is_client and backend.blockers and backend.lock not in _BY_DESIGN]
 
 
 def _ahead_of(waiter: Backend, by_pid: Mapping[int, Backend]) -> set[int]:
     """Return the process ids of all sessions that a session waits for, also through others."""
-    found: set[int] = set()
+    ahead: set[int] = set()
     pending = list(waiter.blockers)
     while pending:
         pid = pending.pop()
-        if pid in by_pid and pid not in found:
-            found.add(pid)
+        if pid in by_pid and pid not in ahead:
+            ahead.add(pid)
             pending += by_pid[pid].blockers
-    return found
+    return ahead
 
 
 def _by_pid(backends: Sequence[Backend]) -> dict[int, Backend]:
-    return {each.pid: each for each in backends}
+    return {backend.pid: backend for backend in backends}
 
 
 def _party(backend: Backend) -> Party:
@@ -92,13 +92,17 @@ def _party(backend: Backend) -> Party:
 
 
 def _old_roots(pids: set[int], by_pid: Mapping[int, Backend]) -> set[int]:
+    """Return those of the sessions that wait for no other, and whose transactions are old."""
     return {pid for pid in pids if not by_pid[pid].blockers and by_pid[pid].open_s >= OLD_S}
 
 
 def _is_stuck(waiter: Backend, ahead: set[int], by_pid: Mapping[int, Backend]) -> bool:
-    """Behind commits that wait for a standby, the standby is the cause. Ending those sessions would roll nothing back."""
+    """Return whether a waiting session is stuck. `ahead` are the sessions that it waits for.
+
+    It is not stuck behind commits that wait for a standby: the standby is the cause, and ending them would roll nothing back.
+    """
     roots = [by_pid[pid] for pid in ahead if not by_pid[pid].blockers]
-    if roots and all(each.awaits_standby for each in roots):
+    if roots and all(root.awaits_standby for root in roots):
         return False
     return waiter.waited_s >= MOMENT_S or bool(_old_roots(ahead, by_pid))
 
@@ -114,20 +118,21 @@ class LockWatch:
         """Record a reading at a monotonic time, and return the blockage if it has lasted."""
         by_pid = _by_pid(backends)
         waiters = _waiters_of(backends)
-        ahead = {each.pid: _ahead_of(each, by_pid) for each in waiters}
-        stuck = [each for each in waiters if _is_stuck(each, ahead[each.pid], by_pid)]
+        ahead = {waiter.pid: _ahead_of(waiter, by_pid) for waiter in waiters}
+        stuck = [waiter for waiter in waiters if _is_stuck(waiter, ahead[waiter.pid], by_pid)]
         self.stuck = len(stuck)
         if len(stuck) < RESOURCE.wait_min:
             self._since_s = inf
             return None
-        self._since_s = min(self._since_s, now_s - max(each.waited_s for each in stuck))
+        self._since_s = min(self._since_s, now_s - max(waiter.waited_s for waiter in stuck))
         if now_s - self._since_s < RESOURCE.lasting_s:
             return None
-        blocked = Counter(pid for each in stuck for pid in ahead[each.pid])
+        blocked = Counter(pid for waiter in stuck for pid in ahead[waiter.pid])  # how many stuck sessions each one holds up
         pids = sorted(_old_roots(set(blocked), by_pid), key=lambda pid: (-blocked[pid], pid))
         roots = tuple(_party(by_pid[pid]) for pid in pids[:ROOTS_MAX])
-        head = max(stuck, key=lambda each: (blocked[each.pid], each.waited_s))
-        return Blockage(len(stuck), round(now_s - self._since_s), roots, _party(head), blocked[head.pid])
+        head = max(stuck, key=lambda waiter: (blocked[waiter.pid], waiter.waited_s))
+        lasted_s = round(now_s - self._since_s)
+        return Blockage(waiting=len(stuck), lasted_s=lasted_s, roots=roots, head=_party(head), behind=blocked[head.pid])
 
 
 def read_lock_sessions(server: Server) -> list[LockSession]:
@@ -144,15 +149,23 @@ def lock_sessions(backends: Sequence[Backend]) -> list[LockSession]:
     by_pid = _by_pid(backends)
 
     def with_blockers(waiters: Sequence[Backend]) -> set[int]:
-        return {each.pid for each in waiters}.union(*(_ahead_of(each, by_pid) for each in waiters))
+        return {waiter.pid for waiter in waiters}.union(*(_ahead_of(waiter, by_pid) for waiter in waiters))
 
     urgent = with_blockers(_waiters_of(backends))
-    pids = with_blockers([each for each in backends if each.is_client and each.blockers])
+    pids = with_blockers([backend for backend in backends if backend.is_client and backend.blockers])
     involved = [by_pid[pid] for pid in pids]
-    involved.sort(key=lambda each: (each.pid not in urgent, bool(each.blockers), -each.waited_s, each.pid))
+    involved.sort(key=lambda backend: (backend.pid not in urgent, bool(backend.blockers), -backend.waited_s, backend.pid))
     return [
-        LockSession(each.pid, each.name, each.state, each.open_s, each.waited_s, each.blockers, normalised(each.query))
-        for each in involved[:SESSIONS_MAX]
+        LockSession(
+            backend.pid,
+            backend.name,
+            backend.state,
+            backend.open_s,
+            backend.waited_s,
+            backend.blockers,
+            normalised(backend.query),
+        )
+        for backend in involved[:SESSIONS_MAX]
     ]
 
 
@@ -190,13 +203,13 @@ def _remedy(name: str, blockage: Blockage, release: str, has_lock_timeout: bool)
     roots = blockage.roots
     if not roots:
         yield f"Shorten those transactions, or let fewer change the same rows. `loggos db show {name}` lists their statements"
-    elif any(each.pid == PREPARED for each in roots):
+    elif any(root.pid == PREPARED for root in roots):
         listing = admin_command(name, "TABLE pg_prepared_xacts")
         yield f"Find the prepared transaction with {listing}, and end it with COMMIT PREPARED or ROLLBACK PREPARED"
-    elif release and all(workload_of(each.client) == release for each in roots):
+    elif release and all(workload_of(root.client) == release for root in roots):
         yield f"Let the release command finish, or interrupt it with {stop}"
     else:
-        calls = ", ".join(f"pg_terminate_backend({each.pid})" for each in roots)
+        calls = ", ".join(f"pg_terminate_backend({root.pid})" for root in roots)
         yield f"To roll back what holds the lock, run {admin_command(name, f'SELECT {calls}')}"
     if release and workload_of(blockage.head.client) == release:
         yield f"To let the queries pass the release command instead, run {stop}"

@@ -30,7 +30,7 @@ class Role(msgspec.Struct, frozen=True):
 
     name: str
     access: str
-    given: Login
+    given: Login  # the login that clients get
     accepted: tuple[Login, ...]
 
 
@@ -47,7 +47,8 @@ class Logins(msgspec.Struct, frozen=True):
     def first(cls, passwords: dict[str, str]) -> Logins:
         """Return the logins of a database that has no declared role, and was never rotated."""
         owner = Login(OWNER, passwords.get(OWNER, ""))
-        return cls((Role(OWNER, "", owner, (owner,)),), {role: each for role, each in passwords.items() if role != OWNER})
+        internal = {role: password for role, password in passwords.items() if role != OWNER}
+        return cls((Role(OWNER, access="", given=owner, accepted=(owner,)),), internal)
 
     def of(self, role: str = OWNER) -> Login:
         """Return the login that a client of this role gets. Raises KeyError."""
@@ -55,8 +56,10 @@ class Logins(msgspec.Struct, frozen=True):
 
 
 def user_of(role: str, number: int) -> str:
-    """Return the user that acts as `role` in a round of credentials. Two alternate, because each can have only one password."""
-    return f"{role}_{'ba'[number % 2]}" if number else role
+    """Return the user that acts as `role` after `number` rotations. Two alternate, because each can have only one password."""
+    if not number:
+        return role
+    return f"{role}_a" if number % 2 else f"{role}_b"
 
 
 def verifier(password: str) -> str:
@@ -66,6 +69,10 @@ def verifier(password: str) -> str:
     """
     salt = hmac.digest(password.encode(), b"salt", "sha256")[:16]
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _ITERATIONS)
-    stored = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    parts = (base64.b64encode(each).decode() for each in (salt, stored, hmac.digest(salted, b"Server Key", "sha256")))
-    return "SCRAM-SHA-256${}:{}${}:{}".format(_ITERATIONS, *parts)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    server_key = hmac.digest(salted, b"Server Key", "sha256")
+    return f"SCRAM-SHA-256${_ITERATIONS}:{_base64(salt)}${_base64(stored_key)}:{_base64(server_key)}"
+
+
+def _base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()

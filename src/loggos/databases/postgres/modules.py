@@ -58,10 +58,12 @@ logger = logging.getLogger("loggos.fleet.postgres")
 
 
 def _listed(value: str) -> list[str]:
+    """Return the items of a setting's comma-separated list. A comma within double quotes separates nothing."""
     return [name.strip() for name in re.findall(r'(?:"[^"]*"|[^,])+', value) if name.strip()]
 
 
 def _libraries(postgres: Postgres) -> list[tuple[str, str]]:
+    """Return the preloaded libraries, each as the setting that lists it and its name."""
     return [(setting, name) for setting, value in postgres.settings if setting in _PRELOADS for name in _listed(value)]
 
 
@@ -82,7 +84,8 @@ def missing_modules(programs: Path, postgres: Postgres) -> tuple[list[str], list
     checked = () if "extension_control_path" in settings else postgres.extensions
     extensions = [name for name in checked if not Path(shared, f"extension/{name}.control").exists()]
     path = settings.get("dynamic_library_path", "$libdir")
-    return extensions, [library for library in _libraries(postgres) if not _is_installed(*library, path, libdir)]
+    libraries = [(setting, name) for setting, name in _libraries(postgres) if not _is_installed(setting, name, path, libdir)]
+    return extensions, libraries
 
 
 def _is_installed(setting: str, name: str, search_path: str, libdir: str) -> bool:
@@ -146,7 +149,9 @@ class Extensions:
         """Start what is due in the background, because a statement may wait for a standby, and publishing for a quorum."""
         if not is_primary:
             self._published = None
-        elif (self._pending or self._published is None) and time.monotonic() >= self._due_s and not self._worker.is_alive():
+            return
+        has_work = bool(self._pending) or self._published is None
+        if has_work and time.monotonic() >= self._due_s and not self._worker.is_alive():
             self._due_s = time.monotonic() + RETRY_S
             self._worker = threading.Thread(target=self._create, daemon=True)
             self._worker.start()

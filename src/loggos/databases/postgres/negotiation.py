@@ -15,6 +15,8 @@ SSL_REQUEST: Final = struct.pack("!II", 8, 80877103)
 GSSENC_REQUEST: Final = struct.pack("!II", 8, 80877104)
 _TLS_HANDSHAKE: Final = b"\x16"  # with which a client begins under `sslnegotiation=direct`
 _HEAD: Final = struct.Struct("!cI")  # a reply's type, and its length without the type
+_TYPE_BYTES: Final = 1
+_LENGTH_BYTES: Final = 4
 _NEGOTIATE_PROTOCOL_VERSION: Final = b"v"
 _AUTHENTICATION: Final = b"R"
 _SASL: Final = struct.pack("!I", 10)  # begins AuthenticationSASL, and the names of the mechanisms follow
@@ -62,19 +64,23 @@ class _Authentication:
             return received
         self._held += received
         passed = b""
-        while not self._is_over and (message := self._take_message()):
+        while not self._is_over:
+            message = self._take_message()
+            if message is None:
+                break
             kind, body = message
             if kind == _AUTHENTICATION and body.startswith(_SASL):
                 body = body.replace(_WITH_CHANNEL_BINDING, b"")
-            passed += _HEAD.pack(kind, 4 + len(body)) + body
+            passed += _HEAD.pack(kind, _LENGTH_BYTES + len(body)) + body
             self._is_over = kind != _NEGOTIATE_PROTOCOL_VERSION
         return passed + self._held if self._is_over else passed
 
     def _take_message(self) -> tuple[bytes, bytes] | None:
+        """Remove the first message from the held bytes, and return its type and its body, or None if it is incomplete."""
         if len(self._held) < _HEAD.size:
             return None
         kind, length = _HEAD.unpack_from(self._held)
-        end = 1 + length
+        end = _TYPE_BYTES + length
         if len(self._held) < end:
             return None
         body = self._held[_HEAD.size : end]

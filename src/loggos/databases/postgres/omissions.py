@@ -48,7 +48,7 @@ class Omissions:
 
     def __init__(self, psql: PsqlPipe, without: Collection[str]) -> None:
         self.extensions: list[str] = []  # that were left out
-        self.objects: list[str] = []  # the same for other objects, each with the reason
+        self.objects: list[str] = []  # the other objects that were left out, each with the reason
         self.tables: list[str] = []  # whose rows were left out
         self._psql = psql
         self._without = without
@@ -56,7 +56,7 @@ class Omissions:
         self._unavailable: list[str] = []
         self._absent_schemas: list[str] = []
         self._exists: dict[bytes, bool] = {}  # by table
-        self._lacks_extension = False  # in the present one of the file's dumps
+        self._lacks_extension = False  # an extension of the present dump was left out; a file may hold several dumps
 
     @property
     def is_active(self) -> bool:
@@ -104,7 +104,11 @@ class Omissions:
         return True
 
     def _omits_rows(self, table: bytes, schema: str) -> bool:
-        """A dump with both tables and rows has the rows of no other table than an extension's."""
+        """Return whether a table's rows are left out, because the table does not exist.
+
+        If a dump has both tables and rows, only an extension's table can be missing. Otherwise the dump lacks the table's schema.
+        That is noted, so that `finish` fails unless the user has named the schema.
+        """
         if table not in self._exists:
             self._exists[table] = self._psql.ask("pg_catalog.to_regclass($1) IS NOT NULL", decoded(table))
         is_allowed = self._exists[table] or self._lacks_extension or schema in self._without
@@ -118,7 +122,10 @@ class Omissions:
     def note_rows(self, statement: bytes) -> None:
         """Record that a statement which was left out had rows, if it is a COPY or an INSERT."""
         table = _ROWS.match(statement)
-        if table and (name := decoded(table[1]).replace('"', "")) not in self.tables:
+        if not table:
+            return
+        name = decoded(table[1]).replace('"', "")
+        if name not in self.tables:
             self.tables.append(name)
 
     def finish(self) -> None:
@@ -145,6 +152,8 @@ def _title(statement: bytes) -> str:
     """Return the beginning of a statement, up to the name of its object."""
     words = " ".join(decoded(statement).split())
     words = re.sub(r'"([a-z_][a-z0-9_]*)"', r"\1", words).replace("CREATE OR REPLACE ", "CREATE ")
+    # Mask what must not count as the title's end, at the same length: quoted names, and the FOR of two kinds of statement.
     head = re.sub(r'"[^"]*"|(?<=MAPPING )FOR|(?<=LABEL )FOR', lambda kept: "_" * len(kept[0]), words)
     end = _TITLE_END.search(head)
-    return words[: end.start() if end else None].rstrip()[:_TITLE_CHARS_MAX]
+    title = words[: end.start()] if end else words
+    return title.rstrip()[:_TITLE_CHARS_MAX]

@@ -48,7 +48,10 @@ def rehearse(old: Path, new: Path, login: Mapping[str, str], scratch: Path, sett
 
 
 def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[str, str]) -> None:
-    """Create `target` from the data in `source`, which stays usable. Then update its extensions, and analyze it."""
+    """Create `target` from the data in `source`, which stays usable. Then update its extensions, and analyze it.
+
+    `old` and `new` are the folders with the programs of the two major versions.
+    """
     initdb(new, target, "--no-sync")  # pg_upgrade syncs it
     with _private(settings) as (folder, variables):
         options = _options(folder)
@@ -59,7 +62,8 @@ def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[
             raise DatabaseError(f"pg_upgrade failed: {_reason(done.stdout.decode(errors='replace'), target)}")
         shutil.copy(source / "postgresql.auto.conf", target)
         with _serving(new, target, folder, variables):
-            if (script := folder / "update_extensions.sql").exists():
+            script = folder / "update_extensions.sql"
+            if script.exists():
                 run([new / "psql", "-Xq", "--set=ON_ERROR_STOP=1", f"--file={script}"], env=variables)
             # vacuumdb would skip partitioned tables, and empty the search path on which the function of an index may rely.
             psql = (new / "psql", "-XAtq", "--set=ON_ERROR_STOP=1")
@@ -69,14 +73,16 @@ def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[
 
 def _reason(output: str, target: Path) -> str:
     """Return what pg_upgrade printed after its last good step, and what the files say to which it refers."""
-    lines = re.split(r"(?m)(?:^|\s)ok$", output)[-1].replace("Failure, exiting", "")
-    lines = re.sub(r"(?s)(Consult the last few lines|A list of).*", "", lines)
+    after_last_good_step = re.split(r"(?m)(?:^|\s)ok$", output)[-1].replace("Failure, exiting", "")
+    reason = re.sub(r"(?s)(Consult the last few lines|A list of).*", "", after_last_good_step)  # the files will be deleted
     for path in sorted(target.glob("pg_upgrade_output.d/**/*")):
         if path.suffix == ".txt":
-            lines += f" {path.read_text(errors='replace')}"
+            reason += f" {path.read_text(errors='replace')}"
         elif path.suffix == ".log":
-            lines += " ".join(["", *re.findall(r"(?m)(?:^pg_\w+: error|FATAL): +(.*)", path.read_text(errors="replace"))[-1:]])
-    return " ".join(lines.split())[:REASON_CHARS_MAX] or "it was killed"
+            errors = re.findall(r"(?m)(?:^pg_\w+: error|FATAL): +(.*)", path.read_text(errors="replace"))
+            if errors:
+                reason += f" {errors[-1]}"
+    return " ".join(reason.split())[:REASON_CHARS_MAX] or "it was killed"
 
 
 @contextmanager
@@ -101,6 +107,7 @@ def _options(folder: Path) -> str:
 
 @contextmanager
 def _serving(programs: Path, data: Path, folder: Path, variables: Mapping[str, str]) -> Iterator[None]:
+    """Run PostgreSQL on `data` during the block, with the configuration and the socket in the private `folder`."""
     log = folder / "server.log"
     options = f"{_options(folder)} -c max_worker_processes=0"  # so that no scheduled job runs in data that may be discarded
     try:

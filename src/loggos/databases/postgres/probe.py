@@ -1,5 +1,8 @@
 """Checks an instance from inside, and publishes the result (docs/decisions/databases.md).
 
+A thread of the instance's launcher runs `Probe.watch`. Each *round* reads PostgreSQL's statistics, and turns them into a report
+(evidence.py). A report's *verdict* is the part of it whose change is published at once.
+
 On the primary, each round signs in as the application. Every commit makes PostgreSQL archive a WAL segment, so a round commits
 only if others have tried to, if anything on a commit's path has changed, or after WRITE_S. At most one attempt is under way.
 """
@@ -36,11 +39,11 @@ from loggos.fleet.runner.settings import LOOPBACK
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-ROUND_S: Final = 10
-RETRY_S: Final = 1
+ROUND_S: Final = 10  # between two rounds
+RETRY_S: Final = 1  # between two rounds while the result is open
 SCARCE_ROUND_S: Final = 2  # while queries are blocked or connections refused, so that the problem ends soon after its cause
 TICK_S: Final = 0.25  # after which a promotion is noticed
-WRITE_S: Final = 3_600
+WRITE_S: Final = 3_600  # between the test commits in an idle database
 WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
 FAILURES_MIN: Final = 3  # in a row, because a restart or a rotation can fail one
 _SIGN_IN: Final = r"""
@@ -72,10 +75,10 @@ class Writer:
         self._address = address
         self._wait_s = wait_s
         self._attempt: Future[Finding | None] | None = None
-        self._began_s = 0.0
-        self._failures = 0
-        self._passed_s = float("-inf")
-        self._wrote_s = float("-inf")
+        self._began_s = 0.0  # when the present attempt began
+        self._failures = 0  # in a row
+        self._passed_s = float("-inf")  # when an attempt last succeeded
+        self._wrote_s = float("-inf")  # when one last committed
         self._written: tuple[int, str] | None = None  # the next transaction id and the commit path after the last commit
 
     def is_proven(self, now_s: float) -> bool:
@@ -88,7 +91,8 @@ class Writer:
         self.wrote_ms = 0
         self.is_retrying = False
         self._passed_s = float("-inf")
-        self._written = self._attempt = None
+        self._written = None
+        self._attempt = None
 
     def check(self, counters: Counters, now_s: float) -> None:
         """Make an attempt, unless one is under way or it would take the last connection."""
@@ -119,22 +123,28 @@ class Writer:
             self.failure = failure
 
     def _try(self, attempt: Future[Finding | None], counters: Counters, now_s: float) -> None:
+        """Carry out an attempt in its own thread. Its result is the problem that it has met, or None."""
         name = self._instance.name
         is_idle = self._written == (counters.next_xid, counters.commit_path) and not counters.waiting
+        must_write = not is_idle or now_s - self._wrote_s >= WRITE_S
         try:
-            attempt.set_result(self._work(counters, now_s, must_write=not is_idle or now_s - self._wrote_s >= WRITE_S))
+            attempt.set_result(self._work(counters, now_s, must_write=must_write))
         except DatabaseError as error:
-            reason = str(error).rpartition("FATAL: ")[2].rpartition("ERROR: ")[2].rpartition("psql: error: ")[2]
+            reason = str(error)
+            for prefix in ("FATAL: ", "ERROR: ", "psql: error: "):
+                reason = reason.rpartition(prefix)[2]
             remedy = f"Loggos repairs the login within seconds. If this lasts, see `loggos fleet logs {name}`"
             attempt.set_result(evidence.unusable(name, f"A test with its login has failed: {reason}", remedy))
 
     def _work(self, counters: Counters, now_s: float, *, must_write: bool) -> Finding | None:
+        """Sign in, and commit if `must_write`. Return the problem if the role is read-only. Raises DatabaseError."""
         instance = self._instance
         login = instance.logins.of(OWNER)
-        tls = "verify-full" if self._address[0] == LOOPBACK else "verify-ca"
+        host, port = self._address
+        tls = "verify-full" if host == LOOPBACK else "verify-ca"
         variables = instance.server.libpq(DATABASE) | {
-            "PGHOST": self._address[0],
-            "PGPORT": str(self._address[1]),
+            "PGHOST": host,
+            "PGPORT": str(port),
             "PGUSER": login.user,
             "PGPASSWORD": login.password,
             "PGSSLMODE": tls if instance.is_secured else "prefer",
@@ -142,13 +152,17 @@ class Writer:
             "PGAPPNAME": PROBE,
             "PGCONNECT_TIMEOUT": str(ROUND_S),
         }
-        output = run([instance.bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], _SIGN_IN + _WRITE * must_write, variables)
-        self.own_commits += 2 + must_write  # the sign-in is a transaction too
-        first, _, rest = output.partition("|")
-        if first == "read-only":
-            return evidence.read_only(instance.name, login.user, rest)
+        script = _SIGN_IN + _WRITE if must_write else _SIGN_IN
+        output = run([instance.bin / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], script, variables)
+        self.own_commits += 2  # the sign-in is a transaction, and so is its SHOW
         if must_write:
-            self._written = (int(first) + 1, counters.commit_path)
+            self.own_commits += 1
+        first_column, _, other_columns = output.partition("|")
+        if first_column == "read-only":
+            return evidence.read_only(instance.name, login.user, source=other_columns)
+        if must_write:
+            transaction_id = int(first_column)
+            self._written = (transaction_id + 1, counters.commit_path)
             self._wrote_s = now_s
             self.wrote_ms = time.time_ns() // 1_000_000
         return None
@@ -179,7 +193,8 @@ class Probe:
         self._damage.check(counters, now_s)
         if counters.is_standby:
             writer.forget()
-            self._activity = self._counted = None
+            self._activity = None
+            self._counted = None
             return self.first_report()
         self._measure(counters, now_s)
         stop_reason = write_stop.stop_reason(self._instance.data)
@@ -194,7 +209,15 @@ class Probe:
         waits = {"lock_waiters": self._locks.stuck, "refused_per_s": refused_per_s}
         activity = replace(self._activity or Activity(), connections=counters.connections, **waits)
         holders = holders_of(counters.backends)
-        return InstanceEvidence(self._task, findings, writer.is_proven(now_s), writer.wrote_ms, activity, blockage, holders)
+        return InstanceEvidence(
+            task=self._task,
+            findings=findings,
+            is_proven=writer.is_proven(now_s),
+            wrote_ms=writer.wrote_ms,
+            activity=activity,
+            blockage=blockage,
+            holders=holders,
+        )
 
     def watch(self, publish: Callable[[InstanceEvidence], None]) -> NoReturn:
         """Check for ever. A report is published if its verdict differs, after ROUND_S if it has waits, or after REPORT_S."""
@@ -206,10 +229,11 @@ class Probe:
             was_standby = self._is_standby()
             try:
                 report = self.check(now_s)
-                found = _verdict(report)
-                if found != verdict or now_s - published_s >= (ROUND_S if _has_waits(report) else REPORT_S):
+                new_verdict = _verdict(report)
+                interval_s = ROUND_S if _has_waits(report) else REPORT_S
+                if new_verdict != verdict or now_s - published_s >= interval_s:
                     publish(report)
-                    verdict = found
+                    verdict = new_verdict
                     published_s = now_s
                 round_s = SCARCE_ROUND_S if _is_scarce(report) else ROUND_S
                 pause_s = RETRY_S if self._writer.is_retrying else round_s
@@ -218,21 +242,31 @@ class Probe:
                     logger.warning("the health check has no result: %s", error)
                 failure = str(error)
                 pause_s = RETRY_S
-            while (left_s := now_s + pause_s - time.monotonic()) > 0 and self._is_standby() == was_standby:
-                if self.refusals.has_logged.wait(left_s):  # Patroni and PostgreSQL both log a change of the role
-                    self.refusals.has_logged.clear()
-                    time.sleep(min(left_s, TICK_S))
+            self._pause(until_s=now_s + pause_s, was_standby=was_standby)
+
+    def _pause(self, *, until_s: float, was_standby: bool) -> None:
+        """Sleep until a monotonic time, or until the instance's role changes."""
+        while (left_s := until_s - time.monotonic()) > 0:
+            if self._is_standby() != was_standby:
+                return
+            if self.refusals.has_logged.wait(left_s):  # Patroni and PostgreSQL both log a change of the role
+                self.refusals.has_logged.clear()
+                time.sleep(min(left_s, TICK_S))
 
     def _is_standby(self) -> bool:
         return (self._instance.data / "standby.signal").exists()
 
     def _measure(self, counters: Counters, now_s: float) -> None:
+        """Update the figures on the database's activity, at most every REPORT_S. The probe's own commits do not count."""
+        commits = (counters.commits or 0) - self._writer.own_commits
         if self._counted is None:
             self.reader.create_extension()
-        elif now_s - self._counted[0] < REPORT_S:
-            return
-        commits = (counters.commits or 0) - self._writer.own_commits
-        rate = max(commits - self._counted[1], 0) / (now_s - self._counted[0]) if self._counted else None
+            rate = None
+        else:
+            counted_s, counted_commits = self._counted
+            if now_s - counted_s < REPORT_S:
+                return
+            rate = max(commits - counted_commits, 0) / (now_s - counted_s)
         self._counted = (now_s, commits)
         slowest_s = self.reader.slowest_s()
         self._activity = Activity(counters.data_bytes, counters.connections, counters.connections_max, rate, slowest_s)
@@ -243,6 +277,7 @@ def _has_waits(report: InstanceEvidence) -> bool:
 
 
 def _is_scarce(report: InstanceEvidence) -> bool:
+    """Return whether all connections are in use, or clients are blocked or refused."""
     if (activity := report.activity) is None:
         return False
     is_full = (activity.connections or 0) >= (activity.connections_max or inf)
@@ -251,8 +286,8 @@ def _is_scarce(report: InstanceEvidence) -> bool:
 
 def _verdict(report: InstanceEvidence) -> object:
     """Return what must be published at once if it changes. A remedy names the sessions that hold a lock."""
-    roots = report.blockage and [each.pid for each in report.blockage.roots]
-    return report.is_proven, [each.kind for each in report.findings], roots, _has_waits(report)
+    roots = [root.pid for root in report.blockage.roots] if report.blockage else None
+    return report.is_proven, [finding.kind for finding in report.findings], roots, _has_waits(report)
 
 
 def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> Probe:

@@ -55,13 +55,13 @@ class Providers:
 
     def differences(self) -> list[str]:
         """Return a sentence for what was left out, and one for what was added."""
-        found = []
+        sentences = []
         if self._triggers:
-            found.append(f"The provider's own event triggers were left out: {', '.join(self._triggers)}.")
+            sentences.append(f"The provider's own event triggers were left out: {', '.join(self._triggers)}.")
         if self._functions:
             names = ", ".join(f"auth.{name.decode()}()" for name in self._functions)
-            found.append(
+            sentences.append(
                 f"The dump calls these functions of Supabase, which were created if missing: {names}. "
                 "They return NULL unless the session sets request.jwt.claims."
             )
-        return found
+        return sentences

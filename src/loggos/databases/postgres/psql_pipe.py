@@ -14,6 +14,7 @@ from loggos.databases.postgres.dump_text import decoded, encoded, literal
 
 SCRIPT_ERROR: Final = 3  # psql's exit code after a failed statement
 _COMMAND: Final = ("psql", "-XAtqw", "--set=ON_ERROR_STOP=1", "--echo-errors", "--output=/dev/null")
+# The body of a DO that runs a statement, and leaves its error, or "", in the setting loggos.error.
 _ATTEMPT: Final = """
 BEGIN EXECUTE $1; PERFORM pg_catalog.set_config('loggos.error', '', true);
 EXCEPTION WHEN {conditions} THEN PERFORM pg_catalog.set_config('loggos.error', SQLERRM, true); END
@@ -21,6 +22,7 @@ EXCEPTION WHEN {conditions} THEN PERFORM pg_catalog.set_config('loggos.error', S
 
 
 def _bound(sql: str, values: tuple[str, ...]) -> bytes:
+    """Return SQL in which `$1`, `$2` and so on are replaced by the values, as quoted constants."""
     return re.sub(rb"\$(\d)", lambda number: literal(encoded(values[int(number[1]) - 1])), encoded(sql))
 
 

@@ -37,6 +37,8 @@ _REQUESTS: Final = "requests"  # in the spool: the files for which PostgreSQL ha
 _WAL_FAILURE: Final = re.compile("WAL ends before|checkpoint record|could not restore file|has wrong size")
 _WAL_COMPLAINT: Final = re.compile(r"LOG: +((?:invalid|incorrect|unexpected|record with|WAL file is from|contrecord) .*)")
 PROGRESS_S: Final = 2.0
+# The name of a WAL segment has 24 hexadecimal digits. The first of them are its timeline, and the others its position.
+_TIMELINE_DIGITS: Final = 8
 
 Progress = Callable[[str, int, int], None]  # receives a step, the bytes that it has done, and its total or 0
 
@@ -85,9 +87,9 @@ def recover_from(
     instance = with_installed_modules(replace(instance, version=int((directory / "PG_VERSION").read_text())))
     command, newest = archive.prepare_replay(backup.generation, directory)
     replay = _Replay(directory / SPOOL, archive.wal_files(backup.generation), backup.first_segment, newest)
-    own = {"restore_command": f"echo %f >> {SPOOL}/{_REQUESTS}; {command}", "archive_mode": "off", "hot_standby": "off"}
+    for_replay = {"restore_command": f"echo %f >> {SPOOL}/{_REQUESTS}; {command}", "archive_mode": "off", "hot_standby": "off"}
     with watching(lambda: progress("replaying the WAL", *replay.progress())):
-        _replay(instance, directory, {**settings, **own}, replay, until_ms)
+        _replay(instance, directory, {**settings, **for_replay}, replay, until_ms)
     shutil.rmtree(directory / SPOOL)
     return instance
 
@@ -103,7 +105,8 @@ class _Replay(NamedTuple):
     def requests(self) -> list[str]:
         """Return the segments for which PostgreSQL has asked, in order."""
         path = self.spool / _REQUESTS
-        return list(filter(str.isalnum, path.read_text().split())) if path.exists() else []
+        names = path.read_text().split() if path.exists() else []
+        return [name for name in names if name.isalnum()]  # the name of a history has a dot
 
     def progress(self) -> tuple[int, int]:
         """Return the bytes of WAL that were fetched, and those of all segments."""
@@ -117,11 +120,17 @@ class _Replay(NamedTuple):
         """
         requests = self.requests()
         restored = re.findall(r'restored log file "(\w{24})"', log)
-        if not requests or (self.newest in restored and max(requests) > self.newest):
+        if not requests:
             return ""
-        furthest = max(requests, key=lambda name: (name[8:], name in self.files, name))
-        for timeline in range(int(self.first[:8], 16), int(self.newest[:8] or "0", 16)):
-            if (history := f"{timeline + 1:08X}.history") not in self.files:
+        has_read_newest = self.newest in restored and max(requests) > self.newest
+        if has_read_newest:
+            return ""
+        # PostgreSQL asks for a position on each timeline. Of those requests, prefer one that the archive has, then the latest.
+        furthest = max(requests, key=lambda name: (name[_TIMELINE_DIGITS:], name in self.files, name))
+        first_timeline = int(self.first[:_TIMELINE_DIGITS], 16)
+        newest_timeline = int(self.newest[:_TIMELINE_DIGITS] or "0", 16)
+        for timeline in range(first_timeline + 1, newest_timeline + 1):
+            if (history := f"{timeline:08X}.history") not in self.files:
                 return f"the timeline history {history} is missing"
         if furthest not in self.files:
             return f"the WAL segment {furthest} is missing"
@@ -130,6 +139,7 @@ class _Replay(NamedTuple):
 
 
 def _replay(instance: Instance, directory: Path, settings: dict[str, str], replay: _Replay, until_ms: int) -> None:
+    """Replay the WAL up to `until_ms`, or else to its end. Raises GapError if PostgreSQL has stopped before that end."""
     if until_ms:
         target = {"recovery_target_time": utc_text(until_ms), "recovery_target_action": "promote"}
         try:
@@ -142,7 +152,10 @@ def _replay(instance: Instance, directory: Path, settings: dict[str, str], repla
         with running(instance, directory, settings):
             log = _LOG.read_text(errors="replace")
     except DatabaseError as error:
-        if not _WAL_FAILURE.search(str(error)) or not (obstacle := replay.obstacle(_LOG.read_text(errors="replace"))):
+        if not _WAL_FAILURE.search(str(error)):
+            raise
+        obstacle = replay.obstacle(_LOG.read_text(errors="replace"))
+        if not obstacle:
             raise
         raise DatabaseError(f"{obstacle}, so {error}") from None
     if obstacle := replay.obstacle(log):
@@ -190,6 +203,7 @@ def watching(check: Callable[[], None]) -> Iterator[None]:
 
 
 def _download(archive: Archive, backup: BaseBackup, directory: Path) -> None:
+    """Replace a directory with a base backup, prepared so that PostgreSQL starts a recovery in it."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir()
     archive.download(backup, directory)
@@ -207,11 +221,11 @@ def running(instance: Instance, directory: Path, settings: dict[str, str]) -> It
     with tempfile.NamedTemporaryFile("w") as rules, _LOG.open("w") as log:
         rules.write(f"hostssl all {SUPERUSER} all scram-sha-256\n")
         rules.flush()
-        own = {"listen_addresses": instance.server.host, "port": str(instance.server.port), "hba_file": rules.name}
+        access = {"listen_addresses": instance.server.host, "port": str(instance.server.port), "hba_file": rules.name}
         readable = {"lc_messages": "C", "log_destination": "stderr", "logging_collector": "off", "log_min_messages": "warning"}
         # No subscription or scheduled job may act on behalf of a directory that may still be discarded, or is a copy.
         quiet = {"max_logical_replication_workers": "0", "max_worker_processes": "0", "log_timezone": "UTC"}
-        options = [f"--{name}={value}" for name, value in (parameters(instance) | own | readable | quiet | settings).items()]
+        options = [f"--{name}={value}" for name, value in (parameters(instance) | access | readable | quiet | settings).items()]
         server = subprocess.Popen([instance.bin / "postgres", "-D", directory, *options], stdout=log, stderr=log)
         try:
             while not _is_ready(directory):

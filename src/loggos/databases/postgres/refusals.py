@@ -37,7 +37,11 @@ class Refusals:
         """Return the recent refusals per second, given a monotonic time."""
         readings = self._readings
         readings.append((now_s, self._count))
-        while len(readings) > 1 and readings[1][0] <= now_s - WINDOW_S:
+        while len(readings) > 1:
+            second_s, _ = readings[1]
+            if second_s > now_s - WINDOW_S:
+                break
             readings.popleft()
         first_s, first_count = readings[0]
-        return (readings[-1][1] - first_count) / max(now_s - first_s, WINDOW_S)
+        _, last_count = readings[-1]
+        return (last_count - first_count) / max(now_s - first_s, WINDOW_S)

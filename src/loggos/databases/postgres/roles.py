@@ -59,7 +59,7 @@ FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oi
 _Settings = dict[tuple[str, str], tuple[str, ...]]  # by database, which is "" for all, and name
 
 
-class _Found(msgspec.Struct, frozen=True):
+class _ActualRole(msgspec.Struct, frozen=True):
     """A role as PostgreSQL has it. The defaults are those of CREATE ROLE."""
 
     can_login: bool = False
@@ -72,17 +72,17 @@ class _Found(msgspec.Struct, frozen=True):
     cannot_connect: bool = True
     owns_objects: bool = False
     groups: tuple[str, ...] = ()
-    settings: tuple[tuple[str, str], ...] = ()
-    sessions: tuple[tuple[int, str], ...] = ()
+    settings: tuple[tuple[str, str], ...] = ()  # each is a database, or "" for all, and "name=value"
+    sessions: tuple[tuple[int, str], ...] = ()  # each is a process id and a backend_type
 
 
 class _Catalog(msgspec.Struct, frozen=True):
     is_standby: bool
     is_closed: bool
-    roles: dict[str, _Found]
+    roles: dict[str, _ActualRole]
 
-    def role(self, name: str) -> _Found:
-        return self.roles.get(name, _Found())
+    def role(self, name: str) -> _ActualRole:
+        return self.roles.get(name, _ActualRole())
 
 
 class _Wanted(NamedTuple):
@@ -94,33 +94,40 @@ class _Wanted(NamedTuple):
     is_replicator: bool | None = None
 
 
-def _name(text: str) -> str:
+def _identifier(text: str) -> str:
     return '"' + text.replace('"', '""') + '"'
 
 
-def _text(text: str) -> str:
+def _literal(text: str) -> str:
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 def _attributes(wanted: _Wanted, catalog: _Catalog) -> Iterator[str]:
     """Yield what lets a role sign in. It keeps LOGIN without a password, because background jobs of extensions need that."""
-    found = catalog.role(wanted.name)
-    stored = wanted.password and verifier(wanted.password)
-    is_due = {
-        "LOGIN": not found.can_login,
-        "VALID UNTIL 'infinity'": found.expires,
-        "CONNECTION LIMIT -1": found.has_no_connections,
-        "SUPERUSER" if wanted.is_superuser else "NOSUPERUSER": wanted.is_superuser not in (None, found.is_superuser),
-        "REPLICATION" if wanted.is_replicator else "NOREPLICATION": wanted.is_replicator not in (None, found.is_replicator),
-        f"PASSWORD {_text(stored) if stored else 'NULL'}": stored != found.verifier,
-    }
-    if clauses := [clause for clause, differs in is_due.items() if differs]:
-        yield f"{'ALTER' if wanted.name in catalog.roles else 'CREATE'} ROLE {_name(wanted.name)} {' '.join(clauses)}"
+    actual = catalog.role(wanted.name)
+    stored = verifier(wanted.password) if wanted.password else wanted.password
+    clauses = []
+    if not actual.can_login:
+        clauses.append("LOGIN")
+    if actual.expires:
+        clauses.append("VALID UNTIL 'infinity'")
+    if actual.has_no_connections:
+        clauses.append("CONNECTION LIMIT -1")
+    if wanted.is_superuser not in (None, actual.is_superuser):
+        clauses.append("SUPERUSER" if wanted.is_superuser else "NOSUPERUSER")
+    if wanted.is_replicator not in (None, actual.is_replicator):
+        clauses.append("REPLICATION" if wanted.is_replicator else "NOREPLICATION")
+    if stored != actual.verifier:
+        clauses.append(f"PASSWORD {_literal(stored)}" if stored else "PASSWORD NULL")
+    if clauses:
+        verb = "ALTER" if wanted.name in catalog.roles else "CREATE"
+        yield f"{verb} ROLE {_identifier(wanted.name)} {' '.join(clauses)}"
 
 
-def _settings(found: _Found) -> _Settings:
+def _settings(actual: _ActualRole) -> _Settings:
+    """Return a role's settings. The value of a list is split into its items, and any other value is one item."""
     settings: _Settings = {}
-    for database, setting in found.settings:
+    for database, setting in actual.settings:
         name, _, value = setting.partition("=")
         items = re.findall(r'"((?:[^"]|"")*)"|([^,\s]+)', value) if _LIST_SETTINGS.fullmatch(name) else []
         settings[database, name] = tuple(quoted.replace('""', '"') or plain.lower() for quoted, plain in items) or (value,)
@@ -130,58 +137,70 @@ def _settings(found: _Found) -> _Settings:
 def _acting_as(user: str, role: str, catalog: _Catalog) -> Iterator[str]:
     """Yield what makes a user's sessions like those of its role. PostgreSQL applies only the settings of the user."""
     if role not in catalog.role(user).groups:
-        yield f"GRANT {_name(role)} TO {_name(user)}"
+        yield f"GRANT {_identifier(role)} TO {_identifier(user)}"
     present = _settings(catalog.role(user))
     wanted = {("", "role"): (role,), **_settings(catalog.role(role))}
     for database, name in sorted(key for key in present | wanted if present.get(key) != wanted.get(key)):
         values = wanted.get((database, name))
-        change = f"SET {_name(name)} = {', '.join(map(_text, values))}" if values else f"RESET {_name(name)}"
-        yield f"ALTER ROLE {_name(user)} {f'IN DATABASE {_name(database)} ' if database else ''}{change}"
+        change = f"SET {_identifier(name)} = {', '.join(map(_literal, values))}" if values else f"RESET {_identifier(name)}"
+        scope = f"IN DATABASE {_identifier(database)} " if database else ""
+        yield f"ALTER ROLE {_identifier(user)} {scope}{change}"
 
 
 def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
-    found = catalog.role(role)
+    """Yield what lets a role connect, and gives it exactly the groups of its `access`. The owner's access is ""."""
+    actual = catalog.role(role)
     if role not in catalog.roles:
-        yield f"ALTER ROLE {_name(role)} SET tcp_user_timeout = 0"  # it would also end a client that pauses while it reads
-    if found.cannot_connect:
-        yield f"GRANT CONNECT ON DATABASE {DATABASE} TO {_name(role)}"
-    for group in (READS, WRITES) if access else ():
-        if group in GROUPS[access] and group not in found.groups:
-            yield f"GRANT {group} TO {_name(role)}"
-        elif group not in GROUPS[access] and group in found.groups:
-            yield f"REVOKE {group} FROM {_name(role)}"
+        yield f"ALTER ROLE {_identifier(role)} SET tcp_user_timeout = 0"  # it would also end a client that pauses while it reads
+    if actual.cannot_connect:
+        yield f"GRANT CONNECT ON DATABASE {DATABASE} TO {_identifier(role)}"
+    if not access:
+        return
+    for group in (READS, WRITES):
+        if group in GROUPS[access] and group not in actual.groups:
+            yield f"GRANT {group} TO {_identifier(role)}"
+        elif group not in GROUPS[access] and group in actual.groups:
+            yield f"REVOKE {group} FROM {_identifier(role)}"
 
 
-def _adoption(name: str, found: _Found, groups: Sequence[str]) -> Iterator[str]:
+def _adoption(name: str, actual: _ActualRole, groups: Sequence[str]) -> Iterator[str]:
     """Yield what takes an administrator's role down to what a fleet file may give."""
-    yield f"ALTER ROLE {_name(name)} NOSUPERUSER NOCREATEROLE NOCREATEDB NOBYPASSRLS"
-    yield from (f"REVOKE {_name(group)} FROM {_name(name)}" for group in found.groups if group not in groups)
+    yield f"ALTER ROLE {_identifier(name)} NOSUPERUSER NOCREATEROLE NOCREATEDB NOBYPASSRLS"
+    yield from (f"REVOKE {_identifier(group)} FROM {_identifier(name)}" for group in actual.groups if group not in groups)
 
 
 def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
+    """Yield the statements that make the wanted logins work, and that lock the marked roles which are no longer wanted."""
     if catalog.is_closed:
         yield f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
     kept: set[str] = set()
     for role in logins.roles:
         passwords = {role.name: None} | {login.user: login.password for login in role.accepted}
-        attributes = (False, role.access == "replication") if role.access else (None, None)
+        is_superuser = False if role.access else None  # the owner's attributes are left to the administrator
+        is_replicator = role.access == "replication" if role.access else None
         kept |= passwords.keys()
         for user, password in passwords.items():
             if user != OWNER and user in catalog.roles and not catalog.roles[user].is_marked:
                 yield from _adoption(user, catalog.roles[user], (role.name, *GROUPS.get(role.access, ())))
-            yield from _attributes(_Wanted(user, password, *attributes), catalog)
-            yield from _privileges(user, role.access, catalog) if user == role.name else _acting_as(user, role.name, catalog)
+            yield from _attributes(_Wanted(user, password, is_superuser, is_replicator), catalog)
+            if user == role.name:
+                yield from _privileges(user, role.access, catalog)
+            else:
+                yield from _acting_as(user, role.name, catalog)
             if not catalog.role(user).is_marked:
-                yield f"COMMENT ON ROLE {_name(user)} IS '{MARK}'"
-    for name, found in catalog.roles.items():
-        if found.is_marked and name not in kept and (found.can_login or found.verifier):
-            yield f"ALTER ROLE {_name(name)} NOLOGIN PASSWORD NULL"
+                yield f"COMMENT ON ROLE {_identifier(user)} IS '{MARK}'"
+    for name, actual in catalog.roles.items():
+        if actual.is_marked and name not in kept and (actual.can_login or actual.verifier):
+            yield f"ALTER ROLE {_identifier(name)} NOLOGIN PASSWORD NULL"
 
 
 def _unwanted_sessions(logins: Logins, catalog: _Catalog) -> Iterator[int]:
+    """Yield the process ids of managed users that may no longer sign in, or that replicate without that access."""
     access = {login.user: role.access for role in logins.roles for login in role.accepted}
-    for name, found in catalog.roles.items():
-        for pid, kind in found.sessions if found.is_marked else ():
+    for name, actual in catalog.roles.items():
+        if not actual.is_marked:
+            continue
+        for pid, kind in actual.sessions:
             if name not in access or (kind == "walsender" and access[name] in ("read", "write")):
                 yield pid
 
@@ -195,6 +214,7 @@ def _change(sql: Callable[[str], str], statements: Sequence[str]) -> None:
 
 
 def _described(statements: Sequence[str]) -> list[str]:
+    """Return statements for a log: each is cut before its first constant, which may be a password's verifier."""
     return [re.sub(r" E'.*", "", statement, flags=re.DOTALL) for statement in statements]
 
 
@@ -222,25 +242,28 @@ def reconcile(server: Server, logins: Logins) -> list[str]:
 
 
 def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:
-    """A session that leaves its role creates objects in the name of its user, which the next user could not reach."""
+    """Close the schema public if there are declared roles, and give each role the objects that its two users own.
+
+    A session that leaves its role creates objects in the name of its user, which the next user could not reach.
+    """
     script = _CLOSE_PUBLIC if any(role.access for role in logins.roles) else ""
     for role in logins.roles:
         for user in user_of(role.name, 1), user_of(role.name, 2):
             if catalog.role(user).is_marked and catalog.role(user).owns_objects:
-                script += f"REASSIGN OWNED BY {_name(user)} TO {_name(role.name)};\n"
+                script += f"REASSIGN OWNED BY {_identifier(user)} TO {_identifier(role.name)};\n"
     if script:
         server.sql(_SESSION + script)
 
 
 def reconcile_internal(sql: Callable[[str], str], passwords: Mapping[str, str]) -> list[str]:
-    """Do the same for the roles with which the instances and the agents sign in. Raises DatabaseError."""
+    """Like `reconcile`, but for the roles with which the instances and the agents sign in. Raises DatabaseError."""
     catalog = _read(sql)
     wanted = (
         _Wanted(SUPERUSER, passwords[SUPERUSER], is_superuser=True),
         _Wanted(REPLICATOR, passwords[REPLICATOR], is_replicator=True),
         _Wanted(KEEPER, None, is_superuser=True),
     )
-    statements = [] if catalog.is_standby else [statement for each in wanted for statement in _attributes(each, catalog)]
+    statements = [] if catalog.is_standby else [statement for role in wanted for statement in _attributes(role, catalog)]
     if statements:
         _change(sql, statements)
     return _described(statements)

@@ -1,12 +1,15 @@
-"""An agent's part in the logins of its node's instances. The application's roles are reconciled here, and not by an instance.
+"""An agent's part in the logins of its node's instances, during a rotation of the passwords and between rotations.
 
-An instance whose agent has died would keep outdated logins, and impose them if it were promoted.
+The agent reconciles the application's roles, because an instance whose agent has died would keep outdated logins, and impose them
+if it were promoted. The *internal* passwords are those of the superuser, the replicator and Patroni's API. An instance changes
+them itself (keeper.py), and the agent only checks that it has.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -39,14 +42,14 @@ async def enforce(host: Host, task: Task) -> None:
     await host.agent.runner.put_file(task.id, LOGINS_FILE, msgspec.json.encode(logins))
     if not task.is_ready and not task.is_primary:
         return
-    is_changing = rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round
+    is_changing_internal = rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round
     try:
         for statement in await asyncio.to_thread(reconcile, server, logins):
             logger.info("reconciled a role", {"database": task.workload, "statement": statement})
-        if is_changing:
+        if is_changing_internal:
             await asyncio.to_thread(server.api, "/reload", {})  # which Patroni refuses until it has the password
     except DatabaseError as error:
-        if is_changing and any(each in str(error) for each in _FORMER_PASSWORD):
+        if is_changing_internal and any(text in str(error) for text in _FORMER_PASSWORD):
             raise DatabaseError("it has not changed its internal passwords yet") from None
         raise
     if rotation.stage is RotationStage.OFFERED and task.is_primary:
@@ -54,7 +57,7 @@ async def enforce(host: Host, task: Task) -> None:
 
 
 async def written(host: Host, task: Task) -> int | None:
-    """Return an instance's position in the WAL, or None if it does not tell. No role is repaired on a standby, so that has 0."""
+    """Return a primary's position in the WAL, or None if it does not answer. No role is repaired on a standby, so that has 0."""
     if not task.is_primary:
         return 0
     try:
@@ -65,6 +68,7 @@ async def written(host: Host, task: Task) -> int | None:
 
 
 def _sign_in(server: Server, logins: Logins) -> None:
+    """Test the newest login of each role, before any client gets it. Raises DatabaseError."""
     for login in (role.accepted[-1] for role in logins.roles):
         variables = server.libpq() | {"PGUSER": login.user, "PGPASSWORD": login.password}
         run([find_programs() / "psql", "-Xqw", "--command=SELECT"], "", variables, timeout_s=10)
@@ -74,12 +78,14 @@ async def why_internal_stays(host: Host, name: str) -> str:
     """Return why the internal passwords cannot change, or "". An instance that missed them could not replicate."""
     machine = host.agent.machine
     stays = "The passwords of the superuser, the replicator and Patroni's API have not changed, because replica"
-    for task in (each for each in machine.open_tasks_of(name) if each.holds_room):
-        try:
-            server = await DatabaseStep(host).server(task) if machine.is_visible(task) and task.ports else None
-            status = await asyncio.to_thread(server.api, "/patroni") if server else None
-        except (LoggosError, OSError):
-            status = None
+    for task in machine.open_tasks_of(name):
+        if not task.holds_room:
+            continue
+        status = None
+        with suppress(LoggosError, OSError):
+            if machine.is_visible(task) and task.ports:
+                server = await DatabaseStep(host).server(task)
+                status = await asyncio.to_thread(server.api, "/patroni")
         if not status:
             return f"{stays} {task.number} does not respond. Rotate again when it does."
         if not status.get("tags", {}).get(TAG):

@@ -1,4 +1,8 @@
-"""The part of the launch step that lets a session on a database dump it, or act as its superuser."""
+"""The part of the launch step that lets a session on a database dump it, or act as its superuser.
+
+A *session* is a task that runs a user's command, such as `loggos db psql`. For pg_dump and for the superuser, the command is run
+through clients.py.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _CLIENTS: Final = (sys.executable, "-P", "-m", "loggos.fleet.postgres.clients")
 def complete_session(launch: Launch, session: Session, database: WorkloadSpec, superuser_password: str) -> Launch:
     """Return the launch of a session that has libpq's variables.
 
-    The superuser's runs under the database's account, because the application's tasks can read the variables of their own.
+    The superuser's session runs under the database's account, because tasks of one account can read each other's variables.
     """
     if session.is_admin:
         variables = {**launch.environment, "PGUSER": SUPERUSER, "PGPASSWORD": superuser_password}

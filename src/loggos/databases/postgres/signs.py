@@ -1,4 +1,7 @@
-"""Cheap signs that an instance has changed, by which its launcher spares Patroni and PostgreSQL its periodic questions."""
+"""Cheap signs that an instance has changed, such as the times of its files.
+
+While the signs stay the same, the instance's launcher can skip its periodic queries of Patroni and PostgreSQL.
+"""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ _VALUE: Final = f"""coalesce(
     (SELECT substr(entry, length($1) + 2) FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
      WHERE datname = '{DATABASE}' AND setrole = 0 AND starts_with(entry, $1 || '=')),
     (SELECT reset_val FROM pg_settings WHERE name = $1))"""
+# The names of the settings that the application's role has in the database.
 _OF_OWNER: Final = f"""ARRAY(
     SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase
     WHERE setrole = '{OWNER}'::regrole AND coalesce(datname, '{DATABASE}') = '{DATABASE}')"""
@@ -43,12 +44,12 @@ _EXTENSION_SCHEMAS: Final = """ARRAY(
 
 @dataclass
 class Adopted:
-    """The names of the settings that were taken, the search path, and a sentence for each change of it and each difference."""
+    """What `adopt` has done, for the import's report."""
 
-    settings: list[str] = field(default_factory=list)
+    settings: list[str] = field(default_factory=list)  # the names of those that were taken from the source
     search_path: str = ""
-    changes: list[str] = field(default_factory=list)
-    differences: list[str] = field(default_factory=list)
+    changes: list[str] = field(default_factory=list)  # a sentence for each change of the search path
+    differences: list[str] = field(default_factory=list)  # a sentence for each thing that may differ from the source
 
 
 def adopt(psql: PsqlPipe, source: Source, extensions: Sequence[str]) -> Adopted:
@@ -70,7 +71,10 @@ def adopt(psql: PsqlPipe, source: Source, extensions: Sequence[str]) -> Adopted:
 
 
 def _take_settings(psql: PsqlPipe, source: Source, adopted: Adopted) -> None:
-    """The former owner's settings become the database's, so that the roles of the fleet file get the same answers."""
+    """Set the source's settings on the database, apart from those that are unsafe or that no ordinary role may set.
+
+    The former owner's settings become the database's too, so that the roles of the fleet file get the same answers.
+    """
     of_roles = source.role_settings()
     of_owner = of_roles.pop(source.owner or OWNER, {})
     left_out = []
@@ -90,11 +94,13 @@ def _take_settings(psql: PsqlPipe, source: Source, adopted: Adopted) -> None:
 
 
 def _schemas_of(search_path: str) -> list[str]:
+    """Return the names of the schemas in a search path."""
     items = re.findall(r'"(?:[^"]|"")*"|[^,\s]+', search_path)
     return [name_of(encoded(item)) if item.startswith('"') else item.lower() for item in items]
 
 
 def _set_search_path(psql: PsqlPipe, source: Source, extensions: Sequence[str], adopted: Adopted) -> None:
+    """Adapt "$user" in the search path, and add the extensions' schemas unless the source has set a path without them."""
     before = _schemas_of(psql.ask(_VALUE, "search_path"))
     path = _with_users_schema(before, source, adopted)
     absent = [schema for schema in psql.ask(_EXTENSION_SCHEMAS, ",".join(extensions)) if schema not in path]
@@ -121,8 +127,8 @@ def _set_search_path(psql: PsqlPipe, source: Source, extensions: Sequence[str], 
 def _hidden_schemas(psql: PsqlPipe, source: Source, path: list[str]) -> list[str]:
     """Return a sentence on the dump's schemas whose tables the path does not find, if there are any."""
     with_tables = psql.ask("ARRAY(SELECT DISTINCT schemaname FROM pg_tables ORDER BY 1)")
-    found = [OWNER if schema == _USER else schema for schema in path]
-    hidden = [schema for schema in with_tables if schema in source.schemas and schema not in found]
+    searched = [OWNER if schema == _USER else schema for schema in path]
+    hidden = [schema for schema in with_tables if schema in source.schemas and schema not in searched]
     if not hidden:
         return []
     names = ", ".join(hidden[:_SCHEMAS_SHOWN])
@@ -153,6 +159,7 @@ def _with_users_schema(path: list[str], source: Source, adopted: Adopted) -> lis
 
 
 def _unrecorded_settings(psql: PsqlPipe, source: Source, adopted: Adopted) -> str:
+    """Return a sentence on the settings that no dump records, with the values that the most important ones have here."""
     names = [name for name in _SHOWN_SETTINGS if name.lower() not in adopted.settings]
     values = "; ".join(f"{name} is {psql.ask(_VALUE, name)}" for name in names)
     holders = "server and roles" if source.database.options else "server, roles and database"

@@ -22,7 +22,7 @@ SHOWN: Final = 10
 CHARS_MAX: Final = 1_000
 TIMEOUT_S: Final = 5
 _FOLDERS: Final = ("lib", "lib/postgresql", "lib64/pgsql")  # beside the programs' folder
-_OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings"
+_OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings"  # matches the health check's statements
 OF_APPLICATION: Final = f"""FROM public.{LIBRARY} JOIN pg_database ON oid = dbid
   WHERE datname = '{DATABASE}' AND userid <> '{SUPERUSER}'::regrole AND query !~ '{_OF_PROBE}'"""
 _SLOWEST: Final = f"""
@@ -32,6 +32,7 @@ SELECT coalesce(jsonb_agg(slowest), '[]') FROM (
   {OF_APPLICATION}
   ORDER BY mean_exec_time DESC LIMIT {SHOWN}) slowest
 """
+# The alternatives: a quoted name or a parameter, which is kept; a comment; a string or a number; any other word.
 _TOKEN: Final = re.compile(
     r"""(?P<kept>"[^"]*"|\$\d+)
     | (?P<comment>--[^\n]*|/\*(?:(?!/\*).)*?\*/|/\*.*)
@@ -59,4 +60,10 @@ def slowest_statements(server: Server) -> list[Statement]:
 
 def normalised(text: str) -> str:
     """Return a statement in one line, without comments and constants, some of which pg_stat_statements keeps."""
-    return " ".join(_TOKEN.sub(lambda token: token["kept"] or token["word"] or (" " if token["comment"] else "?"), text).split())
+    return " ".join(_TOKEN.sub(_replacement, text).split())
+
+
+def _replacement(token: re.Match[str]) -> str:
+    if kept := token["kept"] or token["word"]:
+        return kept
+    return " " if token["comment"] else "?"

@@ -34,12 +34,14 @@ if TYPE_CHECKING:
 LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
 PROMOTION_MS: Final = 30_000  # after which an only instance that has the leader lock, and is still no primary, is down
 UNCHECKED: Final = "database_unchecked"
-# The worst first.
+# The state that each kind of finding gives a database, the worst first.
 _STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", LOCKS: "blocked", UNCHECKED: "unknown"}
 T = TypeVar("T")
 
 
 class _Member(msgspec.Struct, frozen=True):
+    """The znode in which Patroni describes one instance."""
+
     state: str = ""
     role: str = ""
     replication_state: str = ""
@@ -49,6 +51,8 @@ class _Member(msgspec.Struct, frozen=True):
 
 
 class _Sync(msgspec.Struct, frozen=True):
+    """The znode in which Patroni names the last leader and its synchronous standbys."""
+
     leader: str | None = None
     sync_standby: str | None = None
 
@@ -63,6 +67,7 @@ def _data(tree: Znodes, path: str) -> bytes:
 
 
 def _decoded(tree: Znodes, path: str, kind: type[T]) -> T:
+    """Return the JSON in a znode as `kind`, or an empty `kind` if the znode is missing or holds something else."""
     with suppress(msgspec.MsgspecError, UnicodeError):
         return msgspec.json.decode(_data(tree, path), type=kind)
     return kind()
@@ -73,8 +78,9 @@ class _Scope:
 
     def __init__(self, tree: Znodes, name: str) -> None:
         namespace = tree.nodes.get(namespace_of(name).encode())
-        children = (path.rpartition(b"/")[2] for path in (namespace and namespace.children) or ())
-        scopes = [int(each) for each in children if each.isdigit()]
+        children = namespace.children if namespace else None
+        child_names = (path.rpartition(b"/")[2] for path in children or ())
+        scopes = [int(child) for child in child_names if child.isdigit()]
         self._tree = tree
         self._path = f"{namespace_of(name)}/{max(scopes, default=0)}"
         self.leader = _data(tree, f"{self._path}/leader").decode(errors="replace")
@@ -98,10 +104,11 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     """Return the status of a workload that is a database."""
     name = workload.name
     scope = _Scope(tree, name)
-    replicas = {task.number for task in fleet.open_tasks_of(name)} | set(range(0 if workload.is_stopped else workload.replicas))
-    specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
-    volumes = [each.id for each in fleet.volumes_of(name) if each.state is VolumeState.CREATED]
-    found = DatabaseView(
+    wanted_replicas = 0 if workload.is_stopped else workload.replicas
+    replicas = {task.number for task in fleet.open_tasks_of(name)} | set(range(wanted_replicas))
+    specs = (fleet.spec_of(row) for row in fleet.workloads if not row.is_stopped)
+    volumes = [volume.id for volume in fleet.volumes_of(name) if volume.state is VolumeState.CREATED]
+    status = DatabaseView(
         name=name,
         state="",
         replicas=workload.replicas,
@@ -113,19 +120,22 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         suspended=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{SUSPENDED_ZNODE}", list))),
         upgrade=_decoded(tree, f"{namespace_of(name)}/{UPGRADE_ZNODE}", Upgrade).within(volumes).notice(name),
     )
-    state = _state(found, workload, scope, wall_ms)
-    found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
+    state = _state(status, workload, scope, wall_ms)
+    status = replace(status, state=state, failover_obstacle=_failover_obstacle(status, scope) if state == "down" else "")
     if state == "stopped":
-        return found
-    reports, stale = _reports(fleet, tree, found, wall_ms)
-    if (primary := found.primary) and primary.replica in reports and primary.replica not in stale:
-        report = reports[primary.replica] = _with_lock_finding(fleet, name, reports[primary.replica])
+        return status
+    reports, stale = _reports(fleet, tree, status, wall_ms)
+    primary = status.primary
+    if primary and primary.replica in reports and primary.replica not in stale:
+        report = _with_lock_finding(fleet, name, reports[primary.replica])
+        reports[primary.replica] = report
         if report.holders:  # an earlier release's probe reports none
-            found = replace(found, connections=service_connections(report.holders, _replicas_of(fleet, found.used_by)))
-    return _with_evidence(found, reports, stale)
+            status = replace(status, connections=service_connections(report.holders, _replicas_of(fleet, status.used_by)))
+    return _with_evidence(status, reports, stale)
 
 
 def _with_lock_finding(fleet: FleetTables, name: str, report: InstanceEvidence) -> InstanceEvidence:
+    """Return the report with a finding for its blockage, whose remedy depends on the application's release command."""
     if report.blockage is None:
         return report
     command = fleet.workloads.get(scoped(scope_of(name), RELEASE))
@@ -149,29 +159,34 @@ def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int)
     """
     reports = {}
     stale = []
-    for each in view.instances:
-        path = f"{namespace_of(view.name)}/{report_znode(each.replica)}"
-        task = _task_of(fleet, view.name, each.replica)
+    for instance in view.instances:
+        path = f"{namespace_of(view.name)}/{report_znode(instance.replica)}"
+        task = _task_of(fleet, view.name, instance.replica)
         report = _decoded(tree, path, InstanceEvidence)
         if task is not None and report.task == task.id:
             is_stale = wall_ms - tree.nodes[path.encode()].mtime > STALE_MS
-            kinds = (DAMAGED,) if is_stale or each.role != PRIMARY else KINDS  # the others are about a primary at present
-            reports[each.replica] = replace(report, findings=tuple(one for one in report.findings if one.kind in kinds))
-            if is_stale and (each.role == PRIMARY or each.state == STREAMING):
-                stale.append(each.replica)
+            kinds = (DAMAGED,) if is_stale or instance.role != PRIMARY else KINDS  # the others are about a primary at present
+            findings = tuple(finding for finding in report.findings if finding.kind in kinds)
+            reports[instance.replica] = replace(report, findings=findings)
+            if is_stale and (instance.role == PRIMARY or instance.state == STREAMING):
+                stale.append(instance.replica)
     return reports, stale
 
 
 def _with_evidence(view: DatabaseView, reports: dict[int, InstanceEvidence], stale: list[int]) -> DatabaseView:
     """Return the view with the probes' findings. They can only make its state worse than Patroni's."""
     name = view.name
-    found: dict[str, Finding] = {}
-    for each in (each for report in reports.values() for each in report.findings):
-        found[each.kind] = replace(each, cause=f"{found[each.kind].cause}. {each.cause}") if each.kind in found else each
+    found: dict[str, Finding] = {}  # by kind
+    for evidence in reports.values():
+        for finding in evidence.findings:
+            earlier = found.get(finding.kind)
+            found[finding.kind] = replace(finding, cause=f"{earlier.cause}. {finding.cause}") if earlier else finding
     if view.state == "read-only":  # which says the same, and why
         found.pop(WAITING, None)
     if stale:
-        cause = f"The probe of {' and '.join(f'replica {each}' for each in stale)} has not reported for {STALE_MS // 1000} s"
+        cause = (
+            f"The probe of {' and '.join(f'replica {replica}' for replica in stale)} has not reported for {STALE_MS // 1000} s"
+        )
         remedy = f"See `loggos fleet logs {name}`. If its machine is neither overloaded nor cut off, restart the database"
         found[UNCHECKED] = Finding(UNCHECKED, f"The health of database {name} is unknown", cause, remedy)
     view = replace(view, problems=tuple(found.values()))
@@ -191,15 +206,16 @@ def _with_evidence(view: DatabaseView, reports: dict[int, InstanceEvidence], sta
 
 
 def _task_of(fleet: FleetTables, name: str, replica: int) -> Task | None:
-    return next((each for each in fleet.open_tasks_of(name) if each.number == replica and each.holds_room), None)
+    return next((task for task in fleet.open_tasks_of(name) if task.number == replica and task.holds_room), None)
 
 
 def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
-    present = {member_name(each.replica) for each in view.instances if each.role}
+    """Return why none of the running instances may become the primary, and what to do about it, or ""."""
+    present = {member_name(instance.replica) for instance in view.instances if instance.role}
     if not present or not scope.candidates or present.intersection(scope.candidates):
         return ""
     candidates = " or ".join(scope.candidates).replace("-", " ")
-    wanted = {member_name(each.replica) for each in view.instances}
+    wanted = {member_name(instance.replica) for instance in view.instances}
     regrow = "" if wanted.issuperset(scope.candidates) else "Raise `replicas` until the database has that replica again. "
     return (
         f"Only {candidates} can become the primary, because the others may lack commits. {regrow}If that data is gone for good, "
@@ -209,6 +225,7 @@ def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
 
 
 def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> InstanceView:
+    """Return the state and the role of one replica, from its task and from Patroni's znode."""
     task = _task_of(fleet, name, replica)
     if task is None:
         return InstanceView(replica, 0, "waiting")
@@ -228,12 +245,16 @@ def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> Ins
 
 
 def _state(view: DatabaseView, workload: Workload, scope: _Scope, wall_ms: int) -> str:
+    """Return the database's state according to Patroni, before the probes' findings are considered."""
     if workload.is_stopped or not workload.replicas:
         return "stopped"
     if view.primary is None:
         is_new = workload.rollout is RolloutState.ROLLING and workload.revision == 1
-        return "starting" if is_new or (workload.replicas == 1 and scope.is_promoting(wall_ms)) else "down"
-    if scope.is_strict and not any(each.role == SYNC_STANDBY and each.state == STREAMING for each in view.instances):
+        if is_new or (workload.replicas == 1 and scope.is_promoting(wall_ms)):
+            return "starting"
+        return "down"
+    has_sync_standby = any(instance.role == SYNC_STANDBY and instance.state == STREAMING for instance in view.instances)
+    if scope.is_strict and not has_sync_standby:
         return "read-only"
     return "ready" if view.working >= workload.replicas else "degraded"
 
@@ -242,33 +263,35 @@ def troubles(view: DatabaseView) -> Iterator[Trouble]:
     """Yield a database's problems, apart from those that any service can have."""
     name = view.name
     remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
-    states = ", ".join(f"replica {each.replica} is {each.state}" for each in view.instances)
+    states = ", ".join(f"replica {instance.replica} is {instance.state}" for instance in view.instances)
+    behind = ", ".join(_lags(view))
     if view.state == "down":
         advice = view.failover_obstacle or remedy
         yield Trouble("database_no_primary", f"Database {name} has no primary", states.capitalize(), advice, is_outage=True)
-    elif view.state == "read-only" and all(each.kind != WAITING for each in view.problems):
+    elif view.state == "read-only" and all(problem.kind != WAITING for problem in view.problems):
         cause = f"Each commit waits for a synchronous standby, and there is none: {states}"
         yield Trouble("database_read_only", f"Database {name} cannot commit", cause, remedy, is_outage=True)
-    elif view.primary and (behind := ", ".join(_lags(view))):
+    elif view.primary and behind:
         yield Trouble("database_lag", f"A standby of database {name} is behind", f"Its {behind}", remedy)
     elif view.primary and view.working < view.replicas:
         advice = f"See `loggos fleet why {name}`"
         yield Trouble("database_standby_missing", f"Database {name} lacks a standby", states.capitalize(), advice, is_outage=True)
-    for each in view.problems:
-        yield Trouble(each.kind, each.what, each.cause, each.remedy, is_outage=each.kind in (WAITING, UNCHECKED))
+    for problem in view.problems:
+        yield Trouble(problem.kind, problem.what, problem.cause, problem.remedy, is_outage=problem.kind in (WAITING, UNCHECKED))
     if view.warnings and view.state != "stopped":
         yield Trouble("database_extension_missing", f"Database {name} runs without an extension", " ".join(view.warnings), remedy)
     if view.archive.failure and view.state != "stopped":
         remedy = f"WAL that is not archived fills the volume, and cannot be restored. {remedy}"
         yield Trouble("database_archive_failing", f"The archive of database {name} is failing", view.archive.failure, remedy)
-    elif view.archive.damage and view.state != "stopped" and all(each.kind != DAMAGED for each in view.problems):
+    elif view.archive.damage and view.state != "stopped" and all(problem.kind != DAMAGED for problem in view.problems):
         remedy = f"No instance reports such pages at present. The next base backup replaces it. {remedy}"
         yield Trouble("database_archive_failing", f"The archive of database {name} is damaged", view.archive.damage, remedy)
 
 
 def _lags(view: DatabaseView) -> Iterator[str]:
-    for each in view.instances:
-        if each.lag_bytes is not None and each.lag_bytes > LAG_BYTES_MAX:
-            yield f"replica {each.replica} has yet to replay {format_size(each.lag_bytes)} of WAL"
-        elif each.role not in ("", PRIMARY) and each.state != STREAMING:
-            yield f"replica {each.replica} is {each.state}"
+    """Yield a phrase for each standby that lags too far, or is not streaming."""
+    for instance in view.instances:
+        if instance.lag_bytes is not None and instance.lag_bytes > LAG_BYTES_MAX:
+            yield f"replica {instance.replica} has yet to replay {format_size(instance.lag_bytes)} of WAL"
+        elif instance.role not in ("", PRIMARY) and instance.state != STREAMING:
+            yield f"replica {instance.replica} is {instance.state}"

@@ -1,4 +1,4 @@
-"""Expands the table [postgres.NAME] into a service with a volume and a stable address."""
+"""Expands the table [postgres.NAME] of a fleet file into a service with a volume and a stable address."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from loggos.fleet.specs.workloads import Pairs, Postgres, VolumeSpec, WorkloadSp
 
 MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
 SIZE_MIB_MIN: Final = 256
+SIZE_MIB_DEFAULT: Final = 4_096
 _DAY_MS: Final = 86_400_000
 # A start may include a clone or a restore.
 _DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": "2m"}
@@ -41,7 +42,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
 
 
 def _read_size(section: Section, spec: WorkloadSpec) -> tuple[VolumeSpec, ...]:
-    size_mib = section.get("size", parse_disk, 4_096)
+    size_mib = section.get("size", parse_disk, SIZE_MIB_DEFAULT)
     for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
         if mib < least:
             raise section.error(key, f'is too little for a database: use at least "{least}MiB"')
@@ -66,14 +67,17 @@ def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
 def _parse_setting(name: str, value: object) -> str:
     if not isinstance(value, str | int | float):
         raise InputError("a setting is a text, a number, true or false; write a name that contains a dot in quotes")
-    text = ("off", "on")[value] if isinstance(value, bool) else str(value)
+    text = str(value)
+    if isinstance(value, bool):
+        text = "on" if value else "off"
     if problem := setting_problem(name.lower(), text):
         raise InputError(problem)
     return text
 
 
 def _parse_extension(value: object) -> str:
-    if not re.fullmatch(r"[A-Za-z0-9_-]{1,63}", name := parse_text(value)):
+    name = parse_text(value)
+    if not re.fullmatch(r"[A-Za-z0-9_-]{1,63}", name):
         raise InputError(f'{shown(value)} is not the name of an extension, such as "pg_stat_statements"')
     return name
 

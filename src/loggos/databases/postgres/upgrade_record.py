@@ -79,8 +79,13 @@ class Upgrade(msgspec.Struct, frozen=True):
         return replace(self, phase=FAILED, failure=reason, step="") if self.is_active else self
 
     def resumed(self, generation: int, now_ms: int) -> Upgrade:
-        """Return it once `generation` commits. One that was recovered, as from a backup taken in the pause, did not end that."""
-        if generation == (self.next_generation if self.phase == DONE else self.generation):
+        """Return the record once `generation` accepts commits.
+
+        If that is not the generation that the upgrade has led to, the database was recovered, as from a backup that was taken
+        during the pause. Then the length of the pause is unknown.
+        """
+        expected_generation = self.next_generation if self.phase == DONE else self.generation
+        if generation == expected_generation:
             return replace(self, resumed_ms=now_ms)
         return replace(self, paused_ms=0, resumed_ms=now_ms, step="")
 

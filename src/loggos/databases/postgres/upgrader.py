@@ -1,4 +1,8 @@
-"""An instance's part in an upgrade or a revert (upgrade_record.py).
+"""An instance's part in an upgrade to a later major version of PostgreSQL, or in the revert of one.
+
+The instances coordinate through one znode, the *record*, whose phases upgrade_record.py lists. The *worker* is the instance that
+converts the data. It begins the next *generation*, which has its own Patroni scope and its own folder in the archive. The record
+identifies an instance by the id of its volume.
 
 To stop, the launcher exits, because a running one must pass its liveness check. It is started again, and `settle` then does the
 work or waits for it. Nothing that the database needs is changed before the record says DONE, so any interruption is a failure
@@ -51,8 +55,10 @@ if TYPE_CHECKING:
 POLL_S: Final = 1.0
 CALM_S: Final = 30.0  # between two readings of a record that needs nothing and has not changed; its way back can expire
 ABSENT_S: Final = 45  # after the end of the worker's session, until the others give it up
-CHECKPOINT_S: Final = 600
+CHECKPOINT_S: Final = 600  # the timeout of the checkpoint before the stop
+_SIZE_TIMEOUT_S: Final = 60
 _SIZE: Final = "SELECT sum(pg_database_size(oid)) FROM pg_database"
+# A remedy for each thing that an upgrade would lose or cannot handle.
 _OBSTACLES: Final = """
 SELECT format('commit or roll back the prepared transaction %L', gid) FROM pg_prepared_xacts UNION ALL
 SELECT format('drop the replication slot %I once it is consumed, because it would be lost', slot_name)
@@ -76,36 +82,46 @@ class Upgrader:
         self._zookeeper = zookeeper
         self._archive = archive
         self._path = f"{instance.namespace}/{UPGRADE_ZNODE}"
-        self._own = instance.volume_id
+        self._volume_id = instance.volume_id
         self._earlier = instance.volume / "pgdata.earlier"  # the way back
         self._later = instance.volume / "pgdata.later"  # never needed, unless the record has just become DONE
         self._attempt_ms = 0  # identifies the record on which this instance is acting
-        self._announced_ms = 0
-        self._abandoned = 0
-        self._seen_s = time.monotonic()  # the worker
+        self._announced_ms = 0  # identifies the record under which this instance has created the worker's ephemeral znode
+        self._abandoned = 0  # the generation of a failed upgrade that this instance has last abandoned in the archive
+        self._seen_s = time.monotonic()  # when the worker was last known to be alive
         self.wants_stop = False
 
     def settle(self) -> Instance:
         """Return the instance once it may start, with its data in place. Raises KazooException or OSError."""
-        label = self._instance.volume / "generation"
-        while (record := self._load()).is_active and label.exists() and label.read_text() == str(record.generation):
-            if record.phase == CHECKING and record.is_revert and self._own not in record.answered:  # it may be unable to run
-                self._attempt(self._check, record)
-            elif record.phase == CHECKING or (record.phase == REHEARSING and record.worker != self._own):
+        while True:
+            record = self._load()
+            if not record.is_active or not self._has_data_of(record.generation):
                 break
-            elif record.worker != self._own:
-                self._change(lambda now: self._answered(now) if now.phase in (STOPPED, WORKING) else now)
+            if (
+                record.phase == CHECKING and record.is_revert and self._volume_id not in record.answered
+            ):  # it may be unable to run
+                self._attempt(self._check, record)
+            elif record.phase == CHECKING or (record.phase == REHEARSING and record.worker != self._volume_id):
+                break
+            elif record.worker != self._volume_id:
+                self._change(lambda latest: self._answered(latest) if latest.phase in (STOPPED, WORKING) else latest)
                 self._await_worker()
             elif record.phase == STOPPED:
                 self._attempt(self._work, record)
             else:
-                self._change(lambda now: now.failed(f"replica {self._instance.replica} was interrupted while {now.step}"))
-        if record.phase == DONE and label.exists() and label.read_text() == str(record.generation):
+                self._change(
+                    lambda latest: latest.failed(f"replica {self._instance.replica} was interrupted while {latest.step}")
+                )
+        if record.phase == DONE and self._has_data_of(record.generation):
             self._switch(record)
-        if record.phase == DONE and record.worker == self._own:
-            self._change(lambda now: replace(now, step=""))
+        if record.phase == DONE and record.worker == self._volume_id:
+            self._change(lambda latest: replace(latest, step=""))
         is_resuming = record.phase == DONE and not record.resumed_ms  # Patroni's next scope needs the present number
         return replace(self._instance, replicas=record.replicas) if is_resuming else self._instance
+
+    def _has_data_of(self, generation: int) -> bool:
+        label = self._instance.volume / "generation"
+        return label.exists() and label.read_text() == str(generation)
 
     def start(self, instance: Instance) -> None:
         """Follow the record in the background, for the instance as it runs."""
@@ -114,7 +130,11 @@ class Upgrader:
 
     def has_stopped(self) -> None:
         """Let the other instances stop, since they have all of the primary's WAL. Raises KazooException."""
-        self._change(lambda now: replace(now, phase=STOPPED) if (now.phase, now.worker) == (STOPPING, self._own) else now)
+        self._change(
+            lambda latest: (
+                replace(latest, phase=STOPPED) if (latest.phase, latest.worker) == (STOPPING, self._volume_id) else latest
+            )
+        )
 
     def _watch(self) -> None:
         has_changed = threading.Event()
@@ -134,52 +154,56 @@ class Upgrader:
                     has_changed.wait(CALM_S)
 
     def _follow(self, record: Upgrade) -> None:
+        """Do what the record's phase asks of a running instance."""
         if not record.is_active:
             self._tidy(record)
         elif record.generation != int(self._instance.scope):
-            self._change(lambda now: now.failed("the database was recovered from its archive meanwhile"))
+            self._change(lambda latest: latest.failed("the database was recovered from its archive meanwhile"))
         elif record.phase == CHECKING:
             self._seen_s = time.monotonic()
-            if self._own not in record.answered:
+            if self._volume_id not in record.answered:
                 self._attempt(self._check, record)
             elif not record.silent and not record.is_revert and self._instance.server.is_primary():
                 self._attempt(self._prepare, record)
-        elif record.phase == REHEARSING and record.worker == self._own:  # it could not record its failure
-            self._change(lambda now: now.failed("the cluster was not available during the rehearsal"))
+        elif record.phase == REHEARSING and record.worker == self._volume_id:  # it could not record its failure
+            self._change(lambda latest: latest.failed("the cluster was not available during the rehearsal"))
         elif record.phase == REHEARSING:
             self._await_worker()
         else:
-            while record.worker != self._own and self._load().phase == STOPPING:
+            while record.worker != self._volume_id and self._load().phase == STOPPING:
                 self._await_worker()
             end_leases(self._instance.server)
             self.wants_stop = True  # also after a failure, because a start ends Patroni's pause
 
     def _await_worker(self) -> None:
+        """Wait for one poll, and fail the upgrade if the worker's ephemeral znode has been gone for ABSENT_S."""
         time.sleep(POLL_S)
         if self._zookeeper.get_children(self._path):
             self._seen_s = time.monotonic()
         elif time.monotonic() - self._seen_s > ABSENT_S:
-            self._change(lambda now: now.failed(f"replica {now.volumes.get(now.worker)} has stopped responding"))
+            self._change(lambda latest: latest.failed(f"replica {latest.volumes.get(latest.worker)} has stopped responding"))
 
     def _check(self, record: Upgrade) -> None:
+        """Check that this machine can run the target version, and answer. The last answer to a revert stops the instances."""
         instance = self._instance
         if not record.is_revert:
-            listed = (instance.server.sql("SELECT extname FROM pg_extension", database=each) for each in (DATABASE, "postgres"))
+            listed = (instance.server.sql("SELECT extname FROM pg_extension", database=name) for name in (DATABASE, "postgres"))
             postgres = replace(instance.postgres, extensions=tuple("\n".join(listed).splitlines()))
             instance = replace(instance, postgres=postgres, added_modules=modules_of(postgres))
-        elif record.worker == self._own and not (self._earlier / "PG_VERSION").exists():
+        elif record.worker == self._volume_id and not (self._earlier / "PG_VERSION").exists():
             raise DatabaseError(f"{self._earlier} is missing")
         checked(replace(instance, version=record.target))
-        if not self._change(self._answered).silent and record.is_revert:
+        has_all_answers = not self._change(self._answered).silent
+        if has_all_answers and record.is_revert:
             self._advance(CHECKING, phase=STOPPED, answered=(), paused_ms=_now_ms(), step="stopping the instances")
 
     def _prepare(self, record: Upgrade) -> None:
-        """Do on the primary what needs no pause, and then begin that."""
+        """Become the worker, rehearse while the database still serves, and then begin the pause. This runs on the primary."""
         instance = self._instance
-        self._advance(CHECKING, phase=REHEARSING, worker=self._own, answered=(), step="rehearsing on a copy of the schema")
+        self._advance(CHECKING, phase=REHEARSING, worker=self._volume_id, answered=(), step="rehearsing on a copy of the schema")
         if obstacles := instance.server.sql(_OBSTACLES):
             raise DatabaseError(f"first {'; '.join(obstacles.splitlines())}")
-        needed = 2 * int(instance.server.sql(_SIZE, 60))
+        needed = 2 * int(instance.server.sql(_SIZE, _SIZE_TIMEOUT_S))  # for a copy and a base backup
         if (free := shutil.disk_usage(instance.volume).free) < needed:
             raise DatabaseError(f"a copy and a base backup need {format_size(needed)}, but only {format_size(free)} are free")
         shutil.rmtree(self._later, ignore_errors=True)
@@ -190,7 +214,7 @@ class Upgrader:
         try:
             self._advance(REHEARSING, phase=STOPPING, paused_ms=_now_ms(), step="stopping the instances")
             instance.server.api("/config", {"pause": True}, method="PATCH")
-            time.sleep(3 * LOOP_S)
+            time.sleep(3 * LOOP_S)  # Patroni reads its configuration once in each loop
             if not instance.server.is_primary():
                 raise DatabaseError("it is not the primary any more")
             self._advance(STOPPING, paused_ms=_now_ms())
@@ -200,6 +224,7 @@ class Upgrader:
             self.wants_stop = True
 
     def _work(self, record: Upgrade) -> None:
+        """Prepare the next generation's data and its first base backup, and commit. This runs on the worker, while stopped."""
         self._advance(STOPPED, phase=WORKING)
         self._await_others(record)
         number = max(record.generation, record.next_generation, self._archive.last_generation()) + 1
@@ -224,14 +249,17 @@ class Upgrader:
     def _await_others(self, record: Upgrade) -> None:
         """Return once no instance can commit, and for an upgrade only if this one has every commit."""
         deadline_ms = _now_ms() + ANSWER_MS
-        while (now := self._change(self._answered)).silent and now.is_active:
+        while True:
+            latest = self._change(self._answered)
+            if not latest.silent or not latest.is_active:
+                break
             if _now_ms() > deadline_ms:
-                raise DatabaseError(f"{now.silent} did not stop")
+                raise DatabaseError(f"{latest.silent} did not stop")
             time.sleep(POLL_S / 4)
         if record.is_revert:
             return
         with suppress(NoNodeError):  # Patroni records a standby there before it promotes it.
-            sync = self._zookeeper.get(f"{self._instance.namespace}/{record.generation}/sync")[0]
+            sync, _ = self._zookeeper.get(f"{self._instance.namespace}/{record.generation}/sync")
             if msgspec.json.decode(sync or b"{}", type=SyncRecord).leader not in (None, member_name(self._instance.replica)):
                 raise DatabaseError("another replica has become the primary")
         if any(self._instance.data.glob("pg_wal/archive_status/*.ready")):
@@ -245,13 +273,14 @@ class Upgrader:
         return int(status.version)
 
     def _commit(self) -> None:
+        """Mark the record as DONE, and found the next generation with its version, in one transaction."""
         namespace = self._instance.namespace
         record, version = self._read()
         if record.started_ms != self._attempt_ms or record.phase != WORKING:
             raise DatabaseError("the other replicas have given it up")
         generation_version = self._require_generation(record)
-        way_back = None if record.is_revert else WayBack(record.source, self._own, record.paused_ms)
-        founded = Generation(record.next_generation, (self._own,), record.next_generation)
+        way_back = None if record.is_revert else WayBack(record.source, self._volume_id, record.paused_ms)
+        founded = Generation(number=record.next_generation, holders=(self._volume_id,), founded=record.next_generation)
         done = replace(record, phase=DONE, way_back=way_back, step="exchanging the data")
         transaction = self._zookeeper.transaction()
         transaction.set_data(self._path, msgspec.json.encode(done), version)
@@ -264,7 +293,7 @@ class Upgrader:
         """Put the next generation's data in place, or make room for a clone. This can be repeated after a crash."""
         data = self._instance.data
         incoming, outgoing = (self._earlier, self._later) if record.is_revert else (self._later, self._earlier)
-        if record.worker != self._own:
+        if record.worker != self._volume_id:
             shutil.rmtree(data, ignore_errors=True)
         elif incoming.exists():
             if data.exists():
@@ -273,15 +302,17 @@ class Upgrader:
         write_label(self._instance, record.next_generation)
 
     def _tidy(self, record: Upgrade) -> None:
+        """After an upgrade has ended, record when commits resume, and delete the data and backups that are no longer needed."""
         scope = int(self._instance.scope)
         if record.paused_ms and not record.resumed_ms and self._instance.server.is_primary():
             roles = [member["role"] for member in self._instance.server.api("/cluster")["members"]]
             if "sync_standby" in roles or not self._instance.server.api("/config").get("synchronous_mode_strict"):
-                self._change(lambda now: now.resumed(scope, _now_ms()))
+                self._change(lambda latest: latest.resumed(scope, _now_ms()))
         shutil.rmtree(self._later, ignore_errors=True)
-        if record.way_back is None or record.way_back.volume != self._own:
+        if record.way_back is None or record.way_back.volume != self._volume_id:
             shutil.rmtree(self._earlier, ignore_errors=True)
-        if record.phase == FAILED and scope == record.generation < record.next_generation != self._abandoned:
+        has_unused_generation = record.phase == FAILED and scope == record.generation < record.next_generation
+        if has_unused_generation and record.next_generation != self._abandoned:
             self._archive.abandon([record.next_generation])
             self._abandoned = record.next_generation
 
@@ -294,14 +325,14 @@ class Upgrader:
     def _fail(self, error: Exception) -> None:
         reason = f"replica {self._instance.replica}: {str(error) or repr(error)}"
         logger.warning("the move to another major version has failed on %s", reason, exc_info=isinstance(error, OSError))
-        self._change(lambda now: now.failed(reason))
+        self._change(lambda latest: latest.failed(reason))
 
     def _answered(self, record: Upgrade) -> Upgrade:
-        return replace(record, answered=tuple(sorted({*record.answered, self._own})))
+        return replace(record, answered=tuple(sorted({*record.answered, self._volume_id})))
 
     def _advance(self, expected: str, **fields: Any) -> None:
         """Change the record, which must be in the `expected` phase. Raises DatabaseError."""
-        record = self._change(lambda now: replace(now, **fields) if now.phase == expected else now)
+        record = self._change(lambda latest: replace(latest, **fields) if latest.phase == expected else latest)
         if record.started_ms != self._attempt_ms or record.phase != fields.get("phase", expected):
             raise DatabaseError("the other replicas have given it up")
         if "step" in fields:
@@ -310,17 +341,19 @@ class Upgrader:
 
     def _load(self) -> Upgrade:
         """Read the record, and act on that attempt from here on."""
-        record = self._read()[0]
+        record, _ = self._read()
         self._attempt_ms = record.started_ms
         self._announce(record)
         return record
 
     def _announce(self, record: Upgrade) -> None:
-        if record.is_active and record.worker == self._own and self._announced_ms != record.started_ms:
+        """If this instance is the worker, create the ephemeral znode that shows the others that it is alive."""
+        if record.is_active and record.worker == self._volume_id and self._announced_ms != record.started_ms:
             self._zookeeper.create(f"{self._path}/worker-", ephemeral=True, sequence=True)
             self._announced_ms = record.started_ms
 
     def _read(self) -> tuple[Upgrade, int]:
+        """Return the record and the version of its znode."""
         try:
             data, status = self._zookeeper.retry(self._zookeeper.get, self._path)
         except NoNodeError:
@@ -328,9 +361,13 @@ class Upgrader:
         return msgspec.json.decode(data or b"{}", type=Upgrade).at(_now_ms()), status.version
 
     def _change(self, change: Callable[[Upgrade], Upgrade]) -> Upgrade:
+        """Apply `change` to the latest record by compare-and-set, and return the result. Another attempt's is left alone."""
         while True:
             record, version = self._read()
-            if record.started_ms != self._attempt_ms or (wanted := change(record)) == record:
+            if record.started_ms != self._attempt_ms:
+                return record
+            wanted = change(record)
+            if wanted == record:
                 return record
             with suppress(BadVersionError):
                 self._zookeeper.set(self._path, msgspec.json.encode(wanted), version)

@@ -1,4 +1,9 @@
-"""Finds the WAL that a recovery can replay without a gap. Files are given by their keys below a generation's folder."""
+"""Finds the WAL that a recovery can replay without a gap. Files are given by their keys below a generation's folder.
+
+A *segment* is a file of WAL. Its name is three numbers of 8 hexadecimal digits: its timeline, its log, and its number within
+that log. Its *position* counts the segments, whatever their timeline, while an LSN counts bytes. Each promotion *forks* a further
+timeline, whose *history* file says where each of its ancestors ends.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +31,23 @@ def key_of(name: str) -> str:
 
 def segments_in(keys: Collection[str]) -> list[str]:
     """Return the names of the segments among `keys`, in order."""
-    return sorted(found[1] for key in keys if (found := _KEY.fullmatch(key)) and found[1])
+    matches = filter(None, map(_KEY.fullmatch, keys))
+    return sorted(match[1] for match in matches if match[1])
 
 
 def wal_keys(keys: Collection[str]) -> dict[str, str]:
     """Return the keys of the segments and histories among `keys`, which may have any prefix, by PostgreSQL's names."""
-    return {found[1]: key for key in keys if (found := _WAL_FILE.search(key))}
+    return {match[1]: key for key in keys if (match := _WAL_FILE.search(key))}
+
+
+def _timeline(segment: str) -> int:
+    return int(segment[:8], 16)
+
+
+def _segment_name(timeline: int, at: int) -> str:
+    """Return the name of a timeline's segment at a position."""
+    log, number = divmod(at, _SEGMENTS_PER_LOG)
+    return f"{timeline:08X}{log:08X}{number:08X}"
 
 
 def position(segment: str) -> int:
@@ -56,8 +72,8 @@ def covers(segment: str, lsn: int) -> bool:
 def _forks(history: bytes) -> dict[int, int]:
     """Return the position at which each ancestor in a compressed history ends, or nothing if that is damaged."""
     with suppress(EOFError, gzip.BadGzipFile, zlib.error):
-        found = _FORK.findall(gzip.decompress(history))
-        return {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(at, 16) // SEGMENT_BYTES for parent, log, at in found}
+        lines = _FORK.findall(gzip.decompress(history))
+        return {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(offset, 16) // SEGMENT_BYTES for parent, log, offset in lines}
     return {}
 
 
@@ -66,23 +82,28 @@ def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
 
     The segment of a fork belongs to the later timeline. If a fork has left `first` behind, the result begins at that fork.
     """
-    timeline = target = int(first[:8], 16)
-    newest = int(max([first, *segments_in(keys)])[:8], 16)
-    ends: dict[int, int] = {}
+    timeline = _timeline(first)
+    newest = _timeline(max([first, *segments_in(keys)]))
+    # Choose the target: the latest timeline that descends from the first segment's.
+    target = timeline
+    ends: dict[int, int] = {}  # the position at which each ancestor of the target ends
     for later in range(timeline + 1, newest + 1):
         # After a crash, Patroni clears the queue of files to archive. PostgreSQL queues the segments again, but no history.
         if (key := key_of(f"{later:08X}.history")) not in keys:
             break
-        if timeline in (forks := _forks(read(key))):
+        forks = _forks(read(key))
+        if timeline in forks:
             ends = forks
             target = later
+    # Follow the positions. Each belongs to the earliest ancestor that has not ended there, or else to the target.
     path: list[str] = []
     at = min(position(first), ends.get(timeline, position(first)))
     while True:
-        owner = min((each for each, end in ends.items() if at < end and each >= timeline), default=target)
-        segment = f"{owner:08X}{at // _SEGMENTS_PER_LOG:08X}{at % _SEGMENTS_PER_LOG:08X}"
+        owner = min((ancestor for ancestor, end in ends.items() if at < end and ancestor >= timeline), default=target)
+        segment = _segment_name(owner, at)
         if key_of(segment) not in keys:
             return path
-        path += [*(f"{each + 1:08X}.history" for each in range(timeline, owner)), segment]
+        path += [f"{later:08X}.history" for later in range(timeline + 1, owner + 1)]
+        path.append(segment)
         timeline = owner
         at += 1

@@ -16,7 +16,8 @@ from typing import Final
 import psutil
 
 _FILE: Final = "postgresql.auto.conf"
-OWN: Final = "own"  # this and the next say whose disk is the reason
+# The reasons for a stop: the instance's own disk is full, or the disks of all its standbys are.
+OWN: Final = "own"
 STANDBYS: Final = "standbys"
 _MARK: Final = re.compile(rb"loggos\.disk_full = '\w*'\n")
 _READ_ONLY: Final = b"default_transaction_read_only = 'on'\n"
