@@ -15,6 +15,10 @@ from loggos.fleet.specs.workloads import Pairs
 GROUP: Final = "main"  # what Sentinel calls the primary and its replicas
 FENCED: Final = 99  # as min-replicas-to-write, it rejects every write
 OVERHEAD_MIB: Final = 64  # for the launcher and Sentinel
+# The shares of a replica's memory for data that replication may use.
+_BACKLOG_DIVISOR: Final = 16
+_REPLICA_BUFFER_DIVISOR: Final = 2
+_SENTINEL_ID_CHARS: Final = 40
 # Before Redis 7, all of CLIENT is in @admin. RQ finds its workers by CLIENT LIST.
 _RIGHTS: Final = "~* &* +@all -@admin -migrate +client|setname +client|getname +client|id +client|list"
 
@@ -28,19 +32,24 @@ def data_settings(memory_mib: int, own: Pairs) -> dict[str, str]:
         "save": '""',
         "maxmemory": f"{data_mib}mb",
         "maxmemory-policy": "noeviction",
-        "repl-backlog-size": f"{data_mib // 16}mb",
-        "client-output-buffer-limit": f"replica {data_mib // 2}mb 0 0",
+        "repl-backlog-size": f"{data_mib // _BACKLOG_DIVISOR}mb",
+        "client-output-buffer-limit": f"replica {data_mib // _REPLICA_BUFFER_DIVISOR}mb 0 0",
         **dict(own),
     }
 
 
 def user_rules(logins: dict[str, str]) -> dict[str, str]:
     """Return the ACL rules of the application's users. `default` serves clients that can send only a password."""
-    passwords = {user: [password] for user, password in logins.items()} | {"default": list(logins.values())}
-    return {user: f"on resetpass {' '.join(f'>{each}' for each in own)} {_RIGHTS}" for user, own in passwords.items()}
+    passwords_by_user = {user: [password] for user, password in logins.items()} | {"default": list(logins.values())}
+    rules = {}
+    for user, passwords in passwords_by_user.items():
+        accepted = " ".join(f">{password}" for password in passwords)
+        rules[user] = f"on resetpass {accepted} {_RIGHTS}"
+    return rules
 
 
 def _listening(instance: Instance, port: int) -> Iterator[str]:
+    """Yield the lines that make Redis or Sentinel listen on a port, with TLS only if the cluster is secured."""
     yield f"bind {os.environ['LOGGOS_HOST']}"
     if instance.is_secured:
         yield from ("port 0", f"tls-port {port}", "tls-replication yes", "tls-auth-clients no")
@@ -56,9 +65,16 @@ def server_lines(instance: Instance, primary: Term | None) -> Iterator[str]:
     yield f'dir "{volume_path()}"'
     yield f"user {names.ADMIN} on >{instance.admin_password} ~* &* +@all"
     yield from (f"user {user} {rules.replace('&*', 'resetchannels &*')}" for user, rules in user_rules(instance.logins).items())
-    yield from (f"masteruser {names.ADMIN}", f"masterauth {instance.admin_password}", f"replica-announce-ip {instance.own.host}")
-    yield from ("replica-priority 0", f"min-replicas-to-write {FENCED}", f"min-replicas-max-lag {LEASE_S}")
-    yield from ("repl-ping-replica-period 1", "repl-diskless-sync yes", "repl-diskless-sync-delay 0", "aof-load-truncated yes")
+    yield f"masteruser {names.ADMIN}"
+    yield f"masterauth {instance.admin_password}"
+    yield f"replica-announce-ip {instance.own.host}"
+    yield "replica-priority 0"  # Sentinel never promotes such a replica
+    yield f"min-replicas-to-write {FENCED}"
+    yield f"min-replicas-max-lag {LEASE_S}"
+    yield "repl-ping-replica-period 1"
+    yield "repl-diskless-sync yes"
+    yield "repl-diskless-sync-delay 0"
+    yield "aof-load-truncated yes"
     yield from (f"{name} {value}" for name, value in data_settings(instance.memory_mib, instance.settings).items())
     if primary is not None:
         yield f"replicaof {primary.host} {primary.port}"
@@ -66,7 +82,7 @@ def server_lines(instance: Instance, primary: Term | None) -> Iterator[str]:
 
 def _sentinel_id(replica: int) -> str:
     """Return an id that the successor of a replica's machine inherits, since Sentinel counts every id that it has ever seen."""
-    return hashlib.sha256(str(replica).encode()).hexdigest()[:40]
+    return hashlib.sha256(str(replica).encode()).hexdigest()[:_SENTINEL_ID_CHARS]
 
 
 def sentinel_lines(instance: Instance, term: Term, replicas: Iterable[Member]) -> Iterator[str]:
@@ -83,7 +99,10 @@ def sentinel_lines(instance: Instance, term: Term, replicas: Iterable[Member]) -
         ("down-after-milliseconds", DOWN_AFTER_S * 1_000),
         ("failover-timeout", DOWN_AFTER_S * 1_000),
     ]
-    options += [("known-replica", f"{each.host} {each.port}") for each in replicas if each.port and each.address != term.address]
-    peers = (each for each in instance.others if each.port)
-    options += [("known-sentinel", f"{each.host} {each.sentinel_port} {_sentinel_id(each.replica)}") for each in peers]
+    for member in replicas:
+        if member.port and member.address != term.address:
+            options.append(("known-replica", f"{member.host} {member.port}"))
+    for member in instance.others:
+        if member.port:
+            options.append(("known-sentinel", f"{member.host} {member.sentinel_port} {_sentinel_id(member.replica)}"))
     yield from (f"sentinel {name} {GROUP} {value}" for name, value in options)

@@ -16,6 +16,7 @@ from loggos.databases.redis.instance import Instance, secret_path
 from loggos.fleet.managed.redis import names
 from loggos.lib.task_clock import TaskClock, task_timeout
 
+# The requests that a launcher answers.
 REPORT: Final = "report"
 WAKE: Final = "wake"  # asks for the report too; 0.23 rejects it, but never reports that it is settled
 SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
@@ -57,7 +58,8 @@ class Connection:
     def close(self) -> None:
         """End the connection, if there is one."""
         if self._streams is not None:
-            self._streams[1].transport.abort()
+            _, writer = self._streams
+            writer.transport.abort()
             self._streams = None
 
     async def call(self, *words: object) -> Any:
@@ -96,13 +98,15 @@ class Connection:
 
     @asynccontextmanager
     async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+        """Yield the streams for one request and its reply, within the timeout. Any failure closes the connection."""
         try:
             async with task_timeout(self.timeout_s, self._clock):
                 if self._streams is None:
                     self._streams = await asyncio.open_connection(*self.address, ssl=self._tls)
                     if self._login:
-                        _send(self._streams[1], _encoded("AUTH", *self._login))
-                        await _reply(self._streams[0])
+                        reader, writer = self._streams
+                        _send(writer, _encoded("AUTH", *self._login))
+                        await _reply(reader)
                 yield self._streams
         except BaseException as error:
             self.close()
@@ -118,13 +122,16 @@ def _send(writer: asyncio.StreamWriter, data: bytes) -> None:
 
 
 def _encoded(*words: object) -> bytes:
+    """Return a command in RESP2, as an array of bulk strings."""
     parts = [str(word).encode() for word in words]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
 
 
 async def _reply(reader: asyncio.StreamReader) -> Any:
+    """Read one reply in RESP2: an error (-), an array (*), a bulk string ($), or else the text of one line."""
     line = (await reader.readuntil(b"\r\n"))[:-2].decode(errors="replace")
-    kind, text = line[:1], line[1:]
+    kind = line[:1]
+    text = line[1:]
     if kind == "-":
         raise RedisError(text)
     if kind == "*":

@@ -29,7 +29,7 @@ async def keep_instances_informed(host: Host) -> None:
     while True:
         changed.clear()
         fleet = agent.machine
-        tasks = [each for each in fleet.tasks_on(agent.config.id) if each.port and fleet.spec_of(each).redis is not None]
+        tasks = [task for task in fleet.tasks_on(agent.config.id) if task.port and fleet.spec_of(task).redis is not None]
         delivered = {task.id: delivered.get(task.id, b"") for task in tasks}
         outdated = {task.id for task in tasks}
         for task in tasks:

@@ -26,10 +26,9 @@ LEASE_S: Final = 3  # for which a report confirms a term; a primary that is cut 
 PATIENCE_S: Final = 15  # without a primary, for Sentinel or an absent member, before an instance claims a term
 # Sentinel waits longer if Redis is starved of CPU (starvation.py).
 STARVED_DOWN_AFTER_S: Final = 60  # while the primary's launcher reports that
-BUSY_DOWN_AFTER_S: Final = (
-    PATIENCE_S - LEASE_S
-)  # afterwards, and if that launcher is silent; a standby can still be promoted then
-BUSY_S: Final = 30  # for which that lasts
+# Afterwards, and if that launcher is silent. A standby can still be promoted then.
+BUSY_DOWN_AFTER_S: Final = PATIENCE_S - LEASE_S
+BUSY_S: Final = 30  # for which BUSY_DOWN_AFTER_S applies
 _EPOCHS_AHEAD: Final = 1_000  # of the elections that Sentinel may be attempting
 
 
@@ -96,20 +95,20 @@ def down_after_s(primary: InstanceState | None, calm_s: float) -> int:
 def is_steady(instance: Instance, reports: Collection[InstanceState]) -> bool:
     """Return whether all members have reported, this one included, and are the primary and the standbys of one term."""
     has_all = len(reports) == len(instance.others) + 1
-    has_one_term = len({each.term for each in reports}) == 1
-    has_one_primary = sum(each.leads for each in reports) == 1
-    return has_all and has_one_term and has_one_primary and all(each.leads or each.is_standby for each in reports)
+    has_one_term = len({report.term for report in reports}) == 1
+    has_one_primary = sum(report.leads for report in reports) == 1
+    return has_all and has_one_term and has_one_primary and all(report.leads or report.is_standby for report in reports)
 
 
 def claim_obstacle(instance: Instance, reports: Collection[InstanceState]) -> str:
     """Return why the members that have reported, this one included, may lack the newest data, or ""."""
     name = instance.name
-    sound = [each for each in reports if not each.is_damaged]
-    replicas = {instance.own.replica, *(each.replica for each in instance.others), *instance.dormant}
-    absent = sorted(replicas - {each.replica for each in sound})
-    if not absent or sum(each.is_witness for each in sound) >= instance.majority:
+    sound = [report for report in reports if not report.is_damaged]
+    replicas = {instance.own.replica, *(member.replica for member in instance.others), *instance.dormant}
+    absent = sorted(replicas - {report.replica for report in sound})
+    if not absent or sum(report.is_witness for report in sound) >= instance.majority:
         return ""
-    if damaged := [each.replica for each in reports if each.is_damaged]:
+    if damaged := [report.replica for report in reports if report.is_damaged]:
         cause = f"Redis cannot load the files of replica {min(damaged)}: `loggos fleet logs {name}` says why."
         advice = f" To return to the last backup, run `loggos volume restore {name}`."
     else:
@@ -122,13 +121,13 @@ def claim_obstacle(instance: Instance, reports: Collection[InstanceState]) -> st
 def may_claim(instance: Instance, own: InstanceState, others: Collection[InstanceState], waited_s: float) -> bool:
     """Return whether this instance begins a term, after `waited_s` without a sign of a primary."""
     reports = [own, *others]
-    is_cold = len(others) == len(instance.others) and not any(each.is_running for each in reports)
+    is_cold = len(others) == len(instance.others) and not any(report.is_running for report in reports)
     if claim_obstacle(instance, reports) or not (is_cold or waited_s >= PATIENCE_S):
         return False
     # Empty replicas may not know of each other yet, so only one of them may ever begin.
     is_entitled = own.position != EMPTY or own.replica == 0
-    sound = (each for each in reports if not each.is_damaged)
-    return is_entitled and own is max(sound, key=lambda each: (each.position, -each.replica))
+    sound = (report for report in reports if not report.is_damaged)
+    return is_entitled and own is max(sound, key=lambda report: (report.position, -report.replica))
 
 
 def claimed_term(known: Term, address: tuple[str, int], wall_ms: int) -> Term:

@@ -1,4 +1,8 @@
-"""Adds to an instance's report what its status is judged by, and publishes the report in a znode."""
+"""Adds to a Redis instance's report what its status is judged by, and publishes the report in a znode.
+
+The instance's launcher runs two loops from here. `keep_testing` makes a test write on the primary. `keep_publishing` adds the
+memory, the disk failures and the queues, and writes the znode, from which status.py derives the state of the whole Redis.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,10 @@ from loggos.fleet.managed.redis.names import TEST_KEY, namespace_of
 from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import load_profile
 
-WRITE_S: Final = 5.0
-PUBLISH_S: Final = 15.0  # unless the verdict or a queue's length changes
+WRITE_S: Final = 5.0  # between two test writes, and the timeout of a write to the znode
+RETRY_S: Final = 1  # after a test write that has failed
+PUBLISH_S: Final = 15.0  # between two reports, unless the role, a failure or a queue's length changes
+# The fields of INFO that report a failure of the disk, and what Redis cannot do in each case.
 _DISK_STATUSES: Final = {
     "aof_last_write_status": "append to its file",
     "aof_last_bgrewrite_status": "rewrite its file",
@@ -69,15 +75,18 @@ async def keep_testing(replica: Replica) -> None:
         except FAILURES as error:
             report.write_failure = str(error)
         connection.close()
-        await asyncio.sleep(1 if report.write_failure else WRITE_S)
+        await asyncio.sleep(RETRY_S if report.write_failure else WRITE_S)
 
 
 def _measure(replica: Replica) -> None:
-    report, info, primary = replica.report, replica.info, replica.primary
+    """Copy the figures of the latest INFO into the report."""
+    report = replica.report
+    info = replica.info
+    primary = replica.primary
     report.used_bytes = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
     report.limit_bytes = int(info["maxmemory"]) if info.get("maxmemory_policy") == "noeviction" else 0
     report.connections = int(info.get("connected_clients", 0))
-    report.disk_failure = " or ".join(what for name, what in _DISK_STATUSES.items() if info.get(name, "ok") != "ok")
+    report.disk_failure = " or ".join(action for name, action in _DISK_STATUSES.items() if info.get(name, "ok") != "ok")
     report.lag_bytes = max(primary.position.offset - report.position.offset, 0) if primary and report.is_standby else None
 
 
@@ -90,7 +99,7 @@ async def keep_publishing(replica: Replica, watch: QueueWatch, publish: Publish)
         await replica.pace.next_round()
         _measure(replica)
         failures = (report.obstacle, report.write_failure, report.disk_failure)
-        lengths = None if watch.views is None else [(each.name, each.jobs) for each in watch.views]
+        lengths = None if watch.views is None else [(queue.name, queue.jobs) for queue in watch.views]
         verdict = (report.is_running, report.leads, report.is_standby, bool(report.wrote_ms), failures, lengths)
         is_due = verdict != published or monotonic() >= due_s
         if is_due and await asyncio.to_thread(publish, msgspec.json.encode(replace(report, queues=watch.views))):

@@ -1,4 +1,7 @@
-"""A Redis as a StatefulSet with one pod of the official image. Kubernetes has no standard operator for Sentinel."""
+"""Exports a Redis to Kubernetes, as a StatefulSet with one pod of the official image.
+
+It has no fail-over there, because Kubernetes has no standard operator for Sentinel.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,9 @@ def address(spec: WorkloadSpec) -> tuple[str, int]:
 def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
     """Return the variables with its URL and that URL's parts."""
     url = f"redis://default:$({prefix}_PASSWORD)@{workload_name(spec)}:{REDIS_PORT}/0"
-    values = {f"{prefix}_USER": "default", f"{prefix}_URL": url} | ({"REDIS_URL": url} if is_only else {})
+    values = {f"{prefix}_USER": "default", f"{prefix}_URL": url}
+    if is_only:  # the workload uses no other Redis
+        values["REDIS_URL"] = url
     plain: list[Manifest] = [{"name": name, "value": value} for name, value in values.items()]
     return [_password(spec, f"{prefix}_PASSWORD"), *plain]
 

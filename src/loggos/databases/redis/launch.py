@@ -1,4 +1,9 @@
-"""The launch step that gives a Redis's instances their files, and the workloads that use it their URL."""
+"""The launch step that gives a Redis's instances their files, and the workloads that use it their URL.
+
+Before an agent starts a task, it passes the task's `Launch` (its command, variables and files) through steps such as this one.
+An instance's file lists the *members*, which take part in choosing the primary, and the *dormant* replicas, which do not run but
+may have the newest data (election.py). This module also connects an agent to running instances.
+"""
 
 from __future__ import annotations
 
@@ -62,25 +67,35 @@ def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
     for volume in fleet.volumes_of(name):
         is_wanted = volume.replica < fleet.workloads[name].replicas or volume.id in tasks
         # A copy that has no node yet is not waited for, so that a cluster can be restored on one machine.
-        may_have_data = volume.has_data or (volume.state is VolumeState.NEW and bool(volume.source) and volume.id in tasks)
+        is_being_copied = volume.state is VolumeState.NEW and bool(volume.source) and volume.id in tasks
+        may_have_data = volume.has_data or is_being_copied
         if volume.name == names.VOLUME and (volume.id in own.volumes or (is_wanted and may_have_data)):
             task = tasks.get(volume.id)
             node = fleet.nodes.get(task.node) if task else None
-            ports = map(task.port_of, ("", names.SENTINEL_PORT, names.API_PORT)) if task and node else ()
-            members.append(Member(volume.replica, volume.id, node.offer.host if node else "", *ports))
+            member = Member(volume.replica, volume.id)
+            if task and node:
+                member = Member(
+                    volume.replica,
+                    volume.id,
+                    host=node.offer.host,
+                    port=task.port_of(""),
+                    sentinel_port=task.port_of(names.SENTINEL_PORT),
+                    api_port=task.port_of(names.API_PORT),
+                )
+            members.append(member)
     return members
 
 
 def dormant_of(fleet: FleetTables, own: Task, members: list[Member]) -> tuple[int, ...]:
     """Return the replicas that have left data behind and, unless this one has a copy too, those whose copies await a node."""
-    has_copy = any(fleet.volumes[each].source for each in own.volumes if each in fleet.volumes)
+    has_copy = any(fleet.volumes[volume_id].source for volume_id in own.volumes if volume_id in fleet.volumes)
     replicas = set()
     for volume in fleet.volumes_of(own.workload):
         is_wanted = volume.replica < fleet.workloads[own.workload].replicas
         is_awaited = volume.state is VolumeState.NEW and bool(volume.source) and is_wanted and not has_copy
         if volume.name == names.VOLUME and (volume.has_data or is_awaited):
             replicas.add(volume.replica)
-    return tuple(sorted(replicas - {each.replica for each in members}))
+    return tuple(sorted(replicas - {member.replica for member in members}))
 
 
 async def instance_of(host: Host, task: Task) -> Instance:
@@ -92,21 +107,21 @@ async def instance_of(host: Host, task: Task) -> Instance:
     spec = fleet.spec_of(task)
     assert spec.redis is not None
     members = members_of(fleet, spec.name, task)
-    revisions = sorted(fleet.revisions_of(spec.name), key=lambda each: each.number)
+    revisions = sorted(fleet.revisions_of(spec.name), key=lambda revision: revision.number)
     resizings = [revisions[0], *(later for earlier, later in pairwise(revisions) if earlier.spec.count != later.spec.count)]
-    own = next(each for each in members if each.volume in task.volumes)
+    own = next(member for member in members if member.volume in task.volumes)
     return Instance(
         name=spec.name,
         task=task.id,
         own=own,
-        others=tuple(each for each in members if each.replica != own.replica),
+        others=tuple(member for member in members if member.replica != own.replica),
         program=_server(),
         memory_mib=spec.resources.memory_mib,
         settings=spec.redis.settings,
         admin_password=credentials.password(names.ADMIN),
-        logins=dict(_login(credentials, each) for each in fleet.rotation_of(spec.name).accepted),
+        logins=dict(_login(credentials, round_number) for round_number in fleet.rotation_of(spec.name).accepted),
         is_secured=bool(host.keys()),
-        revision_ms=max(each.wall_ms for each in revisions),
+        revision_ms=max(revision.wall_ms for revision in revisions),
         resized_ms=max(1, resizings[-1].wall_ms),
         dormant=dormant_of(fleet, task, members),
     )
@@ -126,9 +141,11 @@ async def server_of(host: Host, task: Task, timeout_s: float) -> Connection:
 
 
 async def _way_to(host: Host, task: Task, instance: Instance) -> tuple[str, SSLContext | None]:
+    """Return the host at which this agent reaches an instance, and the TLS context for it."""
     config = host.agent.config
     authority = (await DatabaseStep(host).credentials(task.workload)).authority()
-    return local_host(config.host) if task.node == config.id else instance.own.host, trusting(instance, authority)
+    address = local_host(config.host) if task.node == config.id else instance.own.host
+    return address, trusting(instance, authority)
 
 
 async def switch_over(host: Host, task: Task, timeout_s: float) -> None:
@@ -152,6 +169,7 @@ def _login(credentials: Credentials, round_number: int) -> tuple[str, str]:
 
 
 async def _with_url(host: Host, name: str, prefix: str, launch: Launch, *, is_only: bool) -> Launch:
+    """Add the variables and the CA with which a client connects to the Redis `name`. `is_only` if it uses no other."""
     credentials = await DatabaseStep(host).credentials(name)
     user, password = _login(credentials, host.agent.machine.rotation_of(name).given)
     authority = Layout(Path(host.agent.section.directory)).secrets(launch.task) / f".{name}.ca.pem"
@@ -172,6 +190,7 @@ def _signed_in(launch: Launch, prefix: str, *, is_secured: bool) -> Launch:
     """Let the command `redis-cli` connect without options. The password stays out of its arguments, which `ps` would show."""
     variables = launch.environment
     options = ["-h", variables[f"{prefix}_HOST"], "-p", variables[f"{prefix}_PORT"], "--user", variables[f"{prefix}_USER"]]
-    options += ["--tls", "--cacert", variables[f"{prefix}_CA_FILE"]] if is_secured else []
+    if is_secured:
+        options += ["--tls", "--cacert", variables[f"{prefix}_CA_FILE"]]
     command = (_server().removesuffix("server") + "cli", *options, *launch.command[1:])
     return replace(launch, command=command, environment={"REDISCLI_AUTH": variables[f"{prefix}_PASSWORD"], **variables})

@@ -1,4 +1,9 @@
-"""The main process of a Redis's task. It runs Redis and Sentinel as its children, and answers checks and the other launchers."""
+"""The main process of a Redis's task. It runs Redis and Sentinel as its children, and answers checks and the other launchers.
+
+The work is done in rounds (pace.py). In each, one *step* compares the replicas' reports with the state of the local Redis, and
+reconfigures that (replica.py). Background tasks fetch those reports, test and publish the instance's health, and watch for a
+lack of CPU.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,8 @@ from loggos.host.process_role import show_role
 
 logger = logging.getLogger("loggos.redis")
 
-HUNG_S: Final = 60.0  # without an answer from Redis, on its clock
+REPLICAS_MAX: Final = 3
+HUNG_S: Final = 60.0  # without an answer from Redis, on its clock, after which the liveness check fails
 QUIET_S: Final = 10.0  # for which steps may fail before that is logged
 SYNC_S: Final = CALM_STEP_S - LATE_S  # at least between two syncs of the position, so that each calm second has one
 
@@ -56,30 +62,45 @@ class Launcher:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(secret_path(names.CERTIFICATE_FILE))
         await loop.create_server(lambda: ApiConnection(self), os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
-        others = {0, 1, 2} - {replica.instance.own.replica}
-        watch = QueueWatch()
-        reporting = (keep_testing(replica), keep_measuring(replica, watch), keep_publishing(replica, watch, publish))
-        loops = (*map(replica.peers.listen, others), replica.follow_sentinel(), *reporting, self._keep_syncing())
-        starvation = (keep_clock(replica), keep_reporting(replica), keep_sentinel_patient(replica))
-        tasks = list(map(asyncio.create_task, (*starvation, *loops)))
+        tasks = self._start_background_tasks(publish)
         try:
             while not self._is_stopping:
                 for ended in filter(asyncio.Task.done, tasks):
-                    ended.result()
+                    ended.result()  # raises its error
                 await self._step()
                 await self._pace.next_round()
-            if replica.report.leads and replica.instance.others and (failure := await self._hand_over()):
-                logger.warning("the primary stops without a successor: %s", failure)
+            if replica.report.leads and replica.instance.others:
+                failure = await self._hand_over()
+                if failure:
+                    logger.warning("the primary stops without a successor: %s", failure)
         finally:
             await replica.stop_server()
             replica.sentinel.kill()
             replica.volume.sync()
+
+    def _start_background_tasks(self, publish: Publish) -> list[asyncio.Task[None]]:
+        replica = self._replica
+        others = set(range(REPLICAS_MAX)) - {replica.instance.own.replica}
+        watch = QueueWatch()
+        loops = (
+            keep_clock(replica),
+            keep_reporting(replica),
+            keep_sentinel_patient(replica),
+            *map(replica.peers.listen, others),
+            replica.follow_sentinel(),
+            keep_testing(replica),
+            keep_measuring(replica, watch),
+            keep_publishing(replica, watch, publish),
+            self._keep_syncing(),
+        )
+        return list(map(asyncio.create_task, loops))
 
     def _stop(self) -> None:
         self._is_stopping = True
         self._pace.disturb()
 
     async def _step(self) -> None:
+        """Do one round's work, including a switchover that was requested. Raises RedisError if the instance must restart."""
         replica = self._replica
         await replica.check_server()
         if replica.instance.is_secured != (replica.tls is not None):
@@ -100,6 +121,7 @@ class Launcher:
         self._pace.end_round(replica.calm_step_s)
 
     async def _hand_over(self) -> str:
+        """Make a standby the primary, and return why that has failed, or ""."""
         try:
             await self._replica.hand_over()
         except FAILURES as error:

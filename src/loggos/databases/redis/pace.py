@@ -23,7 +23,7 @@ class Pace:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._began_s = self._loop.time()
-        self._settles_s = -inf
+        self._settles_s = -inf  # from when the launcher counts as settled
         self._has_ended = True
         self._has_begun = asyncio.Event()
         self._timer = self._loop.call_later(STEP_S, self._begin_round)

@@ -15,7 +15,7 @@ from loggos.databases.redis.pace import LATE_S, Pace
 
 
 class Peers:
-    """`members` returns the other members at present. A launcher has `timeout_s` to answer."""
+    """Holds the other members' latest reports. `members` returns those members at present. Each has `timeout_s` to answer."""
 
     def __init__(self, members: Callable[[], Iterable[Member]], tls: SSLContext | None, pace: Pace) -> None:
         self.timeout_s: float = LEASE_S
@@ -29,7 +29,7 @@ class Peers:
     @property
     def answers(self) -> list[tuple[float, InstanceState]]:
         """The members' reports, each after the time at which it was requested."""
-        volumes = {each.volume for each in self._members()}
+        volumes = {member.volume for member in self._members()}
         return [(asked_s, report) for asked_s, report in self._answers.values() if report.volume in volumes]
 
     async def await_answers(self) -> None:
@@ -46,7 +46,7 @@ class Peers:
         connection = None
         while True:
             await self._pace.next_round()
-            member = next((each for each in self._members() if each.replica == replica and each.port), None)
+            member = next((other for other in self._members() if other.replica == replica and other.port), None)
             if connection is not None and (member is None or connection.address != (member.host, member.api_port)):
                 connection.close()
                 connection = None
@@ -60,7 +60,10 @@ class Peers:
 
     async def _ask(self, replica: int, launcher: Connection) -> None:
         """Get a report, which counts only within LEASE_S. A settled launcher is woken if this one is not settled."""
-        may_sleep = replica in self._answers and self._answers[replica][1].is_settled
+        may_sleep = False
+        if replica in self._answers:
+            _, previous = self._answers[replica]
+            may_sleep = previous.is_settled
         launcher.timeout_s = self.timeout_s
         asked_s = monotonic()
         expiry = asyncio.get_running_loop().call_later(LEASE_S, self._answers.pop, replica, None)

@@ -14,6 +14,7 @@ from typing import Final
 from loggos.databases.redis.connection import Connection, RedisError
 
 _FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
+_VERSION_MIN: Final = (6, 2)
 _ON_UBUNTU: Final = "On Ubuntu 22.04, whose Redis is too old, first add the APT repository from redis.io"
 _TRIAL_SOCKET: Final = "trial.sock"
 _TRIAL_OPTIONS: Final = ("--port", "0", "--unixsocket", _TRIAL_SOCKET, "--appendonly", "yes", "--databases", "4096")
@@ -33,11 +34,14 @@ def find_server() -> str:
 def check_version(server: str) -> int:
     """Return a server's major version, or 0 if it is unknown. Raises RedisError if it is too old for its configuration."""
     done = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
-    found = re.search(r"v=(\d+)\.(\d+)", done.stdout)
-    if found and (int(found[1]), int(found[2])) < (6, 2):
+    match = re.search(r"v=(\d+)\.(\d+)", done.stdout)
+    if match is None:
+        return 0
+    major, minor = match.groups()
+    if (int(major), int(minor)) < _VERSION_MIN:
         remedy = f"install Redis 6.2 or later, or Valkey, on every node. {_ON_UBUNTU}"
-        raise RedisError(f"{server} has the version {found[1]}.{found[2]}: {remedy}")
-    return int(found[1]) if found else 0
+        raise RedisError(f"{server} has the version {major}.{minor}: {remedy}")
+    return int(major)
 
 
 def cannot_load(server: str, folder: Path) -> bool:
@@ -49,9 +53,10 @@ def cannot_load(server: str, folder: Path) -> bool:
     try:
         with subprocess.Popen([server, *_TRIAL_OPTIONS], cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as trial:
             for line in trial.stdout or ():
-                has_begun |= b"Server initialized" in line
+                if b"Server initialized" in line:
+                    has_begun = True
                 if b"ready to accept connections" in line.lower():
-                    trial.kill()
+                    trial.kill()  # It has loaded the files, so any other end is a failure.
     finally:
         (folder / _TRIAL_SOCKET).unlink(missing_ok=True)
     return has_begun and trial.returncode != -signal.SIGKILL

@@ -61,19 +61,25 @@ def _is_usable(name: str) -> bool:
 
 
 def _stored_in(key: str, kind: str) -> Iterator[Queue]:
+    """Yield the queue whose jobs a key of this Redis type holds, if the key's name fits one of the libraries."""
     if key == CELERY and kind == "list":
         yield _celery_queue("", CELERY, _SEPARATOR)
     elif match := _BULL.fullmatch(key):
         stem = f"bull:{match[1]}"
         yield Queue(match[1], (f"{stem}:wait", f"{stem}:prioritized"), pause_key=f"{stem}:meta")
-    elif kind == "zset" and (match := _ARQ.fullmatch(key)):
-        yield Queue(match[1].removeprefix("queue:"), (key,), is_timed=True)
+    elif kind == "zset":
+        match = _ARQ.fullmatch(key)
+        if match:
+            yield Queue(match[1].removeprefix("queue:"), (key,), is_timed=True)
     for pattern, kinds in _SINGLE_KEYS:
-        if kind in kinds and (match := pattern.fullmatch(key)):
+        if kind not in kinds:
+            continue
+        if match := pattern.fullmatch(key):
             yield Queue(match[1], (key,))
 
 
 def _listed_in(key: str, members: Iterable[str]) -> Iterator[Queue]:
+    """Yield the queues that a set lists, if it is one in which Celery, RQ or Sidekiq registers its queues."""
     prefix, is_bindings, _ = key.partition(_BINDINGS)  # the prefix is kombu's `global_keyprefix`
     for member in members:
         if is_bindings:
@@ -85,7 +91,7 @@ def _listed_in(key: str, members: Iterable[str]) -> Iterator[Queue]:
 
 
 def _bound_queue(prefix: str, binding: str) -> Iterator[Queue]:
-    """A binding is a routing key, a pattern and a queue, with the separator between them."""
+    """Yield the queue of one of Celery's bindings, which is a routing key, a pattern and a queue, with separators between."""
     separator = _SEPARATOR if _SEPARATOR in binding else ":"
     _, has_no_pattern, name = binding.partition(2 * separator)
     if not has_no_pattern:

@@ -38,6 +38,7 @@ _CREATING: Final = ("lpush", "rpush", "lmove", "blmove", "rpoplpush", "brpoplpus
 
 # Both scripts begin with the number of the database. They return a digest in the place of a job, which may be large or secret.
 # Each set that lists queues gets an equal share of FOUND_MAX, since Celery leaves the bindings of dead workers in some.
+# The further arguments of _FIND are the cursor, PAGE_KEYS, FOUND_MAX and the PATTERNS. Without KEYS, it scans one page.
 _FIND: Final = """
 redis.call('select', ARGV[1])
 local cursor, keys, found = '0', KEYS, {}
@@ -64,6 +65,7 @@ for _, key in ipairs(registries) do
 end
 return {cursor, found}
 """
+# The further arguments are the highest score that is due, and the queue's `pause_key`. It returns a row for each Part.
 _MEASURE: Final = """
 redis.call('select', ARGV[1])
 local parts = {}
@@ -129,7 +131,7 @@ class Tracked:
 def admit(tracked: dict[str, Tracked], name: str, found: Tracked, now_s: float) -> None:
     """Add a queue if there is space. One with jobs can take the place of one that has been empty for KEPT_EMPTY_S."""
     if len(tracked) >= QUEUES_MAX:
-        emptiest = min(tracked, key=lambda each: tracked[each].filled_s)
+        emptiest = min(tracked, key=lambda other: tracked[other].filled_s)
         if not found.parts or now_s - tracked[emptiest].filled_s < KEPT_EMPTY_S:
             return
         del tracked[emptiest]
@@ -150,8 +152,8 @@ class QueueWatch:
         """Forget the lengths while they cannot be measured. The queues stay known."""
         self.views = None
         self._scanned_after = None
-        for each in self._tracked.values():
-            each.parts = {}
+        for entry in self._tracked.values():
+            entry.parts = {}
 
     async def measure(self, redis: Connection, now_s: float, wall_ms: int) -> None:
         """Do one round, and set `views`. Raises one of FAILURES."""
@@ -177,10 +179,10 @@ class QueueWatch:
         if not self._unscanned:
             self._scanned_after = created
             self._unscanned = databases[::-1]
-        found = []
+        usual = []
         for database in databases:
             _, queues = await _search(redis, database, USUAL_KEYS)
-            found += [(database, queue) for queue in queues]
+            usual += [(database, queue) for queue in queues]
         scanned: list[tuple[int, Queue]] = []
         for _ in range(SCAN_PAGES):
             if not self._unscanned or len(scanned) >= FOUND_MAX:
@@ -189,16 +191,18 @@ class QueueWatch:
             scanned += [(self._unscanned[-1], queue) for queue in queues]
             if self._cursor == "0":
                 self._unscanned.pop()
-        return found[:FOUND_MAX] + scanned
+        return usual[:FOUND_MAX] + scanned
 
 
 async def _search(redis: Connection, database: int, keys: Sequence[str] = (), cursor: str = "0") -> tuple[str, Iterable[Queue]]:
     """Return the next cursor, and the queues that `keys` lead to, or without those the page of keys at `cursor`."""
-    cursor, found = await redis.call("EVAL", _FIND, len(keys), *keys, database, cursor, PAGE_KEYS, FOUND_MAX, *PATTERNS)
-    return cursor, [queue for key, kind, members in found for queue in queues_of(key, kind, members)][:FOUND_MAX]
+    cursor, rows = await redis.call("EVAL", _FIND, len(keys), *keys, database, cursor, PAGE_KEYS, FOUND_MAX, *PATTERNS)
+    queues = [queue for key, kind, members in rows for queue in queues_of(key, kind, members)]
+    return cursor, queues[:FOUND_MAX]
 
 
 async def _parts_of(redis: Connection, entry: Tracked, wall_ms: int) -> dict[str, Part]:
+    """Measure a queue, and return the Part of each of its keys that has jobs."""
     parts = {}
     for queue in entry.queues:
         score_max = wall_ms if queue.is_timed else "+inf"

@@ -1,4 +1,16 @@
-"""Keeps one instance's Redis and Sentinel in line with the highest term. election.py has the theory."""
+"""Keeps one instance's Redis and Sentinel in line with the highest term. election.py has the theory.
+
+A *term* is an epoch with the address of its primary, and a *position* says how recent a volume's data is. Each `step`:
+
+1. learns the highest term, from the local Sentinel and from the other launchers' reports;
+2. starts Redis if there is a primary to follow, or else makes the running Redis lead or follow, as that term says;
+3. claims a term if there is no primary, and this instance has the newest data;
+4. restarts Sentinel if it was started with other members.
+
+A primary takes writes only while it has a *lease*, which another member's report of the same term renews. Otherwise it is
+*fenced*: it demands more standbys than can exist, so it rejects every write. A *witness* is a member whose position can be
+trusted, because no write since then was acknowledged without a majority.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +50,9 @@ from loggos.lib.task_clock import TaskClock
 logger = logging.getLogger("loggos.redis")
 
 CATCH_UP_S: Final = 20.0  # for which a primary that hands over waits for a standby
-STOP_S: Final = 20.0
-_GUARD: Final = "min-replicas-to-write"
+STOP_S: Final = 20.0  # for Redis to sync its files and exit
+_GUARD: Final = "min-replicas-to-write"  # the setting with which a primary is fenced
+_SEVERAL_SECTIONS_VERSION: Final = 7  # of Redis, from which INFO accepts several sections
 _INFO_SECTIONS: Final = ("replication", "persistence", "memory", "clients")  # Redis 6.2 accepts only one, or none for all
 _RELAY_S: Final = 0.3  # after which a relay checks the primary again before it passes a connection on
 
@@ -55,12 +68,14 @@ class Replica:
 
     def __init__(self, pace: Pace) -> None:
         self.pace = pace
-        self.instance = instance = _loaded()
-        self._info_sections = _INFO_SECTIONS if check_version(instance.program) >= 7 else ()
+        instance = _loaded()
+        self.instance = instance
+        self._info_sections = _INFO_SECTIONS if check_version(instance.program) >= _SEVERAL_SECTIONS_VERSION else ()
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path())
-        self.clock = clock = TaskClock(monotonic)  # of its Redis; starvation.py keeps it, and `down_after_s`
+        clock = TaskClock(monotonic)
+        self.clock = clock  # of its Redis; starvation.py keeps it, and `down_after_s`
         self.down_after_s: int = DOWN_AFTER_S
         admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password, clock=clock)
         self.server = Program(admin, instance.program, "redis.conf")
@@ -72,14 +87,14 @@ class Replica:
         self.answered_s = clock.monotonic()
         self.peers = Peers(lambda: self.instance.others, self.tls, pace)
         self._headed_s = monotonic()  # when there was last a sign of a primary
-        self._serves_until_s = -inf
-        self._confirmed_s = -inf
-        self._may_lead_until_s = -inf
-        self._is_synced = False
-        self._is_deposed = False
+        self._serves_until_s = -inf  # when the lease ends
+        self._confirmed_s = -inf  # when another member last confirmed this primary's term
+        self._may_lead_until_s = -inf  # until when its data is known to be recent enough for a primary
+        self._is_synced = False  # it follows the primary, and its volume has that one's data
+        self._is_deposed = False  # a later term names another primary, but its Redis is still a master
         self._applied: dict[str, object] = {}  # settings of the running server
         self._watched: object = None  # the members with which Sentinel was started
-        self._note()
+        self._update_report()
 
     @property
     def is_serving(self) -> bool:
@@ -90,7 +105,7 @@ class Replica:
     def primary(self) -> InstanceState | None:
         """The report of the instance that leads in the highest term."""
         term = self.volume.record.term
-        return next((each for each in (self.report, *self._others) if each.leads and each.term == term), None)
+        return next((other for other in (self.report, *self._others) if other.leads and other.term == term), None)
 
     @property
     def _may_lead(self) -> bool:
@@ -103,7 +118,7 @@ class Replica:
     @property
     def calm_step_s(self) -> float:
         """The time between two rounds while this launcher is settled."""
-        if not all(each.is_settled for each in self._others):
+        if not all(other.is_settled for other in self._others):
             return STEP_S
         return LEASE_STEP_S if self.report.leads and self.instance.others else CALM_STEP_S
 
@@ -139,13 +154,14 @@ class Replica:
             await self._claim_if_due()
             self._watch_members()
         finally:
-            self._note()
+            self._update_report()
         is_ready = self.is_serving or self.report.is_standby
         is_busy = self.down_after_s > DOWN_AFTER_S
         if not is_ready or is_busy or not is_steady(self.instance, [self.report, *self._others]):
             self.pace.disturb()
 
-    def _note(self) -> None:
+    def _update_report(self) -> None:
+        """Store the volume's record, and copy it into the report that the other launchers read."""
         record = self.volume.record
         self.volume.write()
         self.report.position = record.position
@@ -157,6 +173,7 @@ class Replica:
     # --- terms ------------------------------------------------------------------------------------------------------------------
 
     async def _sentinel_term(self) -> Term | None:
+        """Return the term that the local Sentinel knows, or None if it does not answer or is changing it."""
         with suppress(*FAILURES):
             sentinel = self.sentinel.connection
             master = await sentinel.fields("SENTINEL", "MASTER", GROUP)
@@ -170,45 +187,52 @@ class Replica:
         return None
 
     async def _learn_term(self) -> None:
+        """Enter the highest term that Sentinel or another member knows. A Sentinel that has another term is restarted later."""
         may_have_news = self.sentinel.process is not None and not self.pace.is_settled  # see `follow_sentinel`
-        own = await self._sentinel_term() if may_have_news else None
-        terms = [each.term for each in self._others]
-        if own and own.address in (each.address for each in (self.instance.own, *self.instance.others)):
-            terms.append(own)
+        sentinel_term = await self._sentinel_term() if may_have_news else None
+        terms = [other.term for other in self._others]
+        members = (self.instance.own, *self.instance.others)
+        if sentinel_term and any(member.address == sentinel_term.address for member in members):
+            terms.append(sentinel_term)
         if (highest := max(terms, default=Term())) > self.volume.record.term:
             await self._enter(highest)
-        if own and own != self.volume.record.term:
+        if sentinel_term and sentinel_term != self.volume.record.term:
             self._watched = None
 
     async def _enter(self, term: Term) -> None:
+        """Give up the role and the lease of the former term, and make a later term durable."""
         logger.info("the primary is %s:%d in epoch %d", term.host, term.port, term.epoch)
         self.pace.disturb()
         if self.report.leads and term.address != self.instance.own.address:
             self._is_deposed = True
             self._watched = None  # a Sentinel that has stalled with its primary would take no part in a fail-over for 30 s (TILT)
             self._may_lead_until_s = -inf
-        self.report.leads = self.report.is_linked = False
-        self._serves_until_s = self._confirmed_s = -inf
+        self.report.leads = False
+        self.report.is_linked = False
+        self._serves_until_s = -inf
+        self._confirmed_s = -inf
         self._headed_s = monotonic()
         self.volume.record.term = term
         self.volume.write()
         await asyncio.to_thread(self.volume.sync)
 
     async def _claim_if_due(self) -> None:
-        self._note()
+        """Begin a term as its primary, if there is no sign of another primary and election.py allows it."""
+        self._update_report()
         others = self._others
-        if self.primary or any(each.is_linked for each in (self.report, *others)):
+        if self.primary or any(report.is_linked for report in (self.report, *others)):
             self._headed_s = monotonic()
             self.report.obstacle = ""
             return
-        if (obstacle := claim_obstacle(self.instance, [self.report, *others])) != self.report.obstacle and obstacle:
+        obstacle = claim_obstacle(self.instance, [self.report, *others])
+        if obstacle and obstacle != self.report.obstacle:
             logger.info("%s", obstacle)
         self.report.obstacle = obstacle
         if may_claim(self.instance, self.report, others, monotonic() - self._headed_s):
             logger.info("no instance is the primary, and this one has the newest data")
             await self._enter(claimed_term(self.volume.record.term, self.instance.own.address, time_ns() // 1_000_000))
             if self.server.process is None:
-                self._start(None)
+                self._start(primary=None)
             else:
                 await self.server.connection.call("REPLICAOF", "NO", "ONE")
             self._may_lead_until_s = monotonic() + PATIENCE_S
@@ -236,7 +260,10 @@ class Replica:
 
     async def check_server(self) -> None:
         """Raise RedisError if Redis has ended, unless its files are the cause: a restart would not repair those."""
-        if self.server.process is None or (code := self.server.process.poll()) is None:
+        if self.server.process is None:
+            return
+        code = self.server.process.poll()
+        if code is None:
             return
         has_loaded = self.info.get("loading") == "0"
         await self.stop_server()
@@ -267,11 +294,14 @@ class Replica:
             self._applied[_GUARD] = FENCED
 
     async def _observe(self) -> None:
+        """Read the state of the running Redis, and make it follow, lead or stop, as the term demands."""
         try:
-            self.info = info = await self.server.connection.fields("INFO", *self._info_sections)
+            info = await self.server.connection.fields("INFO", *self._info_sections)
         except FAILURES:
-            self.report.is_linked = self.report.is_standby = False
+            self.report.is_linked = False
+            self.report.is_standby = False
             raise
+        self.info = info
         self.answered_s = self.clock.monotonic()
         is_named = self.volume.record.term.address == self.instance.own.address
         if not is_named or info["role"] != "master":
@@ -283,18 +313,25 @@ class Replica:
             await self.stop_server()
 
     async def _lead(self, info: dict[str, str]) -> None:
-        report, record, instance = self.report, self.volume.record, self.instance
+        """Act as the term's primary: renew the lease and record the position, or fence Redis if it has no lease or standby."""
+        report = self.report
+        record = self.volume.record
+        instance = self.instance
         others = self._others
         if not report.leads:  # it may write alone only if it knows that no other member could take over
-            report.needs_majority = sum(not each.is_witness for each in others) < len(instance.others)
-        report.needs_majority = bool(instance.others) and (report.needs_majority or any(each.is_linked for each in others))
+            non_witnesses = [other for other in others if not other.is_witness]
+            report.needs_majority = len(non_witnesses) < len(instance.others)
+        if not instance.others:
+            report.needs_majority = False
+        elif any(other.is_linked for other in others):
+            report.needs_majority = True
         report.leads = True
-        report.is_linked = report.is_standby = self._is_synced = self._is_deposed = False
+        self._forget_following()
         # Among at most three members, one other makes a majority.
-        agreed_s = (asked_s for asked_s, each in self.peers.answers if each.term == record.term)
+        agreed_s = (asked_s for asked_s, other in self.peers.answers if other.term == record.term)
         self._confirmed_s = max([self._confirmed_s, *agreed_s])
         until_s = self._confirmed_s + LEASE_S if report.needs_majority else inf
-        if until_s > -inf:
+        if until_s > -inf:  # the term has been confirmed once, or needs no confirmation
             self._may_lead_until_s = inf
         is_confirmed = monotonic() < until_s and info["loading"] == "0"
         if is_confirmed:
@@ -302,13 +339,22 @@ class Replica:
             record.witnessed_ms = instance.revision_ms
         has_standby = any("state=online" in value and _lag_s(value) <= LEASE_S for value in info.values())
         if is_confirmed and (has_standby or not report.needs_majority):
-            await self._set(_GUARD, int(report.needs_majority))  # with which Redis also stops if this process hangs
+            standbys_min = 1 if report.needs_majority else 0
+            await self._set(_GUARD, standbys_min)  # with which Redis also stops if this process hangs
             self._serves_until_s = until_s
         else:
             await self._fence()
 
+    def _forget_following(self) -> None:
+        self.report.is_linked = False
+        self.report.is_standby = False
+        self._is_synced = False
+        self._is_deposed = False
+
     async def _follow(self, info: dict[str, str]) -> None:
-        report, record = self.report, self.volume.record
+        """Act as a replica: copy from the term's primary, record the position, and allow a promotion while it is in sync."""
+        report = self.report
+        record = self.volume.record
         report.leads = False
         self._may_lead_until_s = min(self._may_lead_until_s, monotonic() + PATIENCE_S)
         await self._fence()
@@ -317,7 +363,8 @@ class Replica:
         # Any other Redis that calls itself a master is being promoted, and the term that says so is on its way.
         if primary and not is_aimed and (info["role"] != "master" or self._is_deposed):
             await self.server.connection.call("REPLICAOF", *record.term.address)
-        self._is_deposed &= info["role"] == "master"
+        if info["role"] != "master":
+            self._is_deposed = False
         report.is_linked = is_aimed and 0 <= int(info["master_last_io_seconds_ago"]) < DOWN_AFTER_S
         # After a full copy, the volume has the former data until the AOF is rewritten.
         is_stored = info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
@@ -329,7 +376,7 @@ class Replica:
                 record.witnessed_ms = self.instance.revision_ms
             if is_witness or self._may_lead:
                 self._may_lead_until_s = monotonic() + PATIENCE_S
-        await self._set("replica-priority", int(self._may_lead))
+        await self._set("replica-priority", 1 if self._may_lead else 0)  # Sentinel promotes no replica with 0
         report.is_standby = self._is_synced and self._may_lead
 
     async def _accept_logins(self) -> None:
@@ -348,21 +395,22 @@ class Replica:
 
     async def hand_over(self) -> None:
         """Have Sentinel promote a standby that has every write. The next step makes this one follow. Raises one of FAILURES."""
-        if not self.report.leads or not any(each.is_standby for each in self._others):
+        if not self.report.leads or not any(other.is_standby for other in self._others):
             raise RedisError("this instance is not a primary with a standby")
         await self._fence()
         record = self.volume.record
         term = record.term
         record.position = Position(term.epoch, int((await self.server.connection.fields("INFO"))["master_repl_offset"]))
 
-        def complete() -> list[int]:
-            return [each.volume for each in self._others if each.is_standby and each.position >= record.position]
+        def caught_up_volumes() -> list[int]:
+            return [other.volume for other in self._others if other.is_standby and other.position >= record.position]
 
         async def is_decided() -> bool:
-            return bool(complete()) or not any(each.is_standby for each in self._others)
+            return bool(caught_up_volumes()) or not any(other.is_standby for other in self._others)
 
         await _until(is_decided, CATCH_UP_S)
-        if not (successors := [each for each in self.instance.others if each.volume in complete()]):
+        successors = [member for member in self.instance.others if member.volume in caught_up_volumes()]
+        if not successors:
             raise RedisError("no standby has caught up")
         await self.stop_server()  # or its pings would take the other standby past the successor's history
         self.sentinel.start(sentinel_lines(self.instance, term, successors[:1]))
@@ -373,7 +421,7 @@ class Replica:
                 await self.sentinel.connection.call("SENTINEL", "FAILOVER", GROUP)
             await asyncio.sleep(STEP_S)
             await self._learn_term()
-            self._note()
+            self._update_report()
             return record.term > term
 
         await _until(is_promoted, 2 * DOWN_AFTER_S)
@@ -392,19 +440,21 @@ class Replica:
                     self.volume.record.position = Position(self.report.term.epoch, int(info["master_repl_offset"]))
         # Redis refuses to stop during the first rewrite after a copy, which the position does not count yet.
         await self.server.stop(STOP_S if self._may_lead else 0)
-        self.report.leads = self.report.is_linked = self.report.is_standby = False
-        self._is_synced = self._is_deposed = False
+        self.report.leads = False
+        self._forget_following()
         self._may_lead_until_s = -inf
         self._headed_s = monotonic()
         self.info = {}
-        self._note()
+        self._update_report()
 
 
 def _lag_s(replica: str) -> int:
+    """Return the lag in a replica's line of INFO, such as "ip=…,state=online,offset=…,lag=0"."""
     return int(replica.partition("lag=")[2].partition(",")[0])
 
 
 async def _until(condition: Callable[[], Awaitable[bool]], timeout_s: float) -> None:
+    """Poll until the condition holds, or until the time is up."""
     give_up_s = monotonic() + timeout_s
     while not await condition() and monotonic() < give_up_s:  # noqa: ASYNC110 (it polls)
         await asyncio.sleep(STEP_S / 4)

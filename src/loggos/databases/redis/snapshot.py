@@ -20,6 +20,7 @@ ANSWER_S: Final = 60.0
 
 
 async def _await_idle(redis: Connection) -> dict[str, str]:
+    """Return the INFO on persistence, once Redis is neither saving, rewriting its append-only file, nor loading."""
     while True:
         info = await redis.fields("INFO", "persistence")
         if info["rdb_bgsave_in_progress"] == info["aof_rewrite_in_progress"] == info["loading"] == "0":
@@ -34,7 +35,8 @@ async def take_snapshot() -> None:
     login = (names.ADMIN, instance.admin_password)
     redis = Connection(local_host(os.environ["LOGGOS_HOST"]), own_port(), trusting(instance), *login, timeout_s=ANSWER_S)
     await _await_idle(redis)
-    if (record := read_record(volume)) is None or record.position == EMPTY:
+    record = read_record(volume)
+    if record is None or record.position == EMPTY:
         raise RedisError("it has not received its data yet")
     if (await redis.fields("INFO", "replication")).get("master_link_status", "up") != "up":
         raise RedisError(f"it is not connected to a primary, so its data may be old: see `loggos db show {instance.name}`")

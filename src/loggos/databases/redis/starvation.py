@@ -20,13 +20,12 @@ from loggos.lib.starvation import StarvationMeter
 
 ROUND_S: Final = 1.0  # shorter than WATCH_S, so that the clock is measured throughout
 STARVED_SHARE: Final = 0.4  # of a round, from which Redis counts as starved; one of the round's two measurements can reach it
-HOLD_S: Final = (
-    10.0  # for which it counts so afterwards, since each change makes Sentinel write its file; below BUSY_DOWN_AFTER_S
-)
+# For which it counts as starved afterwards, since each change makes Sentinel write its file. It is below BUSY_DOWN_AFTER_S.
+HOLD_S: Final = 10.0
 
 
 async def keep_clock(replica: Replica) -> None:
-    """Keep the clock of the instance's Redis, until cancelled."""
+    """Keep the clock of the instance's Redis informed of how long that waits for a CPU, until cancelled."""
     meter = StarvationMeter()
 
     async def read() -> float:
@@ -62,7 +61,8 @@ async def keep_sentinel_patient(replica: Replica) -> None:
         primary = replica.primary
         if replica.report.is_starved or (primary is not None and primary.is_starved):
             last_starved_s = monotonic()
-        wanted_s = replica.down_after_s = down_after_s(primary, monotonic() - last_starved_s)
+        wanted_s = down_after_s(primary, calm_s=monotonic() - last_starved_s)
+        replica.down_after_s = wanted_s
         # A starved launcher has longer to answer, which saves it a handshake.
         replica.peers.timeout_s = BUSY_DOWN_AFTER_S if wanted_s > DOWN_AFTER_S else LEASE_S
         if replica.sentinel.process is not process:

@@ -22,10 +22,11 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 STALE_MS: Final = 60_000  # four times the interval at which a launcher publishes
-NEARLY_FULL: Final = 0.9
+NEARLY_FULL: Final = 0.9  # the share of its memory limit from which a Redis has a problem
 
 
 def _report(fleet: FleetTables, tree: Znodes, task: Task, wall_ms: int) -> InstanceState | None:
+    """Return the report of a task's launcher, or None if it is missing, stale or from an earlier task."""
     znode = tree.nodes.get(f"{namespace_of(task.workload)}/{task.number}".encode())
     if znode and fleet.is_visible(task) and wall_ms - znode.mtime < STALE_MS:
         with suppress(msgspec.MsgspecError, UnicodeError):
@@ -35,17 +36,26 @@ def _report(fleet: FleetTables, tree: Znodes, task: Task, wall_ms: int) -> Insta
 
 
 def _instance(fleet: FleetTables, replica: int, task: Task | None, report: InstanceState | None) -> InstanceView:
+    """Return the state and the role of one replica."""
     if task is None:
         return InstanceView(replica, 0, "waiting")
     if report is None:
-        is_unknown = task.is_ready or not fleet.is_visible(task)
-        return InstanceView(replica, task.node, "unknown" if is_unknown else "starting" if task.is_active else "stopping")
+        if task.is_ready or not fleet.is_visible(task):
+            return InstanceView(replica, task.node, "unknown")
+        return InstanceView(replica, task.node, "starting" if task.is_active else "stopping")
     if report.leads and task.is_primary:
         return InstanceView(replica, task.node, "running", PRIMARY)
     if report.is_standby and task.is_ready:
         return InstanceView(replica, task.node, STREAMING, STANDBY, lag_bytes=report.lag_bytes)
-    state = "waiting for a standby" if report.leads else "not streaming" if report.is_running else "waiting for a primary"
-    return InstanceView(replica, task.node, state if task.state <= TaskState.RUNNING else "stopping")
+    if task.state > TaskState.RUNNING:
+        state = "stopping"
+    elif report.leads:
+        state = "waiting for a standby"
+    elif report.is_running:
+        state = "not streaming"
+    else:
+        state = "waiting for a primary"
+    return InstanceView(replica, task.node, state)
 
 
 def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
@@ -53,28 +63,29 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     name = workload.name
     tasks = {task.number: task for task in fleet.open_tasks_of(name) if task.holds_room}
     reports = {replica: report for replica, task in tasks.items() if (report := _report(fleet, tree, task, wall_ms))}
-    replicas = sorted({*tasks, *range(0 if workload.is_stopped else workload.replicas)})
-    specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
-    found = DatabaseView(
+    wanted_replicas = 0 if workload.is_stopped else workload.replicas
+    replicas = sorted({*tasks, *range(wanted_replicas)})
+    specs = (fleet.spec_of(row) for row in fleet.workloads if not row.is_stopped)
+    status = DatabaseView(
         name=name,
         state="",
         kind="redis",
         has_archive=False,
         replicas=workload.replicas,
-        instances=tuple(_instance(fleet, each, tasks.get(each), reports.get(each)) for each in replicas),
+        instances=tuple(_instance(fleet, replica, tasks.get(replica), reports.get(replica)) for replica in replicas),
         archive=ArchiveStatus(),
         used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
         waiting=tuple(why_waiting(fleet, workload)),
     )
-    primary = reports[found.primary.replica] if found.primary else None
+    primary = reports[status.primary.replica] if status.primary else None
     is_unknown = any(task.is_primary and fleet.is_visible(task) and task.number not in reports for task in tasks.values())
-    state = _state(found, workload, primary, is_unknown=is_unknown)
+    state = _state(status, workload, primary, is_unknown=is_unknown)
     is_serving = any(report.leads and tasks[replica].is_ready for replica, report in reports.items())
     if state == "down" and workload.replicas == 1 and is_serving:
         state = "starting"  # Its agent checks for a primary less often than for readiness, which has ended the rollout.
-    obstacles = (each.obstacle for each in reports.values() if each.obstacle and state == "down")
+    obstacles = (report.obstacle for report in reports.values() if report.obstacle and state == "down")
     return replace(
-        found,
+        status,
         state=state,
         failover_obstacle=next(obstacles, ""),
         wrote_ms=primary.wrote_ms if primary else 0,
@@ -108,7 +119,9 @@ def _findings(name: str, primary: InstanceState | None, reports: dict[int, Insta
         cause = f"It holds {format_size(primary.used_bytes)}, and rejects writes at {format_size(primary.limit_bytes)}"
         remedy = "Raise its `memory`, or let more workers empty its queues. For a cache, set `maxmemory-policy`"
         yield Finding("redis_memory", f"The memory of Redis {name} is nearly full", cause, remedy)
-    if failures := [f"Replica {each.replica} cannot {each.disk_failure}" for each in reports.values() if each.disk_failure]:
+    if failures := [
+        f"Replica {report.replica} cannot {report.disk_failure}" for report in reports.values() if report.disk_failure
+    ]:
         remedy = f"Check the space in `loggos volume ls {name}`. {logs}"
         yield Finding("redis_persistence", f"Redis {name} cannot write to its disk", ". ".join(failures), remedy)
 
@@ -117,7 +130,9 @@ def troubles(view: DatabaseView) -> Iterator[Trouble]:
     """Yield a Redis's problems, apart from those that any service can have."""
     name = view.name
     remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
-    states = ", ".join(f"replica {each.replica} is {each.state}" for each in view.instances if not each.role).capitalize()
+    states = ", ".join(
+        f"replica {instance.replica} is {instance.state}" for instance in view.instances if not instance.role
+    ).capitalize()
     if view.state == "down":
         advice = view.failover_obstacle or remedy
         yield Trouble("database_no_primary", f"Redis {name} has no primary", states, advice, is_outage=True)
@@ -127,4 +142,4 @@ def troubles(view: DatabaseView) -> Iterator[Trouble]:
     elif view.state == "unknown":
         cause = "Its primary has not reported a test write for a minute"
         yield Trouble("database_unchecked", f"The health of Redis {name} is unknown", cause, remedy, is_outage=True)
-    yield from (Trouble(*astuple(each)) for each in view.problems)
+    yield from (Trouble(*astuple(problem)) for problem in view.problems)

@@ -1,4 +1,4 @@
-"""Expands the table [redis.NAME] into a service with a volume and a stable address."""
+"""Expands the table [redis.NAME] of a fleet file into a service with a volume and a stable address."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from loggos.fleet.managed.redis.names import API_PORT, SENTINEL_PORT, SNAPSHOT, 
 from loggos.fleet.specs.workloads import Pairs, Redis, VolumeSpec, WorkloadSpec
 
 MEMORY_MIB_MIN: Final = 128
+SIZE_PER_MEMORY: Final = 4  # the volume's default size, as a multiple of the memory
 _DEFAULTS: Final = {"memory": "256MiB", "start_timeout": "15m", "stop_timeout": "2m"}
+# The settings of Redis that a fleet file may not set.
 _MANAGED: Final = re.compile(
     r"port|bind\S*|unixsocket\S*|tls-\S+|dir|\S*file|\S+name|include|loadmodule|enable-\S+|daemonize|supervised|cluster-\S+"
     r"|user|requirepass|rename-command|(master|primary)(auth|user)|(replica|slave)(of|-priority|-read-only|-announce\S+)"
@@ -33,7 +35,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
         raise section.error("memory", f'is too little for Redis: use at least "{MEMORY_MIB_MIN}MiB"')
     if spec.count == 2:
         raise section.error("replicas", "Sentinel needs a majority, so 2 replicas would stop when either fails: use 1 or 3")
-    size_mib = section.get("size", parse_disk, 4 * spec.resources.memory_mib)
+    size_mib = section.get("size", parse_disk, SIZE_PER_MEMORY * spec.resources.memory_mib)
     backup = ("python", "-m", "loggos.fleet.redis.snapshot")
     return replace(
         spec,
@@ -53,7 +55,9 @@ def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
 
 def _parse_setting(name: str, value: object) -> str:
     """Return a value as in redis.conf. Redis checks the rest when an instance starts."""
-    text = ("no", "yes")[value] if isinstance(value, bool) else str(value)
+    text = str(value)
+    if isinstance(value, bool):
+        text = "yes" if value else "no"
     if not isinstance(value, str | int) or not text.isprintable() or not re.fullmatch(r"[a-z][a-z0-9-]*", name):
         raise InputError('this is not a setting of Redis: write it like maxmemory-policy = "allkeys-lru"')
     if _MANAGED.fullmatch(name):

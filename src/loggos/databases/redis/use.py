@@ -27,4 +27,5 @@ async def is_used(host: Host, primary: Task) -> bool:
             return True
         keyspace = await redis.fields("INFO", "keyspace")
         keys = sum(int(count) for counts in keyspace.values() for count in re.findall(r"^keys=(\d+)", counts))
-        return keys > int(await redis.call("EXISTS", names.TEST_KEY))
+        test_keys = int(await redis.call("EXISTS", names.TEST_KEY))  # the health check's key does not count
+        return keys > test_keys

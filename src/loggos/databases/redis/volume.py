@@ -1,4 +1,9 @@
-"""An instance's volume: Redis's append-only file (AOF), and the record of its term and position."""
+"""An instance's volume: Redis's append-only file (AOF), and the record of its term and position.
+
+The *term* names the primary that the instance last knew, and the *position* says how recent the volume's data is. After all
+replicas have restarted, the one with the highest position becomes the primary (election.py). So a position must never claim more
+than the AOF holds.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,8 @@ class Volume:
             logger.error("%s has lost its append-only file, or the manifest that lists its parts", folder)
             self.is_damaged = True
         elif (folder / SNAPSHOT / DUMP).exists():
-            self._begin_with(folder / SNAPSHOT / DUMP, (read_record(folder / SNAPSHOT) or Record(position=_UNRECORDED)).position)
+            snapshot = read_record(folder / SNAPSHOT) or Record(position=_UNRECORDED)
+            self._begin_with(folder / SNAPSHOT / DUMP, snapshot.position)
         elif self.record.position == _UNRECORDED and (folder / DUMP).exists():
             self._begin_with(folder / DUMP, _UNRECORDED)
         else:
@@ -101,19 +107,27 @@ class Volume:
     def _cut_zeros(self) -> None:
         """Cut off the zeros that a power cut leaves in place of the last writes. Redis itself cuts off an unfinished command."""
         increments = self._folder.glob(f"{_AOF_FOLDER}/*.incr.aof")
-        last = max(increments, key=lambda each: int(each.name.split(".")[-3]), default=self._folder / _AOF)
+        last = max(increments, key=_increment_number, default=self._folder / _AOF)
         if not last.exists():
             return
         size = last.stat().st_size
         cut = _final_zeros(last)
-        if cut > (_CHECKSUM_BYTES if last.name == _AOF else 0):
+        harmless_zeros = _CHECKSUM_BYTES if last.name == _AOF else 0
+        if cut > harmless_zeros:
             logger.warning("the last %d bytes of %s are zeros, as after a power cut, and are cut off", cut, last)
             os.truncate(last, size - cut)
-            if (position := self.record.position).epoch:
+            position = self.record.position
+            if position.epoch:
                 self.record.position = Position(position.epoch, position.offset - cut)
 
 
+def _increment_number(path: Path) -> int:
+    """Return the number in a name such as appendonly.aof.7.incr.aof."""
+    return int(path.name.split(".")[-3])
+
+
 def _final_zeros(path: Path) -> int:
+    """Return how many bytes at the end of a file are zeros."""
     with path.open("rb") as file:
         size = file.seek(0, os.SEEK_END)
         for start in reversed(range(0, size, _CHUNK_BYTES)):
