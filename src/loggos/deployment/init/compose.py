@@ -1,4 +1,9 @@
-"""Puts together the fleet file of a project, from what it declares or else from its code."""
+"""Puts together the fleet file of a project, from what it declares or else from its code.
+
+`draft_fleet_file` fills a `Draft` step by step: the application, its build, its processes, its variables and databases, and its
+frontend. Each step also records its guesses and warnings for the user. `root` is the whole repository, and `project` is the
+folder in it that has the server. A *process type* is a name such as `web`, `worker` or `release`, as in a Procfile.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ import re
 import shlex
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from loggos.base.errors import InputError
 from loggos.deployment.init import fly, frameworks, go, heroku, layout, node, packages, settings, storage, uploads
@@ -27,6 +32,7 @@ from loggos.fleet.specs.workloads import RELEASE
 
 IMAGE_ARCHIVE: Final = "image.tar"
 _START_SCRIPTS: Final = r"((docker-)?entrypoint|boot(strap)?|start(up)?)\.sh"
+# The memory that a replica gets if the project uses one of these packages.
 _LARGE_PACKAGES: Final = {
     "2GiB": ("torch", "tensorflow", "transformers", "sentence-transformers", "spacy"),
     "1GiB": ("streamlit", "gradio", "dash", "panel", "pandas", "langchain", "wagtail", "next", "nuxt", "@strapi/strapi"),
@@ -39,7 +45,7 @@ _SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqsch
 
 def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     """Return a valid fleet file for a folder. Raises InputError if the project cannot be read, or has nothing to run."""
-    name = name or re.sub(r"[^a-z0-9]+", "-", folder_name(folder.resolve()).lower())[:APPLICATION_CHARS_MAX].strip("-") or "app"
+    name = name or _default_name(folder)
     root = Project(folder)
     project = layout.find_server(folder)
     draft = Draft(name, host or settings.default_host(project, name))
@@ -64,13 +70,14 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     declared.report()
     draft.warnings = list(dict.fromkeys(draft.warnings))
     frontend = layout.find_frontend(draft, root, project) if commands else None
-    is_alone = frontend is None and not (project.language == "node" and node.is_workspace(root))
+    is_in_workspace = frontend is None and project.language == "node" and node.is_workspace(root)
+    is_alone = frontend is None and not is_in_workspace  # so only the server's folder is uploaded
     layout.relocate(draft, root, project, is_alone=is_alone)
     if frontend:
         layout.add_frontend(draft, root, project, frontend)
     if frontend or project.language == "node":
         _ignore_node_modules(draft, project if is_alone else root, frontend or project)
-    if unknown := [each for each in dict.fromkeys(draft.open_variables) if not draft.has_variable(each)]:
+    if unknown := [variable for variable in dict.fromkeys(draft.open_variables) if not draft.has_variable(variable)]:
         advice = f"Set those that you need with `loggos secret set NAME --app {name}`"
         draft.warnings.append(f"Cannot tell whether the project needs {', '.join(unknown)}. {advice}.")
     try:
@@ -78,6 +85,12 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     except InputError as error:
         raise InputError(f"the project's settings give no valid fleet file: {str(error).partition(': ')[2]}") from None
     return draft
+
+
+def _default_name(folder: Path) -> str:
+    """Return a valid name for the application, derived from that of its folder."""
+    slug = re.sub(r"[^a-z0-9]+", "-", folder_name(folder.resolve()).lower())
+    return slug[:APPLICATION_CHARS_MAX].strip("-") or "app"
 
 
 def _memory(project: Project) -> str:
@@ -88,26 +101,33 @@ def _memory(project: Project) -> str:
 
 
 def _add_variables(draft: Draft, root: Project, project: Project) -> None:
+    """Provide what the code reads from its environment: databases, buckets, settings and secrets."""
     variables = read_variables(project)
     examples = read_examples(root, *EXAMPLE_FILES) | read_examples(project, *EXAMPLE_FILES)
     if project.language != "python":  # Their libraries for settings hide many names from a search.
         variables = {name: Variable(name, "") for name in examples if project.mentions(rf"\b{name}\b")} | variables
     if project.language == "node":
         layout.add_public_variables(draft, project, has_server=False)
-    storage.add_storage(
-        draft, root, project, declared_variables(project, root) | variables, examples | read_examples(project, ".env")
-    )
+    all_variables = declared_variables(project, root) | variables
+    storage.add_storage(draft, root, project, all_variables, hints=examples | read_examples(project, ".env"))
     uploads.add_aliases(draft, project)
     settings.add_settings(draft, project, variables, examples)
-    for part in [each for each in (project, root) if each.has(".env")][:1]:
-        command = f"loggos secret import {shlex.quote(str(part.folder / '.env'))} --app {draft.name}"
-        draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
-        if own := ", ".join(sorted(draft.provided & read_examples(part, ".env").keys())):
-            draft.warnings.append(f"In .env, {own} would take precedence over the fleet's own: do not import that.")
+    if project.has(".env"):
+        _warn_of_dotenv(draft, project)
+    elif root.has(".env"):
+        _warn_of_dotenv(draft, root)
+
+
+def _warn_of_dotenv(draft: Draft, owner: Project) -> None:
+    command = f"loggos secret import {shlex.quote(str(owner.folder / '.env'))} --app {draft.name}"
+    draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
+    if clashing := ", ".join(sorted(draft.provided & read_examples(owner, ".env").keys())):
+        draft.warnings.append(f"In .env, {clashing} would take precedence over the fleet's own: do not import that.")
 
 
 def _ignore_node_modules(draft: Draft, uploaded: Project, package: Project) -> None:
-    patterns = "\n".join(each.texts(".gitignore", IGNORE_NAME) for each in (uploaded, package))
+    """Keep node_modules out of the upload, unless an ignore file already does."""
+    patterns = "\n".join(part.texts(".gitignore", IGNORE_NAME) for part in (uploaded, package))
     if re.search(r"(?m)^(\*\*/|/)?node_modules/?\s*$", patterns):
         return
     if uploaded.has(IGNORE_NAME):
@@ -117,6 +137,7 @@ def _ignore_node_modules(draft: Draft, uploaded: Project, package: Project) -> N
 
 
 def _add_extras(draft: Draft, project: Project) -> None:
+    """Install the extras and dependency groups whose names suggest production, and name the others."""
     source = application_source(project.folder.resolve())
     if source is None or source.name not in SOURCES_WITH_EXTRAS:
         return
@@ -132,23 +153,29 @@ def _add_extras(draft: Draft, project: Project) -> None:
 def _warn_of_python(draft: Draft, project: Project) -> None:
     """Name the version that a lock or the Dockerfile suggests, because pinned packages often have no wheels for another."""
     source = application_source(project.folder.resolve())
-    if source and source.suffix == ".lock" and (last := _last_wheels(source)) and last[0] < sys.version_info.minor:
-        advice = f'If it cannot be installed, add python = "3.{last[0]}" to [defaults]'
-        draft.warnings.append(f"{source.name} has wheels of {last[1]} only up to Python 3.{last[0]}. {advice}.")
+    last = _last_wheels(source) if source and source.suffix == ".lock" else None
+    if source and last and last.minor < sys.version_info.minor:
+        advice = f'If it cannot be installed, add python = "3.{last.minor}" to [defaults]'
+        draft.warnings.append(f"{source.name} has wheels of {last.package} only up to Python 3.{last.minor}. {advice}.")
         return
-    found = re.search(r"(?im)^FROM .*\bpython:(3\.\d+)", project.text("Dockerfile"))
-    if found and not names_python(Requirements(project.folder.resolve())):
-        advice = f'If a requirement cannot be installed, add python = "{found[1]}" to [defaults]'
+    in_dockerfile = re.search(r"(?im)^FROM .*\bpython:(3\.\d+)", project.text("Dockerfile"))
+    if in_dockerfile and not names_python(Requirements(project.folder.resolve())):
+        advice = f'If a requirement cannot be installed, add python = "{in_dockerfile[1]}" to [defaults]'
         draft.warnings.append(f"Only the Dockerfile names a version of Python, so the nodes' is used. {advice}.")
 
 
-def _last_wheels(lock: Path) -> tuple[int, str] | None:
+class _LastWheel(NamedTuple):
+    minor: int  # of Python 3
+    package: str
+
+
+def _last_wheels(lock: Path) -> _LastWheel | None:
     """Return the last minor version of Python for which all packages with Linux wheels have one, and the package that ends it."""
     wheels = re.findall(r"\b([\w.]+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
     portable = {name for name, _, interface in wheels if interface in ("abi3", "none") or name.startswith("backports")}
     minors = sorted((int(minor), name) for name, minor, _ in wheels if minor and name not in portable)
     last = {name: minor for minor, name in minors}
-    return min(((minor, name) for name, minor in last.items()), default=None)
+    return min((_LastWheel(minor, name) for name, minor in last.items()), default=None)
 
 
 def _add_build(draft: Draft, root: Project, project: Project, declared: Declared) -> dict[str, str]:
@@ -172,8 +199,10 @@ def _add_build(draft: Draft, root: Project, project: Project, declared: Declared
         uploads.add_bucket(draft, project)
         frameworks.add_static_files(draft, project)
         _add_hook(draft, project, "bin/post_compile")
-    for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:
-        warn_of_script(draft, script)
+    if commands and not project.has("Procfile"):
+        start_scripts = project.named(_START_SCRIPTS)
+        if start_scripts:
+            warn_of_script(draft, start_scripts[0])
     if commands:
         _warn_of_templates(draft, project)
     if not commands:
@@ -199,15 +228,20 @@ def _warn_of_templates(draft: Draft, project: Project) -> None:
     for path in project.named(r"[\w.-]*(config|settings|secrets|conf)[\w.-]*"):
         target = re.sub(r"[._-](example|sample|template|dist|default)(?=(\.\w+)?$)", "", path)
         name = os.path.basename(target)
-        is_read = project.mentions(
-            rf"import.*\b{name[:-3]}\b|from \S*\b{name[:-3]} " if name.endswith(".py") else re.escape(name)
-        )
-        if "." in name[1:] and target not in project.files and path not in project.copies.values() and is_read:
+        if name.endswith(".py"):
+            module = name.removesuffix(".py")
+            reader = project.mentions(rf"import.*\b{module}\b|from \S*\b{module} ")
+        else:
+            reader = project.mentions(re.escape(name))
+        has_suffix = "." in name[1:]
+        is_missing = target not in project.files and path not in project.copies.values()
+        if has_suffix and is_missing and reader:
             advice = f"If it needs that, copy {path} there, fill it in, and add the line !{name} to {IGNORE_NAME}"
-            draft.warnings.append(f"{is_read} reads {target}, which would not be uploaded. {advice}.")
+            draft.warnings.append(f"{reader} reads {target}, which would not be uploaded. {advice}.")
 
 
 def _add_hook(draft: Draft, project: Project, hook: str) -> None:
+    """Let the build run a script of Heroku's Python buildpack, if the project has it."""
     if script := project.text(hook):
         draft.append_command("build", f"chmod +x {hook} && {hook}" if script.startswith("#!") else f"bash {hook}")
         draft.guesses.append(f"The build runs {hook}, after the requirements are installed.")
@@ -216,9 +250,11 @@ def _add_hook(draft: Draft, project: Project, hook: str) -> None:
 
 
 def _add_image(draft: Draft, project: Project, declared: Declared) -> None:
+    """Run the project as the image of its Dockerfile. Raises InputError if it has none."""
     if not project.has("Dockerfile"):
         example = "web: python app.py"
-        hint = f". {', '.join(unread)} may have the command and its variables" if (unread := declared.unread_files()) else ""
+        unread = declared.unread_files()
+        hint = f". {', '.join(unread)} may have the command and its variables" if unread else ""
         raise InputError(
             f"found nothing to run in {project.folder.resolve()}: add a Procfile with a line such as `{example}`{hint}"
         )
@@ -237,6 +273,7 @@ def _add_image(draft: Draft, project: Project, declared: Declared) -> None:
 
 
 def _image_steps(draft: Draft, project: Project) -> list[str]:
+    """Return the commands with which the user builds the image, and saves it as a file."""
     build = ["docker", "build", "-t", draft.name, str(project.folder)]
     return [shlex.join(build), shlex.join(["docker", "save", "-o", str(project.folder / IMAGE_ARCHIVE), draft.name])]
 
@@ -274,6 +311,7 @@ def _add_process(draft: Draft, project: Project, name: str, written: str, file: 
 
 
 def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) -> None:
+    """Complete the web server's service. `is_bound` says that its command is known to listen on $PORT."""
     table = f"service.{WEB}"
     draft.put(table, "route", draft.host, "the host name that the proxy sends here")
     draft.remark(table, f"After `loggos fleet scale {draft.name}.{WEB} 2`, the site outlasts the loss of a node.")
@@ -300,6 +338,7 @@ def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) ->
 
 
 def _add_workers(draft: Draft, project: Project, command: str) -> None:
+    """Choose how many processes a Python server runs in each replica."""
     table = f"service.{WEB}"
     for path, _ in project.search(_SOCKETS_IN_MEMORY):
         draft.remark(table, "Keep one replica: more need a message queue between them.")
@@ -318,7 +357,7 @@ def _add_dyno(draft: Draft, project: Project) -> None:
             draft.warnings.append(f"{path} detects Heroku by $DYNO, which is not set for a local host. Set it for production.")
             return
         draft.add_variable("DYNO", "run.1", f"{path} reads it")
-        for table in [each for each in draft.tables if each.startswith("service.")]:
+        for table in [header for header in draft.tables if header.startswith("service.")]:
             draft.put(table, "env.DYNO", f"{table.removeprefix('service.')}.1")
         draft.guesses.append(f"{path} detects Heroku by $DYNO, so that is set. Its settings for Heroku may need HTTPS.")
         return

@@ -10,6 +10,7 @@ from loggos.deployment.init.project import Project
 from loggos.deployment.init.variables import COMPOSE_FILES, Variable
 
 VOLUME: Final = "$LOGGOS_VOLUME_DATA"
+# In a Dockerfile: a VOLUME, a `data` folder that it creates, or a variable whose value is /data.
 _KEPT: Final = r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* ((?:\S*/)?data)(?!\S)|^ENV \w+[= ](/data)\b"""
 _UPLOADS: Final = r"^MEDIA_ROOT\b|UPLOADS?_(FOLDER|DIR|PATH)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile"
 
@@ -24,12 +25,12 @@ def _kept_folder(project: Project) -> tuple[str, str]:
 
 def variable(project: Project, variables: dict[str, Variable]) -> str:
     """Return the variable that tells the code where that folder is, or ""."""
-    if not (folder := _kept_folder(project)[1]):
+    _, folder = _kept_folder(project)
+    if not folder:
         return ""
-    names = re.findall(
-        rf"""(?m)\b([A-Z_]+)[=: ] *["']?{re.escape(folder)}/?["']?(?!\S)""", project.texts("Dockerfile", *COMPOSE_FILES)
-    )
-    names += [name for name, each in variables.items() if re.fullmatch("DATA_(DIR|DIRECTORY|FOLDER|PATH)", each.purpose)]
+    assignment = rf"""(?m)\b([A-Z_]+)[=: ] *["']?{re.escape(folder)}/?["']?(?!\S)"""
+    names = re.findall(assignment, project.texts("Dockerfile", *COMPOSE_FILES))
+    names += [name for name, read in variables.items() if re.fullmatch("DATA_(DIR|DIRECTORY|FOLDER|PATH)", read.purpose)]
     return next((name for name in names if name in variables), "")
 
 
@@ -40,7 +41,7 @@ def add_volume(draft: Draft, purpose: str) -> None:
 
 
 def keep(draft: Draft, project: Project, name: str) -> None:
-    """Lead the variable `name` to a volume, if there is one, and warn of other local files."""
+    """Point the variable `name` at a volume, unless `name` is "". Warn of the local files that a restart would lose."""
     uploads = project.mentions(_UPLOADS)
     if uploads and "UPLOAD" not in name and not draft.get("defaults", "bucket"):
         draft.warnings.append(

@@ -2,6 +2,10 @@
 
 The first to declare a process wins: the Procfile, fly.toml, Compose, the Dockerfile. A Procfile or a fly.toml with processes is
 taken as complete, because Compose usually describes a developer's machine.
+
+A process is *taken* if the fleet file runs it, and is otherwise *left out* with a reason. A *stage* is an image that the
+project's Dockerfile builds (dockerfile.py). The commands that are written for one are translated, so that they run from the
+project's folder.
 """
 
 from __future__ import annotations
@@ -23,8 +27,8 @@ from loggos.deployment.init.variables import read_variables
 from loggos.fleet.rules.secret_variables import variable_problem
 from loggos.fleet.specs.workloads import RELEASE
 
-PACKAGES_NAMED: Final = 12
-FILES_NAMED: Final = 6
+PACKAGES_NAMED: Final = 12  # in one sentence
+FILES_NAMED: Final = 6  # in one sentence
 _ADD_VOLUME: Final = 'add volumes = ["data"], and have the program keep those files in $LOGGOS_VOLUME_DATA'
 _MAIN: Final = "main"  # the name of an image's command that seems to be no server
 # What takes the place of another's image in a Compose file: the start of a table, or "" for the proxy.
@@ -44,9 +48,10 @@ class Declared:
         self._processes += fly.fly_processes(project if project.has(fly.FILE) else root, self._stage)
         self._processes += compose_processes(draft, root, project)
         if self._stage is not None and (self._stage.command or self._stage.entrypoint):
-            own = self._process_of_image(self._stage)
-            if not any(each.stage and (each.stage.file, each.command) == (own.file, own.command) for each in self._processes):
-                self._processes.append(own)
+            of_image = self._process_of_image(self._stage)
+            containers = [(process.stage.file, process.command) for process in self._processes if process.stage]
+            if (of_image.file, of_image.command) not in containers:
+                self._processes.append(of_image)
         self._taken: dict[str, Process] = {}  # by name, with the command for the fleet
         self._reasons: dict[str, str] = {}  # why each of the others is left out, by origin
         self._choose()
@@ -64,14 +69,14 @@ class Declared:
 
         A command replaces the image's entry point too. It is "" where the image's own is meant.
         """
-        own = self._stage
+        image = self._stage
         self._taken = {}
         commands = {}
         for process in self._processes:
             stage = process.stage
-            if own is None or stage is None or stage.file != own.file or process.reason:
+            if image is None or stage is None or stage.file != image.file or process.reason:
                 continue
-            is_own = (stage.entrypoint, process.command) == (own.entrypoint, own.command)
+            is_own = (stage.entrypoint, process.command) == (image.entrypoint, image.command)
             name = WEB if process.name == _MAIN else process.name
             if name not in self._taken:
                 self._taken[name] = process
@@ -108,10 +113,11 @@ class Declared:
 
     def unread_files(self) -> list[str]:
         """Return the project's further Dockerfiles and Compose files, such as those in a subfolder."""
-        stages = (each.stage for each in self._processes)
-        read = {"Dockerfile", *compose_files(self._project), *(each.file for each in (self._stage, *stages) if each)}
+        stages = (self._stage, *(process.stage for process in self._processes))
+        read = {"Dockerfile", *compose_files(self._project), *(stage.file for stage in stages if stage)}
         names = self._project.named(r"[\w.-]*(Dockerfile[\w.-]*|compose[\w.-]*\.ya?ml)")
-        return [name for name in names if name not in read and not name.endswith("ignore") and name[0] != "."][:FILES_NAMED]
+        unread = [name for name in names if name not in read and not name.endswith("ignore") and not name.startswith(".")]
+        return unread[:FILES_NAMED]
 
     def file_of(self, name: str) -> str:
         """Return the file that declares a process, or "" if its command is a guess."""
@@ -123,9 +129,9 @@ class Declared:
         return Process(WEB if is_server else _MAIN, f"The command of the {stage.file}", stage.file, stage.command, stage)
 
     def _choose(self) -> None:
-        complete = next(
-            (each.file for each in self._processes if each.file in ("Procfile", fly.FILE) and each.name != RELEASE), ""
-        )
+        """Take each process that can run from the project's folder, and record why each of the others is left out."""
+        files = (process.file for process in self._processes if process.name != RELEASE)
+        complete = next((file for file in files if file in ("Procfile", fly.FILE)), "")
         for process in self._processes:
             if process.image:
                 continue
@@ -146,11 +152,12 @@ class Declared:
             return process.command
         written = _with_values(_with_entrypoint(process.command, process.stage), process.stage.variables)
         command = without_image(written, process.stage, self._project)
-        if same := next((each for each in self._taken.values() if each.command == command), None):
+        if same := next((taken for taken in self._taken.values() if taken.command == command), None):
             raise UntranslatableError(f"{same.file} has the same command")
         return command
 
     def _with_port(self, command: str, stage: Stage) -> str:
+        """Return a server's command so that it listens on $PORT, in place of a port that its image exposes."""
         for port in stage.ports:
             if re.search(rf"(?<![\w.]){port}(?![\w.])", command):
                 return re.sub(rf"(?<![\w.]){port}(?![\w.])", "$PORT", command)
@@ -161,15 +168,19 @@ class Declared:
         draft = self._draft
         if draft.get(f"service.{WEB}", "volumes"):
             return
-        for process in (each for each in self._processes if each.name == WEB and not each.image):
-            for folder in (each for each in process.data_folders if each not in str(draft.warnings)):
-                draft.warnings.append(f"{process.origin} has a volume at {folder}. If that is data: {_ADD_VOLUME}.")
+        for process in self._processes:
+            if process.name != WEB or process.image:
+                continue
+            for folder in process.data_folders:
+                if folder not in str(draft.warnings):
+                    draft.warnings.append(f"{process.origin} has a volume at {folder}. If that is data: {_ADD_VOLUME}.")
 
     def _report_other_image(self, process: Process) -> None:
+        """Say what takes the place of a Compose service that runs an image which the project does not build."""
         draft = self._draft
         program = process.image.rpartition("/")[2].partition(":")[0]
         start = next((start for names, start in _REPLACEMENTS.items() if re.fullmatch(names, program)), None)
-        table = next((each for each in draft.tables if start and each.startswith(start)), "")
+        table = next((header for header in draft.tables if start and header.startswith(start)), "")
         if table:
             draft.read.append(f"{process.origin} is [{table}].")
         elif start == "":
@@ -184,13 +195,16 @@ class Declared:
             draft.left_out.append(f"{process.origin}: it runs the image {process.image}. {advice}.")
 
     def _report_what_the_image_adds(self) -> None:
-        stage = next((each.stage for each in self._processes if each.stage and each.name == WEB), self._stage)
+        """Name the entry script and the system packages of the image, which a process that runs from the folder lacks."""
+        stage = next((process.stage for process in self._processes if process.stage and process.name == WEB), self._stage)
         if stage is None or self._project.has("Procfile"):
             return
         if script := script_of(stage.entrypoint, stage):
             warn_of_script(self._draft, os.path.relpath(script, self._project.folder))
         if packages := list(dict.fromkeys(stage.packages)):
-            names = ", ".join(packages[:PACKAGES_NAMED]) + (" and more" if len(packages) > PACKAGES_NAMED else "")
+            names = ", ".join(packages[:PACKAGES_NAMED])
+            if len(packages) > PACKAGES_NAMED:
+                names += " and more"
             self._draft.left_out.append(f"The packages that {stage.file} installs: {names}. Nodes need any that the code uses.")
 
 

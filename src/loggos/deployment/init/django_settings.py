@@ -1,4 +1,8 @@
-"""Writes settings on top of a Django project's own, with what those lack in the fleet."""
+"""Writes a module of Django settings that imports the project's own, and adds what those lack in the fleet.
+
+Other steps of `loggos init` collect pieces of code through `extend`. At the end, `write` puts them into one module, and points
+$DJANGO_SETTINGS_MODULE at it. So no file of the project is changed.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,9 @@ def serve_static_files(draft: Draft, project: Project) -> None:
     is_served = project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static")
     if is_served or not project.mentions(r"django\.contrib\.staticfiles") or not draft.get(f"service.{WEB}", "command"):
         return
-    code = _WHITENOISE + ("" if "collectstatic" in str(draft.get("application", "build")) else _WITHOUT_COLLECTING)
+    code = _WHITENOISE
+    if "collectstatic" not in str(draft.get("application", "build")):
+        code += _WITHOUT_COLLECTING
     if extend(draft, project, code, "serves the static files with WhiteNoise"):
         packages.require(draft, project, "whitenoise")
     else:
@@ -63,7 +69,8 @@ def write(draft: Draft, project: Project) -> None:
     """Write what was added, and let all workloads use it."""
     if not draft.django_settings:
         return
-    module, code = _settings_module(draft, project), "".join(draft.django_settings)
+    module = _settings_module(draft, project)
+    code = "".join(draft.django_settings)
     path = posixpath.join(posixpath.dirname(manage_path(project)), f"{SETTINGS_MODULE}.py")
     reasons = "; ".join(draft.django_settings.values())
     draft.put("defaults.env", _VARIABLE, SETTINGS_MODULE, f"adds to {module}")
@@ -90,4 +97,8 @@ def default_settings(project: Project) -> list[tuple[str, bool]]:
     defaults = project.search(
         rf"""(?:setdefault\(\s*["']{_VARIABLE}["'],\s*|settings\w* *=.* else (?=.*settings))["']([\w.]+)["']"""
     )
-    return [(found[1], re.search(r"get_[aw]sgi_application\(", found.string) is not None) for _, found in defaults]
+    entries = []
+    for _, match in defaults:
+        is_server = re.search(r"get_[aw]sgi_application\(", match.string) is not None
+        entries.append((match[1], is_server))
+    return entries

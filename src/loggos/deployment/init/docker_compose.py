@@ -1,4 +1,8 @@
-"""Reads the services of a Compose file (the Compose Specification)."""
+"""Reads the services of a Compose file (the Compose Specification), and turns each into a `Process`.
+
+Of the services that the project builds, one server becomes `web`, one that only migrates becomes the release command, and those
+that keep running become workers. A *stage* is the image that the project's Dockerfile builds for a service (dockerfile.py).
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,7 @@ _Loader.add_multi_constructor("!", _tagged_value)
 
 def compose_processes(draft: Draft, root: Project, project: Project) -> Iterator[Process]:
     """Yield a process for each service. A file for production changes those of the usual file."""
-    owner = next((each for each in (project, root) if compose_files(each)), None)
+    owner = next((part for part in (project, root) if compose_files(part)), None)
     if owner is None:
         return
     services: dict[str, Service] = {}
@@ -55,6 +59,7 @@ def compose_processes(draft: Draft, root: Project, project: Project) -> Iterator
     active = read_examples(owner, *EXAMPLE_FILES, ".env").get("COMPOSE_PROFILES", "").split(",")
     reasons = {name: _reason_to_leave_out(name, services[name], commands[name], active) for name in commands}
     servers = [name for name in commands if not reasons[name] and _is_server(services[name], commands[name])]
+    # Prefer the server that is called "web", and then one whose command is that of a known web server.
     web = min(servers, key=lambda name: (name != WEB, bound_to_port(commands[name]) is None), default="")
     for name, service in services.items():
         origin = f"The service {name} of {files[-1]}"
@@ -76,6 +81,7 @@ def compose_processes(draft: Draft, root: Project, project: Project) -> Iterator
 
 
 def compose_files(project: Project) -> list[str]:
+    """Return the names of the Compose file and of its overrides for production, as far as they exist."""
     base = [name for name in _BASE_FILES if project.has(name)]
     return base[:1] + [path.name for path in sorted(project.folder.glob(_FOR_PRODUCTION))[:1]]
 
@@ -93,10 +99,20 @@ def _read_services(draft: Draft, project: Project, file: str) -> dict[str, Servi
     return {str(name): service for name, service in named[:SERVICES_MAX] if isinstance(service, dict)}
 
 
+def _builder_of(service: Service, services: dict[str, Service]) -> Service | None:
+    """Return the service whose `build` makes a service's image, or None if the project does not build that."""
+    if "build" in service:
+        return service
+    if "image" in service:
+        for other in services.values():
+            if "build" in other and other.get("image") == service["image"]:
+                return other
+    return None
+
+
 def _stage_of(project: Project, service: Service, services: dict[str, Service]) -> Stage | None:
     """Return the image that the project builds for a service. Another service may build it, under the same name."""
-    builders = (each for each in (service, *services.values()) if "build" in each and each.get("image") == service.get("image"))
-    builder = next(builders, None) if "build" in service or "image" in service else None
+    builder = _builder_of(service, services)
     if builder is None:
         return None
     build = builder["build"] if isinstance(builder["build"], dict) else {"context": builder["build"]}
@@ -113,7 +129,8 @@ def _stage_of(project: Project, service: Service, services: dict[str, Service]) 
         if source.startswith(".") and not source.startswith("..") and target.startswith("/") and context == ".":
             stage.copies.append((posixpath.normpath(source), posixpath.normpath(target.partition(":")[0])))
     if "entrypoint" in service:  # which also drops the image's command
-        stage.entrypoint, stage.command = _shell_text(service["entrypoint"]), ""
+        stage.entrypoint = _shell_text(service["entrypoint"])
+        stage.command = ""
     return stage
 
 
@@ -122,12 +139,13 @@ def _command_of(service: Service, stage: Stage) -> str:
 
 
 def _shell_text(value: object) -> str:
-    """Compose replaces variables in either form of a command, and takes $$ for $. One with a default gets that."""
+    """Return a command, which is a text or a list, as text for a shell. Compose replaces variables in both, and $$ by $."""
     text = shell_text(list(map(_interpolated, value)) if isinstance(value, list) else _interpolated(value))
     return re.sub(r"'(\$\{?\w+\}?)'", r'"\1"', text).replace("$$", "$")
 
 
 def _interpolated(value: object) -> str:
+    """Return a value in which each `${NAME:-default}` is replaced by its default, except for $PORT."""
     return re.sub(r"(?<!\$)\$\{(?!PORT\b)\w+:?-([^{}]*)\}", r"\1", _scalar(value))
 
 
@@ -135,7 +153,8 @@ def _variables_of(service: Service) -> dict[str, str]:
     written = service.get("environment")
     if isinstance(written, dict):
         return {str(name): _interpolated(value) for name, value in written.items()}
-    return {name: value for name, _, value in (_interpolated(each).partition("=") for each in _listed(written))}
+    assignments = (_interpolated(line).partition("=") for line in _listed(written))
+    return {name: value for name, _, value in assignments}
 
 
 def _reason_to_leave_out(name: str, service: Service, command: str, active_profiles: list[str]) -> str:
@@ -152,7 +171,8 @@ def _data_folders(service: Service) -> tuple[str, ...]:
     folders = []
     for mount in _listed(service.get("volumes")):
         if isinstance(mount, dict):
-            folders += [_scalar(mount.get("target"))] if mount.get("type") == "volume" else []
+            if mount.get("type") == "volume":
+                folders.append(_scalar(mount.get("target")))
         elif found := re.match(r"\w[\w.-]*:(/[^:]*)", _scalar(mount)):
             folders.append(found[1])
     return tuple(folders)
@@ -164,8 +184,8 @@ def _is_server(service: Service, command: str) -> bool:
 
 def _runs_once(name: str, service: Service, services: dict[str, Service]) -> bool:
     """Return whether a service ends by itself: others await that, or it only migrates."""
-    dependencies = (each["depends_on"] for each in services.values() if isinstance(each.get("depends_on"), dict))
-    conditions = (own[name].get("condition") for own in dependencies if isinstance(own.get(name), dict))
+    dependencies = (other["depends_on"] for other in services.values() if isinstance(other.get("depends_on"), dict))
+    conditions = (by_name[name].get("condition") for by_name in dependencies if isinstance(by_name.get(name), dict))
     is_awaited = "service_completed_successfully" in conditions
     return is_awaited or service.get("restart") in ("no", False) or name.startswith("migrat")
 

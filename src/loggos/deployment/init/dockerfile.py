@@ -16,6 +16,7 @@ from typing import Final
 
 from loggos.deployment.init.project import Project
 
+# $NAME, or ${NAME} with an optional default.
 _VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::?-([^{}]*))?\})")
 _HERE_DOCUMENT: Final = re.compile(r"""(?<!<)<<-?["']?([A-Za-z_]\w*)""")
 _INSTALLS: Final = re.compile(r"\b(?:apt-get|apt|apk|dnf|yum)(?: +-\S+)* +(?:install|add)\b([^;&|]*)")
@@ -70,16 +71,19 @@ def read_dockerfile(project: Project, file: str = "Dockerfile", target: str = ""
         if instruction == "ARG":
             arguments |= _assignments(text, values)
         elif instruction == "FROM":
-            base, *rest = [word.lower() for word in _expanded(text, values).split() if not word.startswith("--")] or [""]
+            words = [word.lower() for word in _expanded(text, values).split() if not word.startswith("--")]
+            base = words[0] if words else ""
             stage = copy.deepcopy(stages[base]) if base in stages else Stage(file, project.folder / context)
             stage.is_command_inherited = True
-            stages[rest[-1] if rest else str(len(stages))] = stage
+            name = words[-1] if len(words) > 1 else str(len(stages))  # FROM BASE AS NAME, or else the stage's number
+            stages[name] = stage
         elif stage is not None:
             _apply(stage, instruction, text, values, stages)
     return stages.get(target.lower()) if target else stage
 
 
 def _instructions(text: str) -> Iterator[tuple[str, str]]:
+    """Yield each instruction's keyword and its arguments, in one line, with its continuation lines and here-documents."""
     written = [line.strip() for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
     whole_lines = set(written)
     lines = iter(written)
@@ -92,11 +96,13 @@ def _instructions(text: str) -> Iterator[tuple[str, str]]:
         arguments = "".join(rest)
         for end in _HERE_DOCUMENT.findall(arguments):
             if end in whole_lines:
-                arguments += "; " + "; ".join(takewhile(end.__ne__, lines)).replace("\\; ", " ")
+                document = takewhile(end.__ne__, lines)  # the lines up to its end mark
+                arguments += "; " + "; ".join(document).replace("\\; ", " ")
         yield instruction.upper(), arguments
 
 
 def _apply(stage: Stage, instruction: str, text: str, values: dict[str, str], stages: dict[str, Stage]) -> None:
+    """Change a stage as one instruction does. `values` are the known variables, and `stages` those that have begun."""
     match instruction:
         case "WORKDIR":
             stage.workdir = posixpath.normpath(posixpath.join(stage.workdir, _expanded(text, values).strip("\"'")))
@@ -120,6 +126,7 @@ def _apply(stage: Stage, instruction: str, text: str, values: dict[str, str], st
 
 
 def _copy(stage: Stage, text: str, stages: dict[str, Stage]) -> None:
+    """Record where a COPY or an ADD puts the project's files, also if it takes them from an earlier stage."""
     other = re.search(r"--from=(\S+)", text)
     paths = re.sub(r"--\S+\s+", "", text)
     words = _json_list(paths) or [word.strip("\"'") for word in paths.split()]
@@ -128,8 +135,10 @@ def _copy(stage: Stage, text: str, stages: dict[str, Stage]) -> None:
         if other is None:
             if ".." not in source.split("/"):
                 stage.copies.append((source.lstrip("/") or ".", target))
-        elif (builder := stages.get(other[1].lower())) and (found := builder.source_of(posixpath.join("/", source))):
-            stage.copies.append((found.relative_to(stage.context).as_posix(), target))
+        elif builder := stages.get(other[1].lower()):
+            original = builder.source_of(posixpath.join("/", source))
+            if original:
+                stage.copies.append((original.relative_to(stage.context).as_posix(), target))
 
 
 def shell_text(command: str | list[str]) -> str:
@@ -147,8 +156,10 @@ def shell_text(command: str | list[str]) -> str:
 
 
 def _json_list(text: str) -> list[str]:
+    """Return the words of an instruction in the exec form, or none if it is in the shell form."""
     with suppress(ValueError, RecursionError):
-        if isinstance(words := json.loads(text), list):
+        words = json.loads(text)
+        if isinstance(words, list):
             return list(map(str, words))
     return []
 
@@ -168,7 +179,8 @@ def _assignments(text: str, values: dict[str, str]) -> dict[str, str]:
 def _expanded(text: str, values: dict[str, str]) -> str:
     """Replace the references whose values are known."""
 
-    def value(found: re.Match[str]) -> str:
-        return values.get(found[1] or found[2]) or found[3] or found[0]
+    def value(reference: re.Match[str]) -> str:
+        plain_name, braced_name, default = reference.groups()
+        return values.get(plain_name or braced_name) or default or reference[0]
 
     return _VARIABLE.sub(value, text)[:VALUE_CHARS_MAX]

@@ -11,6 +11,7 @@ from typing import Final
 Value = str | int | bool | list[str]
 WEB: Final = "web"  # the process type that gets requests
 PROXY_PORT: Final = 8000  # by default
+_COMMENT_COLUMNS: Final = 120
 _NEEDS_SUBSHELL: Final = re.compile(r";|\|\||(?<!\()\bcd ")
 _HEAD: Final = (
     "# Deploy this folder with `loggos fleet apply`. Loggos's docs/reference/fleet-file.md lists all keys.\n"
@@ -67,17 +68,20 @@ class Draft:
 
     def get(self, table: str, key: str) -> Value:
         """Return a key's value, or "" if it is not set."""
-        return self.tables.get(table, {}).get(key, ("", ""))[0]
+        value, _ = self.tables.get(table, {}).get(key, ("", ""))
+        return value
 
     def add_variable(self, name: str, value: str, comment: str = "") -> None:
         """Give all workloads a variable, unless they have it."""
-        if value != f"${{{name}}}":
+        if value != f"${{{name}}}":  # which would only refer to itself
             self.tables.setdefault("defaults.env", {}).setdefault(name, (value, comment))
 
     def add_secret(self, name: str, *, is_generated: bool = False) -> None:
         """Ask the user to set a secret, unless the variable is provided for."""
-        if not self.has_variable(name):
-            self.steps.append(f"loggos secret set {name} --app {self.name}" + " --generate" * is_generated)
+        if self.has_variable(name):
+            return
+        command = f"loggos secret set {name} --app {self.name}"
+        self.steps.append(f"{command} --generate" if is_generated else command)
 
     def withdraw_secret(self, name: str) -> str:
         """Stop asking the user to set a secret, and return the command that did, or ""."""
@@ -106,7 +110,7 @@ class Draft:
         if is_first:
             steps.reverse()
         if len(steps) > 1:
-            steps = [f"({step}\n)" if "#" in step else f"({step})" if _NEEDS_SUBSHELL.search(step) else step for step in steps]
+            steps = list(map(_chainable, steps))
         purpose = "prepares the files that replicas start from" if key == "build" else "runs once, before any replica changes"
         self.put("application", key, " && ".join(steps), f"from {file}; {purpose}" if file and len(steps) == 1 else purpose)
 
@@ -119,31 +123,41 @@ class Draft:
         """Let the commands under these keys begin with a step, in all tables."""
         for values in self.tables.values():
             for key in values.keys() & set(keys):
-                values[key] = (f"{step} && {values[key][0]}", values[key][1])
+                command, comment = values[key]
+                values[key] = (f"{step} && {command}", comment)
 
     def render(self) -> str:
         """Return the file's text."""
-        notes = [line for each in self.left_out for line in _comment(f"Left out: {each}")]
+        notes = [line for reason in self.left_out for line in _comment(f"Left out: {reason}")]
         notes += [line for warning in self.warnings for line in _comment(f"Check: {warning}")]
         notes += [line for step in self.steps for line in _comment(f"First run: {step}")]
         lines = [_HEAD + "".join(f"{line}\n" for line in notes)]
-        for header in sorted(self.tables, key=lambda each: each.partition(".")[0]):
+        for header in sorted(self.tables, key=lambda header: header.partition(".")[0]):
             lines += [f"[{header}]", *_comment(self.remarks.get(header, ""))]
             for key, (value, comment) in self.tables[header].items():
-                lines.append(f"{key} = {_toml(value)}" + (comment and f"    # {_one_line(comment)}"))
+                assignment = f"{key} = {_toml(value)}"
+                lines.append(f"{assignment}    # {_one_line(comment)}" if comment else assignment)
             lines.append("")
         return "\n".join(lines)
 
 
+def _chainable(step: str) -> str:
+    """Return a shell command so that it can be joined to others by `&&`, without affecting them."""
+    if "#" in step:  # A comment would swallow the rest of the line.
+        return f"({step}\n)"
+    return f"({step})" if _NEEDS_SUBSHELL.search(step) else step
+
+
 def _one_line(text: str) -> str:
-    return " ".join("".join(each if each.isprintable() else " " for each in text).split())
+    return " ".join("".join(character if character.isprintable() else " " for character in text).split())
 
 
 def _comment(text: str) -> list[str]:
-    return textwrap.wrap(_one_line(text), 120, initial_indent="# ", subsequent_indent="#   ", break_on_hyphens=False)
+    return textwrap.wrap(_one_line(text), _COMMENT_COLUMNS, initial_indent="# ", subsequent_indent="#   ", break_on_hyphens=False)
 
 
 def _toml(value: Value) -> str:
+    """Return a value as TOML. JSON's syntax serves for that, but a text with double quotes reads better in single ones."""
     if isinstance(value, str) and '"' in value and "'" not in value and value.isprintable():
         return f"'{value}'"
     return json.dumps(value, ensure_ascii=False).encode(errors="replace").decode().replace("\x7f", "\\u007f")

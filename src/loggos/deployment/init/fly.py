@@ -34,14 +34,21 @@ def fly_processes(project: Project, stage: Stage | None) -> Iterator[Process]:
     """Yield the process groups and the release command. They run in `stage`, unless Fly builds with a buildpack."""
     settings = toml_table(project.folder / FILE)
     groups = settings["processes"] if isinstance(settings.get("processes"), dict) else {}
-    served = [group for service in _services(settings) for group in _groups_of(service)]
-    web = next((group for group in served if group in groups), next(iter(groups), "") if served else "")
+    web = _web_group(settings, groups)
     for group, command in groups.items():
-        yield Process(
-            WEB if group == web else group.lower(), f"The process {group} of {FILE}", FILE, shell_text(str(command)), stage
-        )
+        name = WEB if group == web else group.lower()
+        yield Process(name, f"The process {group} of {FILE}", FILE, shell_text(str(command)), stage)
     if command := toml_table(project.folder / FILE, "deploy").get("release_command"):
         yield Process(RELEASE, f"The release command of {FILE}", FILE, shell_text(str(command)), stage)
+
+
+def _web_group(settings: dict[str, Any], groups: dict[str, Any]) -> str:
+    """Return the process group that gets the requests, or "". If no service names a known group, that is the first one."""
+    served = [group for service in _services(settings) for group in _groups_of(service)]
+    for group in served:
+        if group in groups:
+            return group
+    return next(iter(groups), "") if served else ""
 
 
 def add_variables(draft: Draft, project: Project) -> None:
@@ -66,7 +73,7 @@ def add_operations(draft: Draft, project: Project) -> None:
     settings = toml_table(project.folder / FILE)
     table = f"service.{WEB}"
     checks = [check for service in _services(settings) for key in ("checks", "http_checks") for check in _tables(service, key)]
-    path = next((each["path"] for each in checks if str(each.get("path")).startswith("/")), "")
+    path = next((check["path"] for check in checks if str(check.get("path")).startswith("/")), "")
     if path and table in draft.tables:
         draft.put(table, "ready", path, f"from {FILE}")
     for mount in _tables(settings, "mounts"):
@@ -89,4 +96,5 @@ def _services(settings: dict[str, Any]) -> list[dict[str, Any]]:
 def _tables(table: dict[str, Any], key: str) -> list[dict[str, Any]]:
     """Return the value of a key that may be one table or an array of them."""
     value = table.get(key)
-    return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict)]
+    items = value if isinstance(value, list) else [value]
+    return [item for item in items if isinstance(item, dict)]

@@ -1,4 +1,9 @@
-"""Guesses the commands that a Python project does not declare, and builds Django's static files."""
+"""Guesses the commands that a Python project does not declare, and builds Django's static files.
+
+The guesses come from searching the source code with regular expressions, for Django, the usual ASGI and WSGI frameworks, tools
+such as Streamlit, Celery, and the tools for migrations. Commands are returned by process type, as in a Procfile. Each guess adds
+a sentence to the `Draft`, so that the user can check it.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +20,7 @@ from loggos.deployment.init.project import Project, module_name
 from loggos.fleet.code.requirements import application_source
 from loggos.fleet.specs.workloads import RELEASE
 
+# The command of each server, by the requirement that provides it.
 _WSGI_SERVERS: Final = {"gunicorn": "gunicorn", "waitress": "waitress-serve"}
 _ASGI_SERVERS: Final = {
     "uvicorn": "uvicorn",
@@ -24,10 +30,11 @@ _ASGI_SERVERS: Final = {
     "hypercorn": "hypercorn",
     "granian": "granian --interface asgi",
 }
-_INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("
+_INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("  # `name = Class(`, for the classes that fill the braces
 _FACTORIES: Final = r"(?:create|make|get|init|initiali[sz]e|build|start|setup)_(?:\w+_)?app(?:lication)?"
-_ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")
-# What the entry point of each has, and its command.
+_FACTORY_OPTIONS: Final = {"uvicorn": "--factory ", "waitress-serve": "--call "}  # other servers take `module:function()`
+_ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")  # usual entry points
+# For each tool: a pattern that its entry point matches, and the command for that file.
 _DATA_APPLICATIONS: Final = {
     "Streamlit": (r"^(import|from) streamlit\b", "streamlit run {} --server.headless true --server.fileWatcherType none"),
     "Gradio": (r"\.launch\(", "GRADIO_SERVER_NAME=$LOGGOS_HOST GRADIO_SERVER_PORT=$PORT python {}"),
@@ -39,6 +46,8 @@ _CREATE_TABLES: Final = (  # Flask-SQLAlchemy before version 3 registers a wrapp
     "import sys, flask.cli; app = flask.cli.ScriptInfo(sys.argv[1]).load_app(); app.app_context().push(); "
     "own = app.extensions['sqlalchemy']; getattr(own, 'db', own).create_all()"
 )
+_GLOB_DEPTH_MAX: Final = 4  # of the folders in which Alembic's files are looked for
+# The files in which a project may show how it is run.
 _INSTRUCTIONS: Final = ("Dockerfile*", "*compose.y*ml", "Makefile", "[Jj]ustfile", "*.sh", "README.md", "README.rst", "app.json")
 
 
@@ -46,7 +55,8 @@ def manage_command(project: Project) -> str:
     """Return the command that runs Django's manage.py, or "" for another kind of project."""
     if enter := _enter_django(project):
         return f"{enter}python manage.py"
-    return (path := manage_path(project)) and f"python {shlex.quote(path)}"
+    path = manage_path(project)
+    return f"python {shlex.quote(path)}" if path else ""
 
 
 def _enter_django(project: Project) -> str:
@@ -75,6 +85,7 @@ def django_root(project: Project) -> str:
 
 
 def _source_root(project: Project) -> str:
+    """Return the folder that is on Python's path if the project has a folder src: that one, unless it is a package itself."""
     return "." if project.mentions(r"^(from|import) src\b") else "src"
 
 
@@ -87,14 +98,8 @@ def guess_processes(draft: Draft, project: Project, declared: dict[str, str]) ->
         commands = (commands or _data_application(draft, project)) | declared
     root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
     enter = _enter_django(project)
-    has_celery = any("celery" in command for command in declared.values())
-    for path, found in () if has_celery else project.search(_INSTANCE.format("Celery")):
-        celery = f"{enter}celery --app {shlex.quote(module_name(path, root))}:{found[1]}"
-        commands["worker"] = f"{celery} worker"
-        if any(project.search("(?i)beat_schedule|add_periodic_task")):
-            commands["beat"] = f"{celery} beat"
-        draft.guesses.append(f"{path} has the Celery application.")
-        break
+    if not any("celery" in command for command in declared.values()):
+        commands |= _celery(draft, project, root, enter)
     if commands and not enter and any(path.startswith(f"{root}/") for path in project.modules):
         draft.add_variable("PYTHONPATH", root, "where the project's modules are")
     if not commands and project.scripts:
@@ -106,24 +111,43 @@ def guess_processes(draft: Draft, project: Project, declared: dict[str, str]) ->
     return commands or _script(draft, project)
 
 
+def _celery(draft: Draft, project: Project, root: str, enter: str) -> dict[str, str]:
+    """Return the commands of Celery's worker and scheduler, if the project has them. `enter` is the step that precedes each."""
+    application = next(project.search(_INSTANCE.format("Celery")), None)
+    if application is None:
+        return {}
+    path, assignment = application
+    celery = f"{enter}celery --app {shlex.quote(module_name(path, root))}:{assignment[1]}"
+    commands = {"worker": f"{celery} worker"}
+    if any(project.search("(?i)beat_schedule|add_periodic_task")):
+        commands["beat"] = f"{celery} beat"
+    draft.guesses.append(f"{path} has the Celery application.")
+    return commands
+
+
 def _likeliest(paths: Iterable[str]) -> str:
     """Return the likeliest entry point among some modules, or ""."""
     return min(paths, key=lambda path: ("pages/" in path, not _ENTRY.search(path), path.count("/")), default="")
 
 
 def _data_application(draft: Draft, project: Project) -> dict[str, str]:
+    """Return the web server's command if the project uses one of _DATA_APPLICATIONS."""
     for name, (pattern, template) in _DATA_APPLICATIONS.items():
-        is_imported = project.mentions(rf"^(import|from) {name.lower()}\b")
-        if is_imported and (path := _likeliest(each for each, _ in project.search(pattern))):
-            packages.require(draft, project, name.lower())  # Their own hosting services install them.
-            draft.guesses.append(f"{path} is a {name} application.")
-            if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
-                root = _import_root(draft, project, path)
-                program = _server(project, _WSGI_SERVERS) or "gunicorn"
-                return {WEB: f"{program} {shlex.quote(module_name(path, root))}:{server[1]}"}
-            command = template.format(shlex.quote(path))
-            is_fixed = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
-            return {WEB: listening(draft, project, command) if is_fixed else command}
+        if not project.mentions(rf"^(import|from) {name.lower()}\b"):
+            continue
+        path = _likeliest(module for module, _ in project.search(pattern))
+        if not path:
+            continue
+        packages.require(draft, project, name.lower())  # Their own hosting services install them.
+        draft.guesses.append(f"{path} is a {name} application.")
+        dash_server = re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path]) if name == "Dash" else None
+        if dash_server:
+            root = _import_root(draft, project, path)
+            program = _server(project, _WSGI_SERVERS) or "gunicorn"
+            return {WEB: f"{program} {shlex.quote(module_name(path, root))}:{dash_server[1]}"}
+        command = template.format(shlex.quote(path))
+        has_fixed_port = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
+        return {WEB: listening(draft, project, command) if has_fixed_port else command}
     return {}
 
 
@@ -140,22 +164,28 @@ def _script(draft: Draft, project: Project) -> dict[str, str]:
 
 def _working_folder(project: Project, path: str) -> str:
     """Return the folder in which a module finds the templates that it names by a relative path, or "" for the project's."""
-    for name in re.findall(r"""directory *= *["']([\w.][\w./-]*)["']""", project.modules[path])[:1]:
-        folders = ("/".join(path.split("/")[:count]) for count in range(path.count("/") + 1))
-        return next((folder for folder in folders if (project.folder / folder / name).is_dir()), "")
-    return ""
+    named = re.search(r"""directory *= *["']([\w.][\w./-]*)["']""", project.modules[path])
+    if named is None:
+        return ""
+    return next((folder for folder in _folders_above(path) if (project.folder / folder / named[1]).is_dir()), "")
+
+
+def _folders_above(path: str) -> list[str]:
+    """Return the folders that contain a file, from the project's own, which is "", down to the file's."""
+    names = path.split("/")
+    return ["/".join(names[:count]) for count in range(len(names))]
 
 
 def _import_root(draft: Draft, project: Project, path: str) -> str:
     """Return the folder from which a module imports the project's others, and put it on Python's path."""
     imported = re.findall(r"(?m)^\s*(?:from|import) (\w+)", project.modules[path])
-    folders = path.split("/")[:-1]
-    for prefix in ("".join(f"{each}/" for each in folders[:count]) for count in range(len(folders) + 1)):
+    for folder in _folders_above(path):
+        prefix = f"{folder}/" if folder else ""
         starts = tuple(f"{prefix}{name}{end}" for name in imported for end in (".py", "/"))
         if any(other.startswith(starts) for other in project.modules if other != path):
-            if prefix:
-                draft.add_variable("PYTHONPATH", prefix[:-1], "where the project's modules are")
-            return prefix[:-1]
+            if folder:
+                draft.add_variable("PYTHONPATH", folder, "where the project's modules are")
+            return folder
     return _source_root(project)
 
 
@@ -167,6 +197,7 @@ def _warn_of_daemons(draft: Draft, project: Project) -> None:
 
 
 def _server(project: Project, servers: dict[str, str]) -> str:
+    """Return the value in `servers` for the first of its packages that the project requires, or ""."""
     return next((command for package, command in servers.items() if project.requires(package)), "")
 
 
@@ -180,8 +211,11 @@ def _socket_options(project: Project) -> str:
 
 
 def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
+    """Return the commands that migrate and serve a Django project, whose modules are imported from the folder `root`."""
     commands = {RELEASE: f"{manage_command(project)} migrate --noinput"}
-    entries = {found[1]: path for path, found in reversed(list(project.search(r"get_([aw]sgi)_application\(")))}
+    entries: dict[str, str] = {}  # the first module for "asgi", and for "wsgi"
+    for module, call in project.search(r"get_([aw]sgi)_application\("):
+        entries.setdefault(call[1], module)
     asgi_server = _server(project, _ASGI_SERVERS) if "asgi" in entries else ""
     if "asgi" in entries and not asgi_server and any(project.search(r"\bProtocolTypeRouter\(")):  # Channels
         asgi_server = "daphne"
@@ -193,25 +227,55 @@ def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
 
 
 def _other_web(draft: Draft, project: Project) -> dict[str, str]:
+    """Return the commands that serve and migrate the application of another framework than Django, if there is one."""
     kinds = (("FastAPI|Starlette|Litestar|Quart", _ASGI_SERVERS, "uvicorn"), ("Flask", _WSGI_SERVERS, "gunicorn"))
     for classes, servers, usual in kinds:
         if not any(project.search(rf"\b({classes})\(|^class \w+\(({classes})\)")):
             continue
-        makers = project.search(rf"^class (\w+)\((?:{classes})\)|^def (\w+)\(.*\) *-> *(?:\w+\.)?(?:{classes}):")
-        own = "".join(f"|{found[1] or found[2]}" for _, found in makers)
-        instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}{own}")))
-        instances.sort(key=lambda each: (each[1][1] not in ("app", "application"), not _ENTRY.search(each[0])))
-        for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
-            server = _server(project, servers) or usual
-            server += _socket_options(project) if server == "gunicorn" else ""
-            folder = _working_folder(project, path)
-            target = f"{module_name(path, folder or _import_root(draft, project, path))}:{found[1]}"
-            option = "" if instances else {"uvicorn": "--factory ", "waitress-serve": "--call "}.get(server, "")
-            named = option + shlex.quote(target if instances or option else f"{target}()")
-            draft.guesses.append(f"`{found[1]}` in {path} is the web application.")
-            enter = folder and f"cd {shlex.quote(folder)} && "
-            return {WEB: f"{enter}{server} {named}", **_migrations(draft, project, target)}
+        instances = _instances(project, classes)
+        application = next(iter(instances or project.search(rf"^def ({_FACTORIES})\(")), None)
+        if application is None:
+            continue
+        path, match = application
+        name = match[1]
+        server = _server(project, servers) or usual
+        if server == "gunicorn":
+            server += _socket_options(project)
+        folder = _working_folder(project, path)
+        target = f"{module_name(path, folder or _import_root(draft, project, path))}:{name}"
+        if instances:
+            arguments = shlex.quote(target)
+        elif server in _FACTORY_OPTIONS:
+            arguments = _FACTORY_OPTIONS[server] + shlex.quote(target)
+        else:
+            arguments = shlex.quote(f"{target}()")
+        draft.guesses.append(f"`{name}` in {path} is the web application.")
+        return {WEB: _in_folder(folder, f"{server} {arguments}"), **_migrations(draft, project, target)}
     return {}
+
+
+def _instances(project: Project, classes: str) -> list[tuple[str, re.Match[str]]]:
+    """Return the assignments of an application to a global name, each after its module's path, the likeliest first.
+
+    The application may come from one of the framework's `classes`, from a subclass, or from a function that makes one.
+    """
+    makers = project.search(rf"^class (\w+)\((?:{classes})\)|^def (\w+)\(.*\) *-> *(?:\w+\.)?(?:{classes}):")
+    callables = "|".join([classes, _FACTORIES, *(maker[1] or maker[2] for _, maker in makers)])
+
+    def rank(instance: tuple[str, re.Match[str]]) -> tuple[bool, bool]:
+        path, assignment = instance
+        return assignment[1] not in ("app", "application"), not _ENTRY.search(path)
+
+    return sorted(project.search(_INSTANCE.format(callables)), key=rank)
+
+
+def _in_folder(folder: str, command: str) -> str:
+    return f"cd {shlex.quote(folder)} && {command}" if folder else command
+
+
+def _below(pattern: str) -> list[str]:
+    """Return the glob patterns that find `pattern` in the folders down to _GLOB_DEPTH_MAX levels below the project's."""
+    return [f"{'*/' * depth}{pattern}" for depth in range(1, _GLOB_DEPTH_MAX + 1)]
 
 
 def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
@@ -230,26 +294,27 @@ def missing_migrations(draft: Draft, project: Project, commands: dict[str, str])
 def warn_of_unwritten_migrations(draft: Draft, project: Project, release: str) -> None:
     """Name the models for which the release command finds no migration."""
     if re.search(r"alembic upgrade|db upgrade", release):
-        has_revisions = project.texts(*(f"{'*/' * depth}versions/**/*.py" for depth in range(1, 5))).strip()
-        if project.texts(*(f"{'*/' * depth}script.py.mako" for depth in range(1, 5))) and not has_revisions:
+        has_revisions = project.texts(*_below("versions/**/*.py")).strip()
+        if project.texts(*_below("script.py.mako")) and not has_revisions:
             advice = "Run `alembic revision --autogenerate` or `flask db migrate`, and commit the result"
             draft.warnings.append(f"Alembic has no revisions, so the release creates no tables. {advice}.")
     elif "manage.py migrate" in release and "makemigrations" not in release:
         modules = [path for path, found in project.search(r"^class \w+\(models\.Model\)") if "abstract" not in found.string]
         folders = dict.fromkeys(posixpath.dirname(path) for path in modules if path.endswith("/models.py"))
-        if names := ", ".join(each for each in folders if not any((project.folder / each).glob("migrations/0*.py"))):
+        if names := ", ".join(folder for folder in folders if not any((project.folder / folder).glob("migrations/0*.py"))):
             advice = "Run `manage.py makemigrations` with their names, and commit the result"
             draft.warnings.append(f"These have models and no migrations, so they get no tables: {names}. {advice}.")
 
 
 def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
+    """Return the release command that creates or migrates the tables, if any. `target` is the application, as MODULE:NAME."""
     if project.requires("flask-migrate") and project.has("migrations/env.py"):
         command = f"flask --app {shlex.quote(target)} db upgrade"
     elif scripts := [name for name in project.named(r"pre_?start\.sh") if "alembic upgrade" in project.text(name)]:
         command = f"PYTHONPATH=. bash -e {shlex.quote(scripts[0])}"
     elif files := project.named(r"alembic\.ini"):
         folder = posixpath.dirname(files[0])
-        command = (folder and f"cd {shlex.quote(folder)} && ") + _alembic(draft, project, files[0])
+        command = _in_folder(folder, _alembic(draft, project, files[0]))
     elif project.requires("aerich") and (project.has("aerich.ini") or "[tool.aerich]" in project.text("pyproject.toml")):
         command = "aerich upgrade"
     elif project.requires("flask-sqlalchemy") and project.mentions(r"\.create_all\("):
@@ -264,11 +329,13 @@ def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
 def _alembic(draft: Draft, project: Project, file: str) -> str:
     """Return the command that migrates the fleet's database, even if only alembic.ini names one."""
     fixed = re.search(r"(?m)^sqlalchemy\.url *= *(postgres[\w+]*):", project.text(file))
-    scripts = project.texts(*(f"{'*/' * depth}env.py" for depth in range(1, 5)))
+    scripts = project.texts(*_below("env.py"))
     if not fixed or re.search(r"(?m)^[^#\n]*(set_\w+_option|environ|getenv|settings|create_\w*engine\(|url.\] *=)", scripts):
         finds_project = re.search(r"(?m)^prepend_sys_path *= *\.$", project.text(file)) or project.has("alembic/__init__.py")
         is_imported = re.search(r"(?m)^(from|import) (?!alembic|sql|logging|asyncio|os\b|__future__)", scripts)
-        return "PYTHONPATH=.:$PYTHONPATH " * bool(is_imported and not finds_project) + "alembic upgrade head"
+        if is_imported and not finds_project:
+            return "PYTHONPATH=.:$PYTHONPATH alembic upgrade head"
+        return "alembic upgrade head"
     draft.guesses.append(f"{file} names a database of its own, so the release replaces that by the fleet's.")
     url = f"{fixed[1]}://%(DB_USER)s:%(DB_PASSWORD)s@%(DB_ADDRESS)s/%(DB_NAME)s"
     code = (
@@ -291,7 +358,9 @@ def add_static_files(draft: Draft, project: Project) -> None:
     if path := project.mentions(r"""^STATIC_ROOT *= *["']/"""):
         advice = f"Put it below BASE_DIR, and add `{manage_command(project)} collectstatic --noinput` to `build`"
         draft.warnings.append(f"STATIC_ROOT in {path} is outside the project, where a build's files are not kept. {advice}.")
-    elif (manifests := project.named(r"staticfiles\.json")) and _has_unbuilt_sources(project):
+        return
+    manifests = project.named(r"staticfiles\.json")
+    if manifests and _has_unbuilt_sources(project):
         draft.guesses.append(f"{manifests[0]} is part of the project, so its static files are served as they were collected.")
     elif any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
         draft.append_command("build", f"{manage_command(project)} collectstatic --noinput")

@@ -32,12 +32,12 @@ def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str
     programs = {posixpath.basename(folder or module): folder for folder in reversed(main_packages(project))}
     if not programs:
         return commands
-    *others, first = programs
-    if project.named(r".*\.templ") and not project.named(r".*_templ\.go"):
-        version = re.search(r"a-h/templ (v\S+)|$", project.text("go.mod"))
-        draft.append_command("build", f"go run github.com/a-h/templ/cmd/templ@{(version and version[1]) or 'latest'} generate")
-    built = [shlex.quote(f"./{programs[name]}".rstrip("/")) for name in (programs if commands else [first])]
-    draft.append_command("build", f"go build {'' if project.has('go.sum') else '-mod=mod '}-o bin/ {' '.join(built)}")
+    *others, likeliest = programs
+    _generate_templates(draft, project)
+    names = list(programs) if commands else [likeliest]
+    built = [shlex.quote(f"./{programs[name]}".rstrip("/")) for name in names]
+    build = "go build" if project.has("go.sum") else "go build -mod=mod"
+    draft.append_command("build", f"{build} -o bin/ {' '.join(built)}")
     draft.need(f"Go {settings.get('go', '1')} or later", "go.mod")
     if project.mentions(r"godotenv\.Load\(\)|SetConfigFile\(\"\.env"):
         draft.append_command("build", "touch .env")  # Programs often exit without that file, and it is not uploaded.
@@ -45,10 +45,18 @@ def add_go(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str
         program = re.compile(rf"^({'|'.join(map(re.escape, programs))})(?!\S)")
         return {process: program.sub(r"bin/\1", command) for process, command in commands.items()}
     rest = f" The other programs are left out: {', '.join(others)}." if others else ""
-    draft.guesses.append(f"The main package in ./{programs[first]} is the program.{rest}")
-    command = shlex.quote(f"bin/{first}")
+    draft.guesses.append(f"The main package in ./{programs[likeliest]} is the program.{rest}")
+    command = shlex.quote(f"bin/{likeliest}")
     for _, found in project.search(r'\b(?:Use|Name): +"(serve|server)\b'):  # a subcommand of Cobra or urfave/cli
         command += f" {found[1]}"
         break
     is_web = project.mentions(SERVES) or project.mentions(r"\bhttp\.Serve")
     return {WEB: listening(draft, project, command)} if is_web else {"main": command}
+
+
+def _generate_templates(draft: Draft, project: Project) -> None:
+    """Let the build run templ, if the project has its templates without the code that it generates from them."""
+    if project.named(r".*\.templ") and not project.named(r".*_templ\.go"):
+        required = re.search(r"a-h/templ (v\S+)", project.text("go.mod"))
+        version = required[1] if required else "latest"
+        draft.append_command("build", f"go run github.com/a-h/templ/cmd/templ@{version} generate")

@@ -158,7 +158,8 @@ def warn_of_the_rest(draft: Draft, project: Project, manifest: AppJson) -> None:
     """Name what the project has for Heroku or Dokku, and the fleet does not use."""
     draft.warnings += [f"{name} is not handled: {advice}." for name, advice in _NOT_HANDLED.items() if project.has(name)]
     for buildpack in manifest.buildpacks:
-        if not re.search(r"python|nodejs|\bgo\b", url := buildpack.get("url", "")):
+        url = buildpack.get("url", "")
+        if not re.search(r"python|nodejs|\bgo\b", url):
             draft.warnings.append(f"The buildpack {url} is not run: install what it provides on every node.")
     first = manifest.scripts.postdeploy
     scripts = {

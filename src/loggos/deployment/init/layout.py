@@ -1,4 +1,8 @@
-"""Finds the server and the frontend among a repository's folders, and fits their commands to the folder that is uploaded."""
+"""Finds the server and the frontend among a repository's folders, and fits their commands to the folder that is uploaded.
+
+`root` is the whole repository. A `Project` is one folder, read in one language. The server's commands are first drafted as if its
+folder were the whole repository, and `relocate` corrects them afterwards.
+"""
 
 from __future__ import annotations
 
@@ -16,49 +20,63 @@ from loggos.deployment.init.variables import EXAMPLE_FILES, read_examples, read_
 from loggos.fleet.code.requirements import application_source, toml_table
 
 FOLDERS_MAX: Final = 40  # that are candidates for the server
+DEPTH_MAX: Final = 3  # of such a folder below the repository
 _MANIFESTS: Final = r"requirements(\.txt|/\w+\.txt)|pyproject\.toml|Pipfile|setup\.py|go\.mod|package\.json"
 _PYTHON_SERVER: Final = r"^\s*(import|from) (django|fastapi|flask|starlette|litestar|quart|streamlit|gradio|dash|aiohttp)\b"
+# Signs in a server's code that it serves the frontend's files itself.
 _SERVES_BUILD: Final = (
     r"""(?i)(static|send_?file|embed|front|client|\bweb|\bui\b|\.\./).*(?<=["'/ :])(dist|build|out)(["'/]|$)"""
     r"""|["']dist["']|django_vite|webpack_loader|go:embed .*\b(static|public)\b"""
 )
 _READS_PACKAGES: Final = r"node_modules|\bnpm\.finders"
-_PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")
+_PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")  # go into pages
 _LOCAL_ORIGIN: Final = re.compile(r"https?://(localhost|127\.0\.0\.1)(:\d+)?")
 
 
 def find_server(folder: Path) -> Project:
     """Return the part of a repository that has its server, or else the repository."""
-    python, javascript = Project(folder), Project(folder, "node")
+    python = Project(folder)
+    javascript = Project(folder, "node")
     if procfile := python.text("Procfile"):
         is_node = re.search(r"(?m)^web *:.*\b(node|npm|npx|yarn|pnpm) ", procfile) or not python.modules
         if python.has("go.mod") and not application_source(folder):
             return Project(folder, "go")
         return javascript if is_node and javascript.package else python
-    folders = [folder / name for name in _folders(python, _MANIFESTS, "server|backend|api|app|src")]
-    servers = [each for each in map(_server_in, folders[:FOLDERS_MAX]) if each]
+    folders = [folder / name for name in _folders(python, _MANIFESTS, "server|backend|api|app|src")][:FOLDERS_MAX]
+    servers = [server for server in map(_server_in, folders) if server]
     if toml_table(folder / "pyproject.toml", "tool", "uv", "workspace") and len(servers) > 1:
         servers = servers[1:]  # The workspace's root has the modules of all its members.
     if servers and servers[0].language == "python" and not servers[0].requires(*FRAMEWORKS, "streamlit", "gradio", "wagtail"):
-        servers.sort(key=lambda each: not (each.language == "python" and each.requires(*FRAMEWORKS)))  # past a list of tools
-    if servers or python.mentions(_PYTHON_SERVER):
-        return servers[0] if servers else python
-    packages = [each for path in folders[:FOLDERS_MAX] if _is_runnable(each := Project(path, "node"))]
-    sites = [each for each in packages if each.requires(*node.BUNDLERS)]
-    return python if application_source(folder) or not packages else (sites or packages)[0]
+        # That may only be a list of tools, so a folder that requires a framework comes first.
+        servers.sort(key=lambda server: not (server.language == "python" and server.requires(*FRAMEWORKS)))
+    if servers:
+        return servers[0]
+    if python.mentions(_PYTHON_SERVER):
+        return python
+    packages = list(filter(_is_runnable, (Project(path, "node") for path in folders)))
+    sites = [package for package in packages if package.requires(*node.BUNDLERS)]
+    if application_source(folder) or not packages:
+        return python
+    return sites[0] if sites else packages[0]
 
 
 def _folders(root: Project, manifests: str, usual: str) -> list[str]:
-    names = dict.fromkeys(re.sub(rf"(^|/)({manifests})$", "", path) for path in root.named(manifests) if path.count("/") < 4)
+    """Return the folders that have one of the `manifests`: first the root, which is "", and then those with a `usual` name."""
+    paths = (path for path in root.named(manifests) if path.count("/") <= DEPTH_MAX)
+    names = dict.fromkeys(re.sub(rf"(^|/)({manifests})$", "", path) for path in paths)
     return sorted(names, key=lambda name: (name != "", not re.search(rf"(^|/)({usual})$", name)))
 
 
 def _server_in(folder: Path) -> Project | None:
-    if application_source(folder.resolve()) and (project := Project(folder)).mentions(_PYTHON_SERVER):
-        return project
-    if (project := Project(folder, "go")).has("go.mod") and go.main_packages(project):
-        return project
-    return project if (project := Project(folder, "node")).requires(*node.SERVERS) else None
+    """Return a folder as a project in the language in which it has a server, or None if it has none."""
+    python = Project(folder)
+    if application_source(folder.resolve()) and python.mentions(_PYTHON_SERVER):
+        return python
+    golang = Project(folder, "go")
+    if golang.has("go.mod") and go.main_packages(golang):
+        return golang
+    javascript = Project(folder, "node")
+    return javascript if javascript.requires(*node.SERVERS) else None
 
 
 def _is_runnable(project: Project) -> bool:
@@ -97,9 +115,10 @@ def relocate(draft: Draft, root: Project, server: Project, *, is_alone: bool) ->
         draft.put("defaults", "code", base, "the folder that is uploaded")
         return
     draft.prefix_commands(f"cd {shlex.quote(base)}", "build", "release", "command")
-    if server.language == "python" and (source := application_source(server.folder.resolve())):
-        own = posixpath.relpath(source, server.folder.resolve())
-        name = posixpath.normpath(posixpath.join(base, str(draft.get("defaults", "requirements") or own)))
+    source = application_source(server.folder.resolve()) if server.language == "python" else None
+    if source:
+        requirements = draft.get("defaults", "requirements") or posixpath.relpath(source, server.folder.resolve())
+        name = posixpath.normpath(posixpath.join(base, str(requirements)))
         draft.put("defaults", "requirements", name)
         if version := re.search(r"\d\.\d+", server.texts(".python-version", "runtime.txt")):
             draft.put("defaults", "python", version[0])
@@ -127,12 +146,13 @@ def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project
 
 
 def _add_site(draft: Draft, server: Project, command: str) -> None:
+    """Give the frontend its service and the host. The server keeps the paths of its API, or else gets a subdomain."""
     draft.put("service.frontend", "command", command)
     draft.put("service.frontend", "route", draft.host)
     if f"service.{WEB}" not in draft.tables:
         return
     has_prefix = server.mentions(r"""["'`]\^?/?api[/"'`]""")
-    paths = ["api", *(["admin", "static"] if server.has("manage.py") else [])]
+    paths = ["api", "admin", "static"] if server.has("manage.py") else ["api"]
     routes = [f"{draft.host}/{path}" for path in paths] if has_prefix else [f"api.{draft.host}"]
     draft.put(f"service.{WEB}", "route", routes, "the frontend gets the other requests")
     draft.warnings.append(f"The frontend has its own service, and {WEB} gets only {', '.join(routes)}. Check that it calls that.")
@@ -150,7 +170,10 @@ def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -
         if has_server and (_LOCAL_ORIGIN.match(value) or (not value and re.search("(API|BACKEND|SERVER)\\w*_URL", name))):
             is_apart = draft.get(f"service.{WEB}", "route") == [f"api.{draft.host}"]
             is_relative = not is_apart and not variable.default and not frontend.requires(*node.RENDERERS)
-            origin = "" if is_relative else draft.origin.replace("//", "//api." if is_apart else "//")
+            if is_apart:
+                origin = draft.origin.replace("//", "//api.")
+            else:
+                origin = "" if is_relative else draft.origin
             draft.add_variable(name, origin + _LOCAL_ORIGIN.sub("", value), "where the pages find the server")
         elif examples.get(name) and not _LOCAL_ORIGIN.match(value):
             draft.add_variable(name, value, "the build writes it into the pages")
@@ -162,7 +185,8 @@ def _lead_to_server(draft: Draft, name: str, path: str) -> None:
     """Tell a frontend that renders its pages on a node where it reaches the server."""
     if draft.tables.keys() >= {"service.frontend", f"service.{WEB}"}:
         used = draft.get("defaults", "uses")
-        draft.put("service.frontend", "uses", [*(used if isinstance(used, list) else []), WEB])
+        inherited = used if isinstance(used, list) else []
+        draft.put("service.frontend", "uses", [*inherited, WEB])
         draft.put("service.frontend", f"env.{name}", f"http://${{{WEB.upper()}_ADDRESS}}{path}")
 
 

@@ -24,6 +24,8 @@ BUNDLERS: Final = (*RENDERERS, *_SITE_FOLDERS, "rollup", "esbuild", "tailwindcss
 _SINGLE_PAGE: Final = ("react-scripts", "@angular/cli", "@vue/cli-service", "vite", "parcel", "webpack")
 _PRISMA_LOCKS: Final = ("prisma/migrations/*.toml", "*/prisma/migrations/*.toml")
 _ADDRESS: Final = "--host $LOGGOS_HOST --port $PORT"
+_LOCK_HEAD_CHARS: Final = 4_000  # of a lock file, in which its format and its registry show
+_PNPM_BY_LOCK_VERSION: Final = {"5": "7", "6": "8"}  # the major version of pnpm for each earlier format of its lock
 _FILE_SERVER: Final = ".file-server"  # the folder into which the build installs sirv
 _DEVELOPMENT_SERVER: Final = re.compile(
     r"\b(vite|(react-scripts|craco|docusaurus) start|(ng|nx|webpack|service) serve|\w+ dev)\b"
@@ -45,8 +47,9 @@ def build_steps(draft: Draft, project: Project, root: Project) -> list[str]:
     """Return the commands that install and build a package. `root` is the repository, which may be its workspace."""
     owner = root if is_workspace(root) else project
     tool, install = _package_manager(owner)
-    steps = [("CYPRESS_INSTALL_BINARY=0 " if project.requires("cypress") else "") + install]
-    if " yarn@1" in tool and (default := re.search(r'resolved "(https://[\w.]*yarnpkg[\w.]*)/', _head(owner, "yarn.lock"))):
+    steps = [f"CYPRESS_INSTALL_BINARY=0 {install}" if project.requires("cypress") else install]
+    yarn_lock = _head(owner, "yarn.lock") if " yarn@1" in tool else ""
+    if default := re.search(r'resolved "(https://[\w.]*yarnpkg[\w.]*)/', yarn_lock):
         # Yarn 1 downloads from the addresses in its lock, whichever registry the node has. The lock's hashes are still checked.
         lock = shlex.quote(os.path.relpath(owner.folder / "yarn.lock", project.folder))
         steps.insert(0, f'url=$(npm config get registry) && sed -i.bak "s#{default[1]}#${{url%/}}#" {lock} && rm {lock}.bak')
@@ -54,7 +57,8 @@ def build_steps(draft: Draft, project: Project, root: Project) -> list[str]:
         steps.append("npx prisma generate")
     if script := build_script(project):
         is_old_webpack = re.match(r"\D*[1-4]\.", project.package_table("dependencies").get("react-scripts", ""))
-        steps.append(f"{'NODE_OPTIONS=--openssl-legacy-provider ' if is_old_webpack else ''}{tool} run {script}")
+        build = f"{tool} run {script}"
+        steps.append(f"NODE_OPTIONS=--openssl-legacy-provider {build}" if is_old_webpack else build)
         if project.requires("react-scripts") and project.package.get("homepage"):
             draft.add_variable("PUBLIC_URL", "/", "in place of the homepage in package.json")
     wanted = project.package_table("engines").get("node") or project.texts(".nvmrc", ".node-version").strip()
@@ -70,8 +74,9 @@ def _package_manager(project: Project) -> tuple[str, str]:
     version = named[2] if named else ""
     if name == "pnpm":
         later = "10" if "BuiltDependencies" in project.texts("package.json", "pnpm-workspace.yaml") else "9"
-        lock = re.search(r"\d|$", _head(project, "pnpm-lock.yaml"))
-        tool = f"npx --yes pnpm@{version or {'5': '7', '6': '8'}.get(lock[0] if lock else '', later)}"
+        lock_version = re.search(r"\d", _head(project, "pnpm-lock.yaml"))
+        by_lock = _PNPM_BY_LOCK_VERSION.get(lock_version[0], later) if lock_version else later
+        tool = f"npx --yes pnpm@{version or by_lock}"
         return tool, f"{tool} install --prod=false"
     if name == "yarn" and (version[:1] > "1" or "__metadata" in _head(project, "yarn.lock")):
         tool = f"YARN_NODE_LINKER=node-modules npx --yes --package @yarnpkg/cli-dist@{version or 4} yarn"
@@ -86,7 +91,7 @@ def _head(project: Project, lock: str) -> str:
     if not project.has(lock):
         return ""
     with (project.folder / lock).open(errors="replace") as file:
-        return file.read(4000)
+        return file.read(_LOCK_HEAD_CHARS)
 
 
 def add_node(draft: Draft, project: Project, root: Project, commands: dict[str, str]) -> dict[str, str]:
@@ -130,6 +135,11 @@ def site_command(draft: Draft, project: Project, steps: list[str]) -> str:
     tool = next((name for name in _SITE_FOLDERS if project.requires(name)), "")
     if not tool or (tool in _SINGLE_PAGE and project.requires(*SERVERS) and project.mentions(SERVES)):
         return ""
+    return _static_site_command(draft, project, steps, tool, settings)
+
+
+def _static_site_command(draft: Draft, project: Project, steps: list[str], tool: str, settings: str) -> str:
+    """Return the command that serves the files which `tool` builds, and add its server to `steps`. `settings` are the tool's."""
     if base := re.search(r"""\bbase(Path)?:.*["'](/[\w-][^"']*)""", settings):  # as for GitHub Pages
         if project.package_table("scripts")[build_script(project)].endswith("vite build"):
             steps[-1] += " -- --base=/" if steps[-1].startswith("npm") else " --base=/"
@@ -141,10 +151,14 @@ def site_command(draft: Draft, project: Project, steps: list[str]) -> str:
         folder = f"{folder if named else 'dist/*'}/browser"
     steps += ["rm -rf node_modules", f"test -f {folder}/index.html", f"npm install --prefix {_FILE_SERVER} sirv-cli@3"]
     draft.guesses.append(f"{tool} builds a static site into {folder}, which sirv serves.")
-    return f"{_FILE_SERVER}/node_modules/.bin/sirv {folder}{' --single' * (tool in _SINGLE_PAGE)} --etag --quiet {_ADDRESS}"
+    sirv = f"{_FILE_SERVER}/node_modules/.bin/sirv {folder}"
+    if tool in _SINGLE_PAGE:
+        sirv += " --single"
+    return f"{sirv} --etag --quiet {_ADDRESS}"
 
 
 def _program(draft: Draft, project: Project) -> dict[str, str]:
+    """Return the command that starts the package's own program: as `web` if it serves, and otherwise as `main`."""
     scripts = project.package_table("scripts")
     script = next((name for name in ("start:prod", "start:production", "start") if name in scripts), "")
     main = str(project.package.get("main", ""))

@@ -48,10 +48,13 @@ def is_installed(project: Project, *packages: str) -> bool:
     lines = declared_dependencies(folder)
     for name, entry in poetry.items():
         options = entry if isinstance(entry, dict) else {}
-        lines += [] if options.get("optional") else [name, *(f"{name}[{extra}]" for extra in options.get("extras", ()))]
+        if not options.get("optional"):
+            lines += [name, *(f"{name}[{extra}]" for extra in options.get("extras", ()))]
     if not (lines or poetry):  # Only the build backend knows them.
         return project.requires(*packages)
-    lines += [line for each in declared_extras(folder) if each.name in PRODUCTION_EXTRAS for line in (*each.lines, *each.poetry)]
+    for extra in declared_extras(folder):
+        if extra.name in PRODUCTION_EXTRAS:
+            lines += [*extra.lines, *extra.poetry]
     return lists("\n".join(lines), *packages)
 
 
@@ -64,9 +67,9 @@ def require(draft: Draft, project: Project, package: str, *alternatives: str) ->
     if application_source(project.folder.resolve()):
         draft.put("defaults", "packages", [*added, package], "installed besides the project's requirements")
         draft.guesses.append(f"The requirements for production do not name {package}, so `packages` adds it.")
-    elif (
-        warning := f"The project lists no requirements: add {package} and the others to a requirements.txt."
-    ) not in draft.warnings:
+        return
+    warning = f"The project lists no requirements: add {package} and the others to a requirements.txt."
+    if warning not in draft.warnings:
         draft.warnings.append(warning)
 
 
@@ -88,7 +91,9 @@ def require_servers(draft: Draft, project: Project, command: str) -> None:
     for program, packages in _SERVERS.items():
         if re.search(rf"(?<![\w./-]){program}(\s|\.workers\.)", command):
             require(draft, project, *packages)
-    early = "gunicorn" in command and re.search(r"(?im)^gunicorn *== *(19|20)\b", project.texts("requirements.txt"))
+    if "gunicorn" not in command:
+        return
+    early = re.search(r"(?im)^gunicorn *== *(19|20)\b", project.texts("requirements.txt"))
     if early and early[1] == "19":
         require(draft, project, "setuptools<81", "setuptools")  # for pkg_resources
     elif early and not project.requires("setuptools"):  # It requires any version, which `packages` cannot change.

@@ -25,10 +25,11 @@ _TARGET: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """`name` is the one that it would have in the fleet file, and `origin` says where it is declared, as a sentence's subject.
+    """A process that a file of the project declares.
 
-    With a `stage`, `command` is written for that image. A process with a `reason` is left out, and so is one of an `image`
-    that the project does not build.
+    `name` is the one that it would have in the fleet file, and `origin` says where it is declared, as a sentence's subject.
+    With a `stage`, which is an image of the project's Dockerfile, `command` is written for that image. A process with a `reason`
+    is left out, and so is one of an `image` that the project does not build.
     """
 
     name: str
@@ -59,7 +60,7 @@ def without_image(command: str, stage: Stage, project: Project) -> str:
         return _with_own_paths(command, stage, project.folder)
     if project.language != "python" or not application_source(project.folder.resolve()):
         raise UntranslatableError(f"only the image has what `{command}` needs")
-    folders = [each for each in stage.working_folders() if each.resolve().is_relative_to(project.folder.resolve())]
+    folders = [folder for folder in stage.working_folders() if folder.resolve().is_relative_to(project.folder.resolve())]
     for folder in (*folders, project.folder):
         local = _with_own_paths(command, stage, folder)
         if _names_something_in(folder, local) or not set(local.split()).isdisjoint(project.scripts):
@@ -92,9 +93,13 @@ def _names_something_in(folder: Path, command: str) -> bool:
     """Return whether a command names a file or module of a folder, which may have its package in src."""
     entered = re.search(r"(?:\bcd|--chdir|--app-dir)[ =]([\w./-]+)", command)
     for root in (folder, folder / "src", folder / (entered[1] if entered else ".")):
-        for found in _TARGET.finditer(command):
-            first = (found["dotted"] or found["named"] or "").partition(".")[0]
-            paths = [found["file"]] if found["file"] else [f"{first}.py", first]
-            if any(os.path.exists(root / path) for path in paths) and not (found["file"] and root.name == "src" != folder.name):
+        for target in _TARGET.finditer(command):
+            if target["file"]:
+                is_added_src = root.name == "src" and folder.name != "src"  # Python finds modules there, but not a script
+                paths = [] if is_added_src else [target["file"]]
+            else:
+                package = (target["dotted"] or target["named"] or "").partition(".")[0]
+                paths = [f"{package}.py", package]
+            if any(os.path.exists(root / path) for path in paths):
                 return True
     return False

@@ -68,9 +68,8 @@ class Project:
     def copies(self) -> dict[str, str]:
         """The source of each module that only the Dockerfile puts in place, such as the settings for production."""
         copies = {}
-        for source, target in re.findall(
-            r"(?m)^COPY +(?:--chown\S+ +)?(?:\./)?([\w./-]+) +([\w./-]+) *$", self.texts("Dockerfile")
-        ):
+        copy_instruction = r"(?m)^COPY +(?:--chown\S+ +)?(?:\./)?([\w./-]+) +([\w./-]+) *$"
+        for source, target in re.findall(copy_instruction, self.texts("Dockerfile")):
             target = re.sub(r"^(\.|/app|/code|/usr/src/app)/", "", target)
             is_module = re.match(r"\w", target) and ".." not in target and re.fullmatch(_SOURCES[self.language], target)
             if is_module and source in self.files and target not in self.files and (self.folder / target).parent.is_dir():
@@ -110,7 +109,7 @@ class Project:
     def files(self) -> list[str]:
         """The paths that would be uploaded, without tests and documentation. The shallowest are first."""
         members = list_folder(self.folder, is_left_out=lambda path: path.name == "node_modules")
-        names = [each.name for each in members if each.size_bytes <= MODULE_BYTES_MAX and each.source.is_file()]
+        names = [member.name for member in members if member.size_bytes <= MODULE_BYTES_MAX and member.source.is_file()]
         return sorted((name for name in names if not _NOT_DEPLOYED.search(name)), key=lambda name: (name.count("/"), name))
 
     def named(self, pattern: str) -> list[str]:

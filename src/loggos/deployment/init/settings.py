@@ -1,4 +1,9 @@
-"""Decides which variables get a value and which a secret, and warns of Django's settings that will not work."""
+"""Decides which variables get a value and which a secret, and warns of Django's settings that will not work.
+
+A variable that the code reads gets a generated secret if it is a signing key, a usual value if its name shows one, or the value
+from the project's example file. Otherwise the user is asked for it if it is required. A variable's *purpose* is its name without
+the project's prefix (variables.py).
+"""
 
 from __future__ import annotations
 
@@ -20,6 +25,7 @@ _SIGNING_KEY: Final = re.compile(
     r"|(SECURITY_PASSWORD|HASH(ING)?)_SALT|(JWT|SESSION)_KEY"
 )
 _OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
+# Only the user knows the value of a variable with such a name, or with such an example.
 _USERS_OWN: Final = re.compile(
     r"SECRET|CREDENTIAL|(PASS|PASSWORD|PASSPHRASE|PWD|_PIN|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$"
 )
@@ -52,7 +58,16 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
             draft.open_variables.append(name)
     if path := project.mentions(r"\bst\.secrets\b"):
         draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
-    has_key = any(_SIGNING_KEY.fullmatch(each.purpose) for each in variables.values())
+    _check_secret_key(draft, project, variables)
+    if manage_command(project):
+        _check_django(draft, project, variables)
+        django_settings.serve_static_files(draft, project)
+        django_settings.write(draft, project)
+
+
+def _check_secret_key(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    """Replace a SECRET_KEY that is fixed in the code by a secret, or warn of it if that is not possible."""
+    has_key = any(_SIGNING_KEY.fullmatch(variable.purpose) for variable in variables.values())
     fixed = [path for path, _ in project.search(_FIXED_KEY) if not FOR_DEVELOPERS.search(path)]
     uses = [found[0] for path, found in project.search(r"(?<![\w.])SECRET_KEY\b") if not FOR_DEVELOPERS.search(path)]
     is_replaceable = len(uses) == 1 and project.mentions(r"""^SECRET_KEY *= *["']""")  # No other setting is derived from it.
@@ -60,17 +75,15 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         draft.add_secret("SECRET_KEY", is_generated=True)
     elif fixed and not has_key:
         draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
-    if manage_command(project):
-        _check_django(draft, project, variables)
-        django_settings.serve_static_files(draft, project)
-        django_settings.write(draft, project)
 
 
 def _is_users_own(name: str, example: str) -> bool:
+    """Return whether an example's value is unfit for production, so that the user must give one."""
     return example.lower() not in ("true", "false") and bool(_USERS_OWN.search(name) or _PLACEHOLDER.search(example))
 
 
 def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
+    """Return the value that a variable's name suggests, such as the site's host, or None if there is none."""
     name = variable.purpose
     is_local = "//localhost" in (variable.default or "")
     if name.endswith("ALLOWED_HOSTS"):
@@ -95,21 +108,25 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
     """Name the settings for production, because manage.py usually takes those for development."""
     for path in project.named(r"settings/prod(uction)?\.py|prod(uction)?_settings\.py|settings_prod(uction)?\.py")[:1]:
         module = module_name(path, django_root(project))
-        keys = {found[1] for each, found in project.search(r"\b(SECRET_KEY|ALLOWED_HOSTS) *=") if not FOR_DEVELOPERS.search(each)}
-        if len(keys) == 2:
+        assignments = project.search(r"\b(SECRET_KEY|ALLOWED_HOSTS) *=")
+        keys = {assignment[1] for file, assignment in assignments if not FOR_DEVELOPERS.search(file)}
+        if keys == {"SECRET_KEY", "ALLOWED_HOSTS"}:
             draft.add_variable("DJANGO_SETTINGS_MODULE", module)
         else:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
     defaults = django_settings.default_settings(project)
     known = [f".{module_name(path)}" for path in project.modules]
-    missing = [module for module, _ in defaults if not any(each.endswith(f".{module}") for each in known)]
-    if (missing or not project.mentions("DJANGO_SETTINGS_MODULE")) and (path := project.mentions(r"^INSTALLED_APPS\b")):
+    missing = [module for module, _ in defaults if not any(name.endswith(f".{module}") for name in known)]
+    lacks_default = missing or not project.mentions("DJANGO_SETTINGS_MODULE")
+    path = project.mentions(r"^INSTALLED_APPS\b") if lacks_default else ""
+    if path:
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "the settings that are uploaded")
-        draft.guesses += [
-            f"The settings {module} are missing, ignored or meant for tests, so others are used." for module in missing[:1]
-        ]
-    if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
+        if missing:
+            draft.guesses.append(f"The settings {missing[0]} are missing, ignored or meant for tests, so others are used.")
+    served = {module for module, is_served in defaults if is_served}
+    has_several_defaults = len({module for module, _ in defaults}) > 1
+    if len(served) == 1 and has_several_defaults:
         draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
     _leave_out_unused(draft, project, [module for module, _ in defaults])
 
@@ -129,6 +146,8 @@ def _leave_out_unused(draft: Draft, project: Project, defaults: list[str]) -> No
 
 
 def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    """Warn of debug mode and of a redirect to HTTPS, and make ALLOWED_HOSTS accept the site's host."""
+
     def settings(pattern: str) -> list[tuple[str, re.Match[str]]]:
         return [(path, found) for path, found in project.search(pattern) if not FOR_DEVELOPERS.search(path)]
 
@@ -140,14 +159,16 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
         draft.warnings.append(f"{path} redirects every request to HTTPS, so [proxy] needs a certificate.")
     lists = settings(r"^ALLOWED_HOSTS\b[^=\n]*= *\[([^\]]*)\]")
     allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
-    allowed = allowed or ([".localhost"] if debugging else [])  # as Django does
+    if not allowed and debugging:
+        allowed = [".localhost"]  # as Django does
     is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
     if not lists or is_allowed or any(name.endswith("ALLOWED_HOSTS") for name in variables):
         return
     if django_settings.extend(draft, project, django_settings.HOST, "allows the host in $SITE_HOST"):
         draft.add_variable("SITE_HOST", draft.host)
     else:
-        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}, so each request gets 400: add it.")
+        path, _ = lists[0]
+        draft.warnings.append(f"ALLOWED_HOSTS in {path} lacks {draft.host}, so each request gets 400: add it.")
 
 
 def default_host(project: Project, name: str) -> str:

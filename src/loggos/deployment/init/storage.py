@@ -1,4 +1,9 @@
-"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and looks after its local files."""
+"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and looks after its local files.
+
+A project finds its database through variables: either *URLs* such as $DATABASE_URL, or *parts* such as $DB_HOST and $DB_USER.
+They are recognised by their names, or by their *hints*: the values that the project gives them for development. The fleet file
+then derives each from the variables that the database's table provides. A SQLite file is moved to a volume instead.
+"""
 
 from __future__ import annotations
 
@@ -29,15 +34,18 @@ _REDIS_CLIENTS: Final = (
     "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
     "ioredis", "bullmq", "go-redis",
 )  # fmt: skip
+# The beginning of the name of a variable about the main database.
 _DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
 _URL: Final = re.compile(f"{_DATABASE}(A?SYNC_)?(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
 _ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
 _READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
+# The endings of the variables for each part, by the name that the fleet gives that part.
 _PARTS: Final = {
     "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
     "NAME": "NAME|DB|DATABASE", "TLS_MODE": "SSL_?MODE",
 }  # fmt: skip
 _SQLITE: Final = r"""backends\.sqlite3|sqlite(\+\w+)?:///|sqlite3?\.(connect|Open|Database)\(|["'](better-)?sqlite3?["']"""
+# The name of SQLite's file: in Django's settings, below BASE_DIR, or else in a URL or a call.
 _SQLITE_FILE: Final = (
     r"""["']NAME["']: *(?:str\(|os\.path\.join\()?BASE_DIR *[/,] *["']([\w.-]+)["']"""
     r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
@@ -52,42 +60,34 @@ _MANUAL_SCHEMA: Final = (
 def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
     """Provide the variables of databases. `hints` are the values that the project gives them for development."""
     compose = root.texts(*COMPOSE_FILES) + project.texts(*COMPOSE_FILES)
-    urls = [name for name in variables if _URL.fullmatch(name) or _leads_to("postgres", variables[name], hints)]
-    is_deployed_with = draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose)
-    is_implied = (is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL)
-    urls += ["DATABASE_URL"] if is_implied and "DATABASE_URL" not in urls else []
-    parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
-    if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
-        parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
-    others = _of_other_databases([*urls, *parts], parts)
-    urls = [name for name in urls if name not in others or _leads_to("postgres", variables[name], hints)]
-    parts = {name: part for name, part in parts.items() if name not in others}
+    is_deployed_with = bool(draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose))
+    implies_url = bool((is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL))
+    urls, parts = _database_variables(variables, hints, implies_url=implies_url)
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
-    is_shown_with = any(_leads_to("postgres", each, hints) for each in variables.values())
+    is_shown_with = any(_leads_to("postgres", variable, hints) for variable in variables.values())
     can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
     has_tables = draft.get("application", "release") or "python " in str(draft.get(f"service.{WEB}", "command"))
     folder_variable = data_folders.variable(project, variables)
-    if (urls or "HOST" in parts.values()) and (has_driver or can_add_driver or not (other or sqlite)):
+    has_address = bool(urls) or "HOST" in parts.values()
+    may_use_postgres = has_driver or can_add_driver or not (other or sqlite)
+    if has_address and may_use_postgres:
         name = "postgres" if "service.db" in draft.tables else "db"
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
-        schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
-        if any("ASYNC" in url for url in urls) and project.requires("asyncpg"):
-            plain = "postgresql" if project.requires("psycopg2", "psycopg2-binary") else "postgresql+psycopg"
-            schemes = {url: "postgresql+asyncpg" if "ASYNC" in url else plain for url in urls}
+        schemes = _schemes(project, urls, variables, written)
         if project.language == "python" and not draft.get("defaults", "image"):
             schemes = _with_driver(draft, project, schemes)
         _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
         _choose_engine(draft, project, variables)
     elif sqlite:
-        if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", each.purpose) for each in variables.values()):
+        if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", variable.purpose) for variable in variables.values()):
             urls = [name for name in urls if name not in variables or variables[name].default]  # The others are for servers.
         names = urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name) and name != folder_variable]
         _keep_sqlite(draft, project, sqlite, names, folder_variable)
     elif other:
         draft.warnings.append(f"The project needs {other}, which Loggos does not run: run it yourself, and set its address.")
-        for name in [*urls, *(each for each in variables if re.fullmatch(r"MONGO\w*_UR[IL]", each))]:
+        for name in [*urls, *(name for name in variables if re.fullmatch(r"MONGO\w*_UR[IL]", name))]:
             draft.add_secret(name)
     elif project.mentions(r"django\.db\.backends\.postgresql") and _is_redirected(draft, project):
         _with_driver(draft, project, {})
@@ -95,9 +95,40 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     elif has_driver:
         draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
     _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
-    if not has_tables and (path := project.mentions(_MANUAL_SCHEMA)):
+    path = "" if has_tables else project.mentions(_MANUAL_SCHEMA)
+    if path:
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     data_folders.keep(draft, project, folder_variable)
+
+
+def _database_variables(
+    variables: dict[str, Variable], hints: dict[str, str], *, implies_url: bool
+) -> tuple[list[str], dict[str, str]]:
+    """Return the variables with the main database's URL, and those with its parts, each with the part that it holds.
+
+    With `implies_url`, a library or a platform uses $DATABASE_URL, although the code may not name it.
+    """
+    urls = [name for name in variables if _URL.fullmatch(name) or _leads_to("postgres", variables[name], hints)]
+    if implies_url and "DATABASE_URL" not in urls:
+        urls.append("DATABASE_URL")
+    parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
+    if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
+        parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
+    others = _of_other_databases([*urls, *parts], parts)
+    urls = [name for name in urls if name not in others or _leads_to("postgres", variables[name], hints)]
+    return urls, {name: part for name, part in parts.items() if name not in others}
+
+
+def _schemes(project: Project, urls: list[str], variables: dict[str, Variable], written: dict[str, str]) -> dict[str, str]:
+    """Return the scheme that each of the variables with a URL needs. `written` has the examples that the project gives."""
+    if any("ASYNC" in url for url in urls) and project.requires("asyncpg"):
+        plain = "postgresql" if project.requires("psycopg2", "psycopg2-binary") else "postgresql+psycopg"
+        return {url: "postgresql+asyncpg" if "ASYNC" in url else plain for url in urls}
+    schemes = {}
+    for url in urls:
+        default = variables[url].default if url in variables else None
+        schemes[url] = _scheme(project, written.get(url) or default or "")
+    return schemes
 
 
 def _of_other_databases(names: list[str], parts: dict[str, str]) -> set[str]:
@@ -129,7 +160,7 @@ def _leads_to(scheme: str, variable: Variable, hints: dict[str, str]) -> bool:
 def _scheme(project: Project, example: str) -> str:
     """Return the scheme with which the code accepts a URL."""
     rewrites = [found[0] for _, found in project.search(r"""replace\(\s*[^\n]*\s*["'](postgres[\w+]*|ql)(://)?["']""")]
-    if any(re.search(r"""\(\s*["'](postgres|://)["']|["']postgres://["'], *["']postgresql\+""", each) for each in rewrites):
+    if any(re.search(r"""\(\s*["'](postgres|://)["']|["']postgres://["'], *["']postgresql\+""", rewrite) for rewrite in rewrites):
         return "postgres"  # The code repairs Heroku's URLs, in a way that spoils or misses any other.
     if rewrites:
         return "postgresql"
@@ -138,8 +169,8 @@ def _scheme(project: Project, example: str) -> str:
             return named[0]
         if project.requires("asyncpg") and project.mentions("create_async_engine|AsyncEngine"):
             return "postgresql+asyncpg"
-        is_third = project.requires("psycopg") and not project.requires("psycopg2", "psycopg2-binary")
-        return "postgresql+psycopg" if is_third else "postgresql"
+        is_psycopg_3 = project.requires("psycopg") and not project.requires("psycopg2", "psycopg2-binary")
+        return "postgresql+psycopg" if is_psycopg_3 else "postgresql"
     is_short = example.startswith("postgres:") or project.mentions(r"""["']postgres://""") or project.requires("tortoise-orm")
     return "postgres" if is_short or project.language == "go" else "postgresql"
 
@@ -152,8 +183,10 @@ def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dic
             return schemes
         named = [found[1] for _, found in project.search(rf"(?:^import |^from |postgres\w*\+)({'|'.join(_PYTHON_DRIVERS)})\b")]
     if not any(named) and project.requires(*_SQLALCHEMY, "django", "peewee", "tortoise-orm"):
-        is_async = project.requires("tortoise-orm") or project.mentions("create_async_engine")
-        named = ["asyncpg" if is_async else "psycopg" if project.requires("psycopg") else "psycopg2"]
+        if project.requires("tortoise-orm") or project.mentions("create_async_engine"):
+            named = ["asyncpg"]
+        else:
+            named = ["psycopg" if project.requires("psycopg") else "psycopg2"]
         if project.requires(*_SQLALCHEMY):  # Its default driver depends on its version.
             schemes = {url: f"{scheme}+{named[0]}" if scheme == "postgresql" else scheme for url, scheme in schemes.items()}
     for driver in sorted(_PYTHON_DRIVERS.keys() & set(named)):
@@ -162,13 +195,15 @@ def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dic
 
 
 def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, str], parts: dict[str, str]) -> None:
+    """Add the table [postgres.NAME], and set the project's variables: the URLs in `schemes`, and the `parts`."""
     prefix = name.upper()
     draft.use(name, "DATABASE_URL")
     draft.remark(f"postgres.{name}", "With replicas = 3, the database outlasts the loss of a node.")
     values = {variable: f"${{{prefix}_{part}}}" for variable, part in parts.items()}
     if parts and "PORT" not in parts.values():
         values["PGPORT"] = f"${{{prefix}_PORT}}"  # Drivers read it if they are given no port.
-        if not schemes and (path := project.mentions(r"\b5432\b")):
+        path = "" if schemes else project.mentions(r"\b5432\b")
+        if path:
             draft.warnings.append(f"{path} names the port 5432, but the database has another: make it read $PGPORT.")
     # Postgres.js 3 sends `sslrootcert` to the server as a setting, and ignores $PGSSLMODE. So the relay must add its TLS.
     leaves_tls_to_relay = project.language == "node" and project.requires("postgres")
@@ -203,7 +238,8 @@ def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable
     for name, variable in variables.items():
         if _ENGINE.fullmatch(name):
             engine = "postgres" if project.mentions(r"""["']postgres["']""") else "postgresql"
-            engine = "pg" if project.requires("knex") and name.endswith("CLIENT") else engine
+            if project.requires("knex") and name.endswith("CLIENT"):
+                engine = "pg"
             is_module = "backends" in (variable.default or "") or project.mentions(rf"""ENGINE["']: *[\w.]+\(["']{name}""")
             draft.add_variable(name, "django.db.backends.postgresql" if is_module else engine)
         elif re.fullmatch(r"(\w+_)?(RUN_MIGRATIONS|AUTO_?MIGRATE)", name):
@@ -213,21 +249,7 @@ def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable
 def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], folder_variable: str) -> None:
     """Put the file on a volume if its place is certain. Only the service has that file, so it runs the migrations itself."""
     table = f"service.{WEB}"
-    found = re.search(_SQLITE_FILE, project.modules[path])
-    steps = []
-    for name in names:
-        is_url = not _SQLITE_VARIABLE.fullmatch(name)
-        is_shared = is_url or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
-        file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
-        schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
-        scheme = schemes[project.language] if is_url else ""
-        steps.append(f"export {name}={scheme}{VOLUME}/{file}")
-        draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
-    if not names and found and (file := _sqlite_path(project, path, found)):
-        kept = f"{VOLUME}/{posixpath.basename(file)}"
-        steps = [f"mkdir -p {shlex.quote(folder)}"] if (folder := posixpath.dirname(file)) else []
-        steps += [f"(test -e {kept} || cp {shlex.quote(file)} {kept})"] if file in project.named(".*") else []
-        steps += [f"ln -sf {kept} {shlex.quote(file)}"]
+    steps = _sqlite_variable_steps(draft, project, names) if names else _sqlite_link_steps(project, path)
     if steps and table in draft.tables:
         data_folders.add_volume(draft, "has the SQLite file")
         advice = "It has one copy, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
@@ -239,25 +261,62 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
         draft.warnings.append(f"{path} uses SQLite, and each restart or release LOSES its data. {advice}.")
     if table in draft.tables:
         if release := draft.tables["application"].pop("release", None):
-            steps.append(f"({release[0]})" if "cd " in str(release[0]) else str(release[0]))
+            command, _ = release
+            steps.append(f"({command})" if "cd " in str(command) else str(command))
             draft.put(table, "start_timeout", "5m", "the migrations run first")
         draft.prefix_command(table, *steps)
 
 
-def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
-    if found[2] and re.search(r"(?im)^flask.sqlalchemy *(==2|<3|~=2)", project.texts("requirements.txt")):
-        return posixpath.join(posixpath.dirname(path), found[2])  # Before version 3, a path starts at the application's module.
-    if found[2]:
-        return f"instance/{found[2]}" * project.requires("flask-sqlalchemy") or found[2]  # where it puts a relative path
+def _sqlite_variable_steps(draft: Draft, project: Project, names: list[str]) -> list[str]:
+    """Return the steps that point these variables at files on the volume. All URLs, and the shortest name, share one file."""
+    steps = []
+    for name in names:
+        is_url = not _SQLITE_VARIABLE.fullmatch(name)
+        is_shared = is_url or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
+        file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
+        python_scheme = "sqlite+aiosqlite:///" if project.requires("aiosqlite") else "sqlite:///"
+        schemes = {"python": python_scheme, "node": "file:", "go": ""}
+        scheme = schemes[project.language] if is_url else ""
+        steps.append(f"export {name}={scheme}{VOLUME}/{file}")
+        draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
+    return steps
+
+
+def _sqlite_link_steps(project: Project, path: str) -> list[str]:
+    """Return the steps that replace the file which the module `path` names by a link to the volume, if its place is certain."""
+    file = _sqlite_path(project, path)
+    if not file:
+        return []
+    kept = f"{VOLUME}/{posixpath.basename(file)}"
+    steps = []
+    if folder := posixpath.dirname(file):
+        steps.append(f"mkdir -p {shlex.quote(folder)}")
+    if file in project.named(".*"):  # The project brings a first version of it.
+        steps.append(f"(test -e {kept} || cp {shlex.quote(file)} {kept})")
+    steps.append(f"ln -sf {kept} {shlex.quote(file)}")
+    return steps
+
+
+def _sqlite_path(project: Project, path: str) -> str:
+    """Return the path in the project of the SQLite file that the module `path` names, or "" if that is not certain."""
+    named = re.search(_SQLITE_FILE, project.modules[path])
+    if named is None:
+        return ""
+    below_base_dir, relative = named.groups()
+    if relative and re.search(r"(?im)^flask.sqlalchemy *(==2|<3|~=2)", project.texts("requirements.txt")):
+        return posixpath.join(posixpath.dirname(path), relative)  # Before version 3, a path starts at the application's module.
+    if relative:
+        return f"instance/{relative}" if project.requires("flask-sqlalchemy") else relative  # where it puts a relative path
     base = re.search(r"(?m)^BASE_DIR *=.*__file__.*", project.modules[path])
-    levels = len(re.findall(r"\.parent\b|dirname", base[0])) if base else 0
-    return "/".join([*path.split("/")[:-levels], found[1]]) if 0 < levels <= path.count("/") + 1 else ""
+    levels = len(re.findall(r"\.parent\b|dirname", base[0])) if base else 0  # by which BASE_DIR is above the module
+    names = path.split("/")
+    return "/".join([*names[:-levels], below_base_dir]) if 0 < levels <= len(names) else ""
 
 
 def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], hints: dict[str, str], images: str) -> None:
     """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
     urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN|CONNECTION_?STRING)", name)]
-    urls += [name for name, each in variables.items() if name not in urls and _leads_to("redis", each, hints)]
+    urls += [name for name, variable in variables.items() if name not in urls and _leads_to("redis", variable, hints)]
     is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
     is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
     queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]

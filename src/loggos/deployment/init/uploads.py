@@ -1,4 +1,9 @@
-"""Gives django-storages a bucket, and makes those prefixes public to which the project writes links without a signature."""
+"""Gives django-storages a bucket, and makes those prefixes public to which the project writes links without a signature.
+
+A *storage* is one configured S3 backend of django-storages. Its options are read from the syntax trees of the project's modules,
+since no code of the project is run. A browser can open an unsigned link only if anyone may read the object. So the location of
+such a storage becomes public, unless a private storage is stored within it.
+"""
 
 from __future__ import annotations
 
@@ -48,25 +53,31 @@ def add_bucket(draft: Draft, project: Project) -> None:
     draft.put("defaults", "bucket_url", url, "the proxy, as browsers and replicas reach it")
     draft.guesses.append(f"django-storages uses the bucket {bucket}, which the proxy serves at {url}.")
     if prefixes := _public_prefixes(draft, project, storages):
-        draft.put("defaults", "bucket_public", "" in prefixes or prefixes, "anyone can read these objects, but not list them")
-        what = "every object" if "" in prefixes else ", ".join(prefixes)
+        is_all_public = "" in prefixes
+        draft.put(
+            "defaults", "bucket_public", True if is_all_public else prefixes, "anyone can read these objects, but not list them"
+        )
+        what = "every object" if is_all_public else ", ".join(prefixes)
         draft.warnings.append(f"The project writes unsigned links, so bucket_public lets anyone read {what} in {bucket}.")
-    if any(each.get("custom_domain") for each in storages):
+    if any(storage.get("custom_domain") for storage in storages):
         draft.warnings.append(f"Links go to the storage's custom domain. Unset it, or make it lead to {url}/{bucket}.")
 
 
 def add_aliases(draft: Draft, project: Project) -> None:
     """Pass the bucket's variables on under the names of cookiecutter-django. Only a workload with `uses` expands them."""
-    for name in _VARIABLES if draft.get("defaults", "bucket") and draft.get("defaults", "uses") else ():
+    if not (draft.get("defaults", "bucket") and draft.get("defaults", "uses")):
+        return
+    for name in _VARIABLES:
         if project.mentions(rf"\bDJANGO_{name}\b"):
             draft.add_variable(f"DJANGO_{name}", f"${{{name}}}")
 
 
 def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) -> list[str]:
-    private = [_prefix(each) for each in storages if not _is_unsigned(each)]
+    """Return the prefixes that must be public for the unsigned links to work, and warn of those that cannot be."""
+    private = [_prefix(storage) for storage in storages if not _is_unsigned(storage)]
     public: set[str] = set()
-    for prefix in dict.fromkeys(_prefix(each) for each in storages if _is_unsigned(each)):
-        if prefix is None or any(each is None or each.startswith(prefix) for each in private):
+    for prefix in dict.fromkeys(_prefix(storage) for storage in storages if _is_unsigned(storage)):
+        if prefix is None or any(other is None or other.startswith(prefix) for other in private):
             advice = "Its links get 403 until you add its prefixes to bucket_public"
             draft.warnings.append(f"A storage writes unsigned links, but its location is unknown or has private files. {advice}.")
         elif project.mentions(r"""["']wagtail\.(images|documents)["']""") and "static" not in prefix:
@@ -81,6 +92,7 @@ def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) ->
 
 
 def _is_unsigned(storage: Storage) -> bool:
+    """Return whether a storage writes links without a signature."""
     if storage["is_private"] or "cloudfront_key" in storage:
         return False
     is_off = str(storage.get("querystring_auth")).lower() in ("false", "0")
@@ -88,6 +100,7 @@ def _is_unsigned(storage: Storage) -> bool:
 
 
 def _prefix(storage: Storage) -> str | None:
+    """Return the prefix of a storage's keys, or None if only running the code would show it."""
     location = storage.get("location", "")
     return f"{location.strip('/')}/".lstrip("/") if isinstance(location, str) else None
 
@@ -97,13 +110,14 @@ def _storages(project: Project) -> Iterator[Storage]:
     nodes: list[ast.AST] = []
     for text in project.modules.values():
         with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):
-            nodes += ast.walk(ast.parse(text)) if re.search(r"AWS_|S3|STORAGE|_LOCATION", text) else ()
+            if re.search(r"AWS_|S3|STORAGE|_LOCATION", text):
+                nodes += ast.walk(ast.parse(text))
     names = _assigned(nodes)
     defaults = {option: names[setting] for option, setting in _SETTINGS.items() if setting in names}
-    for own in _definitions(nodes):
-        storage = {option: _value(each, names) for option, each in (defaults | own).items()}
+    for explicit in _definitions(nodes):
+        storage = {option: _value(expression, names) for option, expression in (defaults | explicit).items()}
         # Projects whose bucket is public by its policy also have AWS_DEFAULT_ACL = "private".
-        yield storage | {"is_private": "default_acl" in own and storage["default_acl"] == "private"}
+        yield storage | {"is_private": "default_acl" in explicit and storage["default_acl"] == "private"}
 
 
 def _definitions(nodes: list[ast.AST]) -> Iterator[Expressions]:
@@ -111,24 +125,31 @@ def _definitions(nodes: list[ast.AST]) -> Iterator[Expressions]:
     classes = dict(_STOCK)
     used = set(_STOCK)
     for node in nodes:
-        if isinstance(node, ast.ClassDef) and (bases := [name for name in map(_last_name, node.bases) if name in classes]):
+        if not isinstance(node, ast.ClassDef):
+            continue
+        if bases := [name for name in map(_last_name, node.bases) if name in classes]:
             classes[node.name] = classes[bases[0]] | _assigned(list(ast.walk(node)))
             used.update(bases)
     options = {entry["BACKEND"]: entry.get("OPTIONS") for entry in map(_items, nodes) if "BACKEND" in entry}
     for node in nodes:
-        if isinstance(node, ast.Call | ast.Constant) and (name := _last_name(getattr(node, "func", node))) in classes:
+        if not isinstance(node, ast.Call | ast.Constant):
+            continue
+        name = _last_name(node.func if isinstance(node, ast.Call) else node)
+        if name in classes:
             used.add(name)
             yield classes[name] | _items(options.get(node) or node, _assigned(nodes))
-    yield from (own for name, own in classes.items() if name not in used)
+    yield from (class_options for name, class_options in classes.items() if name not in used)
 
 
 def _last_name(node: ast.AST) -> str:
+    """Return the last part of a name, an attribute or a dotted string, or "" for any other node."""
     if isinstance(node, ast.Constant):
         return node.value.rpartition(".")[2] if isinstance(node.value, str) else ""
     return getattr(node, "id", "") or getattr(node, "attr", "")
 
 
 def _assigned(nodes: list[ast.AST]) -> Expressions:
+    """Return the expression that is assigned to each name among the nodes."""
     plain = {_last_name(node.targets[0]): node.value for node in nodes if isinstance(node, ast.Assign)}
     return plain | {_last_name(node.target): node.value for node in nodes if isinstance(node, ast.AnnAssign) and node.value}
 
@@ -137,9 +158,12 @@ def _items(node: ast.AST, names: Expressions | None = None) -> Expressions:
     """Return the items of a dict, which may be one of `names` or unpack them, or the keyword arguments of a call."""
     if names and isinstance(node, ast.Name):
         return _items(names.get(node.id, node))
-    items = {each.arg: each.value for each in node.keywords if each.arg} if isinstance(node, ast.Call) else {}
-    for key, value in zip(node.keys, node.values, strict=True) if isinstance(node, ast.Dict) else ():
-        items |= {_last_name(key): value} if key else _items(value, names)
+    items: Expressions = {}
+    if isinstance(node, ast.Call):
+        items = {keyword.arg: keyword.value for keyword in node.keywords if keyword.arg}
+    elif isinstance(node, ast.Dict):
+        for key, value in zip(node.keys, node.values, strict=True):
+            items |= {_last_name(key): value} if key else _items(value, names)  # `**other` has no key
     return items
 
 
@@ -147,9 +171,13 @@ def _value(node: ast.expr, names: Expressions) -> object:
     """Return an expression's value if no environment variable is set, or `...` if that is not evident."""
     if isinstance(node, ast.Constant):
         return node.value
-    if (name := _last_name(node)) and name in names:
-        return _value(names[name], {other: each for other, each in names.items() if other != name})
+    name = _last_name(node)
+    if name and name in names:
+        others = {other: expression for other, expression in names.items() if other != name}  # so that a cycle ends
+        return _value(names[name], others)
     if isinstance(node, ast.Call | ast.Subscript) and re.match(r"[\w.]*(env|config)", ast.unparse(node)):
-        default = _items(node).get("default") or next(iter(getattr(node, "args", [])[1:]), None)
+        arguments = node.args if isinstance(node, ast.Call) else []
+        positional_default = arguments[1] if len(arguments) > 1 else None
+        default = _items(node).get("default") or positional_default
         return _value(default, names) if default else None
     return ...

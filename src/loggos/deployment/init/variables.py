@@ -1,4 +1,8 @@
-"""Finds the environment variables that a project's code reads, and the examples that it gives for them."""
+"""Finds the environment variables that a project's code reads, and the examples that it gives for them.
+
+No code of the project is run. Python's modules are parsed, which shows defaults, the fields of pydantic's settings, and whether a
+read always happens. In all languages, regular expressions then find the usual ways to read a variable.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,8 @@ from dotenv.parser import parse_stream
 from loggos.deployment.init.project import Project
 from loggos.fleet.rules.secret_variables import is_variable
 
+_CONTEXT_CHARS: Final = 200  # of the line before and after a read, in which a default or a demand is looked for
+# The paths of modules that production does not use.
 FOR_DEVELOPERS: Final = re.compile(
     r"^(?!.*\b(auth|storages?|backends|providers)/)"  # where "local" is one of several kinds
     r"(.*/)?(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$|[._](example|sample)\.py$"
@@ -26,7 +32,8 @@ COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _NAME: Final = r"([A-Z][A-Z0-9_]+)"
 # os.environ, django-environ, environs, python-decouple, Starlette, and a project's own functions such as env_bool
 _PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.)?config(\.\w+)?", re.IGNORECASE)
-_RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
+_RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")  # those that fail without a value or a default
+# What follows a read that has a default. Its group is that default, if it is a string.
 _FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
 _SCHEMA: Final = r"(?:(?:z|Joi)\b|(?:str|num|bool|port|host|url)\()"  # Zod, Joi and envalid
 _NODE_READER: Final = r"\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[a-z]Env\w*\(|[cC]onfig\w*\.get\w*(?:<\w+>)?\("
@@ -55,48 +62,69 @@ class Variable(NamedTuple):
 
 def read_variables(project: Project) -> dict[str, Variable]:
     """Return the variables by name. One is required if any place requires it."""
-    found: list[Variable] = []
-    with suppress(RecursionError):  # The patterns below still find the names.
-        found += _python_variables(project) if project.language == "python" else ()
-    for path, match in project.search(f"{_PATTERNS[project.language]}({_FALLBACK})?"):  # also for a later Python's syntax
-        line = match.string[match.start() : match.end() + 200].partition("\n")[0]
+    reads: list[Variable] = []
+    if project.language == "python":
+        with suppress(RecursionError):  # The patterns below still find the names.
+            reads += _python_variables(project)
+    reads += _matched_variables(project)  # also for a later Python's syntax
+    reads += _unpacked_variables(project)
+    variables: dict[str, Variable] = {}
+    for read in reads:
+        known = variables.get(read.name)
+        is_news = known is None or (read.is_required and not known.is_required)
+        if is_news and not FOR_DEVELOPERS.search(read.path):
+            prefix = read.prefix or next((start for start in project.prefixes if read.name.startswith(start)), "")
+            variables[read.name] = read._replace(prefix=prefix)
+    return variables
+
+
+def _matched_variables(project: Project) -> Iterator[Variable]:
+    """Yield the reads that the language's pattern finds, with what the rest of each line says about them."""
+    for path, match in project.search(f"{_PATTERNS[project.language]}({_FALLBACK})?"):
+        name, fallback, fallback_text = match.groups()
+        line_start = match.string.rfind("\n", 0, match.start()) + 1
+        before = match.string[line_start : match.start()][-_CONTEXT_CHARS:]
+        line = match.string[match.start() : match.end() + _CONTEXT_CHARS].partition("\n")[0]
         is_demanded = re.search(r"\brequired\b|OrThrow|: *z\.", line) and not re.search(r"(?i)default|optional|false", line)
         is_required = project.language != "python" and bool(is_demanded)
-        whole = match.string[match.string.rfind("\n", 0, match.start()) + 1 : match.start()][-200:] + line
-        stated = re.search(r"""(?i)default: *["']([^"']+)""", whole)  # as in Go's tags
-        default = stated[1] if stated else (match[3] or "") if match[2] else None
-        found.append(Variable(match[1], path, is_required, default))
+        default = None
+        if stated := re.search(r"""(?i)default: *["']([^"']+)""", before + line):  # as in Go's tags
+            default = stated[1]
+        elif fallback:
+            default = fallback_text or ""
+        yield Variable(name, path, is_required, default)
+
+
+def _unpacked_variables(project: Project) -> Iterator[Variable]:
+    """Yield the names that JavaScript unpacks from process.env, and those that SvelteKit imports, which it requires."""
     for path, match in project.search(r"\{([^{}]{1,2000})\} *= *process\.env\b|import \{([^{}]+)\} from .\$env/static"):
-        found += [Variable(name, path, bool(match[2])) for name in re.findall(rf"(?<!: )\b{_NAME}\b", match[1] or match[2])]
-    variables: dict[str, Variable] = {}
-    for each in found:
-        known = variables.get(each.name)
-        if not FOR_DEVELOPERS.search(each.path) and (known is None or each.is_required > known.is_required):
-            prefix = each.prefix or next((own for own in project.prefixes if each.name.startswith(own)), "")
-            variables[each.name] = each._replace(prefix=prefix)
-    return variables
+        unpacked, imported = match.groups()
+        for name in re.findall(rf"(?<!: )\b{_NAME}\b", unpacked or imported):
+            yield Variable(name, path, is_required=bool(imported))
 
 
 def read_examples(project: Project, *patterns: str) -> dict[str, str]:
     """Return the variables of .env files, without the lines that are wrong."""
     bindings = parse_stream(io.StringIO(project.texts(*patterns)))
-    return {each.key: each.value or "" for each in bindings if each.key and is_variable(each.key)}
+    return {binding.key: binding.value or "" for binding in bindings if binding.key and is_variable(binding.key)}
 
 
 def declared_variables(project: Project, root: Project) -> dict[str, Variable]:
     """Return the names that the code has as a string, if Compose or an example sets them, or in settings for development."""
-    texts = "\n".join(each.texts(".env", *EXAMPLE_FILES, *COMPOSE_FILES) for each in (root, project))
+    texts = "\n".join(part.texts(".env", *EXAMPLE_FILES, *COMPOSE_FILES) for part in (root, project))
     names = set(re.findall(rf"(?m)^[ \t#-]*{_NAME}[=:]", texts))
-    quoted = project.search(rf"""["'`]{_NAME}["'`]""")
-    return {
-        found[1]: Variable(found[1], path)
-        for path, found in quoted
-        # A URL that only those read would suggest that production does not use its SQLite.
-        if (not found[1].endswith(("URL", "URI")) if FOR_DEVELOPERS.search(path) else found[1] in names)
-    }
+    declared = {}
+    for path, quoted in project.search(rf"""["'`]{_NAME}["'`]"""):
+        name = quoted[1]
+        # A URL that only the settings for development read would suggest that production does not use its SQLite.
+        is_declared = not name.endswith(("URL", "URI")) if FOR_DEVELOPERS.search(path) else name in names
+        if is_declared:
+            declared[name] = Variable(name, path)
+    return declared
 
 
 def _python_variables(project: Project) -> Iterator[Variable]:
+    """Yield the variables that the syntax trees of the project's modules show."""
     trees = {}
     for path, text in project.modules.items():
         if re.search(r"(?i)env|config|settings", text) and not FOR_DEVELOPERS.search(path):
@@ -106,11 +134,7 @@ def _python_variables(project: Project) -> Iterator[Variable]:
                 except (SyntaxError, ValueError, RecursionError, MemoryError):
                     continue
     yield from _settings_fields(trees)
-    calls = [node for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Call)]
-    schemes = [each for call in calls if _dotted(call.func).endswith("Env") for each in call.keywords]
-    defaults = {
-        each.arg: _literal(each.value.elts[-1]) for each in schemes if isinstance(each.value, ast.Tuple) and each.value.elts
-    }
+    defaults = _scheme_defaults(trees)
     for path, tree in trees.items():
         has_library = not re.search(r"(?m)^def (env|config)\(", project.modules[path])
         for node, is_certain in _walk(tree, is_certain=not re.search(r"(^|/)(scripts|commands)/", path)):
@@ -120,9 +144,21 @@ def _python_variables(project: Project) -> Iterator[Variable]:
                 yield variable._replace(is_required=is_required and default is None, default=default)
 
 
+def _scheme_defaults(trees: dict[str, ast.Module]) -> dict[str | None, str]:
+    """Return the defaults that django-environ's `Env(NAME=(type, default))` declares, by variable."""
+    defaults = {}
+    calls = (node for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Call))
+    for call in calls:
+        if _dotted(call.func).endswith("Env"):
+            for keyword in call.keywords:
+                if isinstance(keyword.value, ast.Tuple) and keyword.value.elts:
+                    defaults[keyword.arg] = _literal(keyword.value.elts[-1])
+    return defaults
+
+
 def _is_demanded(node: ast.AST) -> bool:
     keywords = node.keywords if isinstance(node, ast.Call) else []
-    return any(each.arg in ("required", "mandatory") and _literal(each.value) == "True" for each in keywords)
+    return any(keyword.arg in ("required", "mandatory") and _literal(keyword.value) == "True" for keyword in keywords)
 
 
 def _walk(tree: ast.AST, *, is_certain: bool) -> Iterator[tuple[ast.AST, bool]]:
@@ -139,13 +175,17 @@ def _walk(tree: ast.AST, *, is_certain: bool) -> Iterator[tuple[ast.AST, bool]]:
 
 
 def _read_at(node: ast.AST, path: str, has_library: bool) -> Variable | None:
+    """Return the variable that a node reads, if any. `has_library` is false if the module defines `env` or `config` itself."""
     if isinstance(node, ast.Subscript) and _dotted(node.value).endswith("environ") and isinstance(node.ctx, ast.Load):
         return Variable(_literal(node.slice), path, is_required=True) if is_variable(_literal(node.slice)) else None
-    if not isinstance(node, ast.Call) or not _PYTHON_READER.fullmatch(reader := _dotted(node.func)):
+    if not isinstance(node, ast.Call):
+        return None
+    reader = _dotted(node.func)
+    if not _PYTHON_READER.fullmatch(reader):
         return None
     name = _literal(node.args[0]) if node.args else ""
-    given = [*node.args[1:2], *(each.value for each in node.keywords if each.arg == "default")]
-    default = next((_literal(each) for each in given if _dotted(each) not in ("bool", "int", "str", "list")), None)
+    given = [*node.args[1:2], *(keyword.value for keyword in node.keywords if keyword.arg == "default")]
+    default = next((_literal(argument) for argument in given if _dotted(argument) not in ("bool", "int", "str", "list")), None)
     is_required = has_library and _RAISING_READER.fullmatch(reader) is not None
     is_read = re.fullmatch(_NAME, name) and not reader.startswith("config.get")
     return Variable(name, path, is_required, default) if is_read else None
@@ -156,54 +196,60 @@ def _settings_fields(trees: dict[str, ast.Module]) -> Iterator[Variable]:
     pending = [(path, node) for path, tree in trees.items() for node in tree.body if isinstance(node, ast.ClassDef)]
     classes = {node.name: node for _, node in pending}
     options: dict[str, dict[str, str]] = {"BaseSettings": {}}
-    while ready := [(path, node) for path, node in pending if any(_base(each) in options for each in node.bases)]:
+    while ready := [(path, node) for path, node in pending if any(_base(base) in options for base in node.bases)]:
         for path, node in ready:
             pending.remove((path, node))
-            own = re.findall(r"""\b(env_prefix|env_nested_delimiter|case_sensitive)'? *[=:] *'?(\w*)""", ast.unparse(node))
-            inherited = {key: value for each in node.bases for key, value in options.get(_base(each), {}).items()}
-            options[node.name] = inherited | dict(own)
+            stated = re.findall(r"""\b(env_prefix|env_nested_delimiter|case_sensitive)'? *[=:] *'?(\w*)""", ast.unparse(node))
+            inherited = {key: value for base in node.bases for key, value in options.get(_base(base), {}).items()}
+            options[node.name] = inherited | dict(stated)
             if not re.match("Test|Dev|Local", node.name):
-                yield from (each for each in _fields(node, path, options[node.name], classes) if is_variable(each.name))
+                yield from (field for field in _fields(node, path, options[node.name], classes) if is_variable(field.name))
 
 
 def _fields(model: ast.ClassDef, path: str, options: dict[str, str], classes: dict[str, ast.ClassDef]) -> Iterator[Variable]:
     """Yield the variables of a class. A field whose type is one of the project's `classes` may stand for that one's."""
-    others = {name: each for name, each in classes.items() if each is not model}
+    others = {name: other for name, other in classes.items() if other is not model}
     for node in model.body:
-        if not isinstance(node, ast.AnnAssign) or not (variable := _field(node, path, options)):
+        variable = _field(node, path, options) if isinstance(node, ast.AnnAssign) else None
+        if not isinstance(node, ast.AnnAssign) or variable is None:
             continue
         inner = others.get(re.sub(r"^Optional\[|\]$| \| None$|'", "", ast.unparse(node.annotation)))
         delimiter = options.get("env_nested_delimiter")
         nested = options | {"env_prefix": f"{variable.name}{delimiter}"}
         parts = list(_fields(inner, path, nested, others)) if inner and delimiter else []
-        for each in parts or [variable]:
-            yield each._replace(is_required=each.is_required and variable.is_required, prefix=variable.prefix)
+        for part in parts or [variable]:
+            yield part._replace(is_required=part.is_required and variable.is_required, prefix=variable.prefix)
 
 
 def _field(node: ast.AnnAssign, path: str, options: dict[str, str]) -> Variable | None:
-    name, annotation, value = _dotted(node.target), ast.unparse(node.annotation), node.value
+    """Return the variable from which pydantic reads a field, given the `options` of its class, or None if it reads none."""
+    name = _dotted(node.target)
+    annotation = ast.unparse(node.annotation)
+    value = node.value
     if name.startswith(("_", "model_config")) or "ClassVar" in annotation or isinstance(value, ast.JoinedStr):
         return None
-    calls = [each for each in ast.walk(node) if isinstance(each, ast.Call) and _base(each.func) == "Field"]
-    keywords = {each.arg: each.value for call in calls for each in call.keywords}
-    if value is None or value in calls:
-        given = [*(each for call in calls for each in call.args), *map(keywords.get, ("default", "default_factory"))]
-        value = next((each for each in given if each and getattr(each, "value", None) is not ...), None)
-    aliases = [each for key in ("validation_alias", "alias", "env") if key in keywords for each in ast.walk(keywords[key])]
+    calls = [part for part in ast.walk(node) if isinstance(part, ast.Call) and _base(part.func) == "Field"]
+    keywords = {keyword.arg: keyword.value for call in calls for keyword in call.keywords}
+    if value is None or value in calls:  # The default may be an argument of Field(), where `...` means that there is none.
+        given = [*(argument for call in calls for argument in call.args), *map(keywords.get, ("default", "default_factory"))]
+        value = next((argument for argument in given if argument and getattr(argument, "value", None) is not ...), None)
+    aliases = [part for key in ("validation_alias", "alias", "env") if key in keywords for part in ast.walk(keywords[key])]
     alias = next(filter(None, map(_literal, aliases)), "")
     prefix = "" if alias else options.get("env_prefix", "")
     name = alias or prefix + name
     is_json = re.search(r"(?i)\b(list|set|tuple)\b", annotation) is not None and "NoDecode" not in annotation
     default = None if value is None else _literal(value)
     is_required = value is None and not re.search(r"\bOptional\b|\bNone\b|Settings$|Config$", annotation)
-    return Variable(
-        name if options.get("case_sensitive") == "True" else name.upper(), path, is_required, default, prefix, is_json
-    )
+    if options.get("case_sensitive") != "True":
+        name = name.upper()
+    return Variable(name, path, is_required, default, prefix, is_json)
 
 
 def _dotted(node: ast.AST) -> str:
+    """Return a name with its attributes, such as "os.environ", or "" for any other node. "?" stands for an unnamed object."""
     if isinstance(node, ast.Attribute):
-        return f"{node.value.id if isinstance(node.value, ast.Name) else _dotted(node.value) or '?'}.{node.attr}"
+        owner = _dotted(node.value) or "?"
+        return f"{owner}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
 
 
