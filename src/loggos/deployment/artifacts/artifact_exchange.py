@@ -1,4 +1,8 @@
-"""The agent's side of fleet/code/link.py: it claims and publishes artifacts on the log, and moves their files.
+"""Lets the tasks of a node fetch and store *artifacts*: the builds and the Python environments of applications.
+
+A task's `prepare` command calls the agent through a Unix socket (fleet/code/link.py is the client). Each call and each reply is
+one line of JSON, and a file travels with it as a descriptor. The first task that needs a missing artifact *claims* it on the
+replicated log, makes it, and *publishes* it. The others wait for that, and then get the file.
 
 A ticket proves that a caller belongs to one of the node's tasks. It reaches only the artifacts of that task's application.
 """
@@ -46,6 +50,7 @@ CALLS_MAX: Final = 64  # that are served at a time, so that callers cannot use u
 CALL_S: Final = 3.0  # for a caller to send its line
 WAIT_S: Final = 5.0  # for a change of the tables, before the caller asks again
 SECRET_BYTES: Final = 32
+_ADDRESS_DIGITS: Final = 24  # of a signature, in the socket's name
 _PAST: Final = "the task is no longer being prepared"
 
 logger = logging.getLogger("loggos.fleet")
@@ -89,7 +94,7 @@ class ArtifactExchange:
         if len(secret) != SECRET_BYTES:
             raise OSError("the secret is incomplete")
         self._secret = secret
-        name = f"loggos-{self._sign('address')[:24]}"
+        name = f"loggos-{self._sign('address')[:_ADDRESS_DIGITS]}"
         self.address = f"\0{name}" if sys.platform == "linux" else os.path.join(tempfile.gettempdir(), name)
         if sys.platform != "linux":
             Path(self.address).unlink(missing_ok=True)
@@ -108,26 +113,28 @@ class ArtifactExchange:
     # --- the socket -------------------------------------------------------------------------------------------------------------
 
     async def _accept(self) -> None:
-        room = asyncio.Semaphore(CALLS_MAX)
+        slots = asyncio.Semaphore(CALLS_MAX)
         with self._listener:
             while not await self._agent.catch_up():  # A mirror that is behind would not know the callers.
                 pass
             while True:
-                await room.acquire()
+                await slots.acquire()
                 try:
                     connection, _ = await self._agent.env.loop.sock_accept(self._listener)
                 except OSError as error:
                     logger.warning("a task's request for its artifact was not accepted: %s", error)
-                    room.release()
+                    slots.release()
                     await asyncio.sleep(WAIT_S)
                 else:
                     serving = self._agent.env.spawner.spawn(self._serve(connection), "artifact call")
-                    serving.add_done_callback(lambda _: room.release())
+                    serving.add_done_callback(lambda _: slots.release())
 
     async def _serve(self, connection: socket.socket) -> None:
+        """Read one call with at most one file, and send the reply."""
         with ExitStack() as stack, suppress(OSError, ValueError, msgspec.MsgspecError):  # The caller repeats its call.
             stack.enter_context(connection).setblocking(False)
-            line, files = b"", list[IO[bytes]]()
+            line = b""
+            files: list[IO[bytes]] = []
             async with asyncio.timeout(CALL_S):
                 while not line.endswith(b"\n"):
                     await self._readable(connection)
@@ -153,7 +160,9 @@ class ArtifactExchange:
             self._agent.env.loop.remove_reader(connection.fileno())
 
     async def _reply(self, call: _Call, files: list[IO[bytes]]) -> Reply:
-        task = self._agent.machine.tasks.get(int(call.ticket.partition(":")[0]))
+        """Check a call's ticket, and carry the call out. A failure becomes an "error", or a "retry" if it may pass."""
+        task_id, _, _ = call.ticket.partition(":")
+        task = self._agent.machine.tasks.get(int(task_id))
         is_known = task is not None and hmac.compare_digest(call.ticket.encode(), self.ticket(task).encode())
         if task is None or not is_known or not task.holds_room:
             return {"error": "the task has ended"}
@@ -172,13 +181,18 @@ class ArtifactExchange:
     # --- the calls --------------------------------------------------------------------------------------------------------------
 
     async def _find(self, task: Task, call: _Call, lost: str = "") -> Reply:
+        """Return the artifact, or a reason to wait for it. A reply with neither means that the caller must make it.
+
+        `lost` is the digest of a stored artifact whose file has turned out to be missing.
+        """
         machine = self._agent.machine
         spec = machine.spec_of(task)
         if not (inputs := self._inputs(task, call)):
             return {"needs_inputs": True}
         row = self._bound_row(task, call)
         wall_ms = self._agent.env.clock.wall_ms()
-        if lost or not row or not (row.sha256 or is_being_made(machine, row) or failure_holds(machine, row, task, wall_ms)):
+        is_decided = row and (row.sha256 or is_being_made(machine, row) or failure_holds(machine, row, task, wall_ms))
+        if lost or not row or not is_decided:
             claim = ClaimArtifact(task.node, task.epoch, task.id, call.kind, inputs, call.platform, call.variables, lost)
             row = await self._commit(claim, task, call)
         if row.sha256:
@@ -186,7 +200,7 @@ class ArtifactExchange:
                 return await self._lend(row.sha256, call.damaged) if call.wants_file else {"sha256": row.sha256}
             except MissingArchiveError as error:
                 if call.kind == ENVIRONMENT and not lost and task.id in machine.tasks:
-                    return await self._find(task, call, row.sha256)
+                    return await self._find(task, call, lost=row.sha256)
                 raise InputError(f"the stored {call.kind} {error.path} is missing: apply with --rebuild") from None
         maker = machine.tasks.get(row.task)
         if row.task == task.id and not row.failure:
@@ -203,16 +217,22 @@ class ArtifactExchange:
     def _inputs(self, task: Task, call: _Call) -> str:
         """Return the inputs of a build that the revision, or that of a session's workload, already has, or else the call's."""
         machine = self._agent.machine
-        revisions = [machine.revisions[task.workload, task.revision]]
-        spec = revisions[0].spec
+        revision = machine.revisions[task.workload, task.revision]
+        spec = revision.spec
         if pin := pin_of(spec, call.kind, call.platform):
             return pin.sha256
-        if spec.session and (source := machine.workloads.get(spec.acts_as)) and machine.spec_of(source).code == spec.code:
+        revisions = [revision]
+        source = machine.workloads.get(spec.acts_as) if spec.session else None
+        if source and machine.spec_of(source).code == spec.code:
             revisions.append(machine.revisions[source.name, source.revision])
-        rows = (row for each in revisions for row in artifacts_of(machine, [each]) if row.kind == call.kind == BUILD)
-        return next((row.inputs for row in rows if row.platform == call.platform), call.inputs)
+        for candidate in revisions:
+            for row in artifacts_of(machine, [candidate]):
+                if row.kind == call.kind == BUILD and row.platform == call.platform:
+                    return row.inputs
+        return call.inputs
 
     def _bound_row(self, task: Task, call: _Call) -> Artifact | None:
+        """Return the row of the artifact that a call names, if the task's revision is recorded as one of its users."""
         machine = self._agent.machine
         revision = machine.revisions[task.workload, task.revision]
         row = machine.artifacts.get(key_of(revision.spec, call.kind, self._inputs(task, call), call.platform))
@@ -230,9 +250,11 @@ class ArtifactExchange:
         return row
 
     async def _lend(self, sha256: str, damaged: str = "") -> Reply:
+        """Return a reply with a stored file. The node's copy is fetched again if the caller has found it damaged."""
         return {"sha256": sha256, "file": await self._store.fetch(sha256, is_damaged=damaged == sha256)}
 
     async def _publish(self, task: Task, call: _Call, files: list[IO[bytes]]) -> Reply:
+        """Store the artifact that a task has made, or record its failure. `is_own` is false if another task was first."""
         inputs = self._inputs(task, call)
         sha256 = await self._store.add(files[0]) if files else ""
         command = PublishArtifact(task.node, task.epoch, task.id, call.kind, inputs, call.platform, sha256, call.failure)
@@ -240,6 +262,7 @@ class ArtifactExchange:
         return {"sha256": row.sha256, "is_own": row.sha256 == sha256}
 
     async def _find_revision(self, task: Task, number: int) -> Reply:
+        """Return the files of a revision of the task's workload: its build if it has one, and otherwise its uploaded code."""
         machine = self._agent.machine
         revision = machine.revisions.get((machine.spec_of(task).acts_as, number))
         if revision is None or revision.spec.code is None:

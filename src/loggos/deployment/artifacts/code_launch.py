@@ -1,4 +1,8 @@
-"""The launch step that gives a task its uploaded folder, and the Python environment for that folder's requirements."""
+"""The launch step that gives a task its uploaded folder, and the Python environment for that folder's requirements.
+
+The agent only downloads the archive. It then adds a `prepare` command to the task's launch, which runs before the task's own
+command, and which unpacks, installs and builds. That command gets its instructions as a `Request` in a variable.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from glob import glob
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.agent.managed_parts import environment_part
 from loggos.fleet.agent.serving_revisions import asset_options
@@ -34,19 +38,27 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
     from loggos.operations.code_store import CodeStore
 
+_VERSION_DIGITS: Final = 32  # of a variable's digest
+
 
 def variable_versions(spec: WorkloadSpec, commit: str) -> dict[str, str]:
     """Return the variables that users have set for a workload, each with a text that changes with it and reveals no secret."""
-    values = dict(spec.environment) | ({"LOGGOS_COMMIT": commit} if commit else {})
+    values = dict(spec.environment)
+    if commit:
+        values["LOGGOS_COMMIT"] = commit
     for secret in spec.secrets:
         values[secret.variable or secret.name.removeprefix(prefix_of(spec.application))] = f"{secret.name} {secret.version}"
     names = (name for name in values if not name.startswith(INSTALLER_PREFIX))
-    return {name: hashlib.sha256(expand(values[name], values).encode()).hexdigest()[:32] for name in names}
+    return {name: hashlib.sha256(expand(values[name], values).encode()).hexdigest()[:_VERSION_DIGITS] for name in names}
 
 
 def _is_awaited(tables: FleetTables, task: Task, application: str) -> bool:
-    unfinished = (each for each in tables.releases_of(application) if each.state <= ReleaseState.ROLLING and not each.restores)
-    return any((task.workload, task.revision) in each.members for each in unfinished)
+    """Return whether an unfinished release, other than one that restores an earlier release, includes the task's revision."""
+    for release in tables.releases_of(application):
+        is_unfinished = release.state <= ReleaseState.ROLLING and not release.restores
+        if is_unfinished and (task.workload, task.revision) in release.members:
+            return True
+    return False
 
 
 class CodeStep:
@@ -83,7 +95,8 @@ class CodeStep:
             builds=str(self._environments.with_name("builds")),
             inputs=repr((spec.application, spec.secrets, spec.roles)),
         )
-        is_database = managed.has_environment and not (spec.session and spec.session.is_drill) and self._store.has_files()
+        is_drill = spec.session and spec.session.is_drill
+        is_database = managed.has_environment and not is_drill and self._store.has_files()
         if self._exchange and self._agent.log.level >= RELEASES_LEVEL and (is_database or request.downloads):
             request = self._with_artifacts(request, task, spec, launch, self._exchange)
         variables = {"PYTHONPATH": self._variables.get("PYTHONPATH", ""), REQUEST_VARIABLE: json.dumps(request._asdict())}
@@ -100,6 +113,7 @@ class CodeStep:
     def _with_artifacts(
         self, request: Request, task: Task, spec: WorkloadSpec, launch: Launch, exchange: ArtifactExchange
     ) -> Request:
+        """Return the request with what lets `prepare` fetch and store builds and environments through the agent."""
         from loggos.fleet.code.link import own_network
 
         return request._replace(
@@ -120,6 +134,7 @@ class CodeStep:
         return {**index_settings(self._variables), "PATH": self._variables.get("PATH", os.defpath)}  # for compilers and Pythons
 
     def _with_environment(self, launch: Launch, spec: WorkloadSpec, lock: str) -> Launch:
+        """Return the launch with the Python environment of a lock file. `prepare` also learns which ones are still needed."""
         from loggos.fleet.code.environments import LOCK_CHARS, Environments
 
         needed = {revision.spec.code.lock[:LOCK_CHARS] for revision in self._machine.revisions if revision.spec.code} - {""}
@@ -128,15 +143,16 @@ class CodeStep:
                 needed.update(environment_part(managed).LOCK_PREFIXES)
         environments = Environments(self._environments)
         environment = environments.path(lock)
-        pinned = "".join(pin.sha256 for pin in (spec.code.pinned if spec.code else ()) if pin.kind == ENVIRONMENT)
+        pins = spec.code.pinned if spec.code else ()
+        pinned = "".join(pin.sha256 for pin in pins if pin.kind == ENVIRONMENT)
         # An account has a cache of its own. What was installed before an upgrade stays in use, because it needs no index.
         is_shared = not os.access(self._layout.cache, os.W_OK) or os.path.exists(environment)
         if spec.application and spec.code and (pinned or not is_shared):
             environment = environments.path(lock, spec.application, pinned)
         folders = launch.environment.get("PATH", os.defpath).split(os.pathsep)
         if spec.application:  # Otherwise a program that its requirements lack would be the node's, with the node's packages.
-            own = {os.path.dirname(sys.executable), sysconfig.get_path("scripts")} - set(SYSTEM_PATH.split(os.pathsep))
-            folders = [folder for folder in folders if folder not in own]
+            of_node = {os.path.dirname(sys.executable), sysconfig.get_path("scripts")} - set(SYSTEM_PATH.split(os.pathsep))
+            folders = [folder for folder in folders if folder not in of_node]
         path = os.pathsep.join([str(environment / "bin"), *folders])
         work = self._layout.secrets(launch.task).with_name("work")
         return replace(
@@ -152,7 +168,12 @@ async def keep_removing_caches(agent: Agent) -> None:
     applications = agent.machine.applications
     kept: set[str] = set()
     has_changed = asyncio.Event()
-    agent.on_change.append(lambda: has_changed.set() if kept != applications.keys() else None)
+
+    def notice_change() -> None:
+        if kept != applications.keys():
+            has_changed.set()
+
+    agent.on_change.append(notice_change)
     while not await agent.catch_up():
         pass
     while True:

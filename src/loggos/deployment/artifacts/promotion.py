@@ -1,4 +1,9 @@
-"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/releases.md)."""
+"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/releases.md).
+
+To *promote* a release is to deploy its very code, builds and images to another environment, such as from staging to production.
+Each workload of the target gets the artifacts of its *model*: the source's workload of the same name, or else one that is made
+from the same folder or image.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,8 @@ if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
     from loggos.fleet.specs.workloads import WorkloadSpec
 
-_RELIED_ON: Final = {"command": "command", "build": "build", "environment": "env", "uses": "uses"}  # by code; with their keys
+# The fields of a specification on which its code relies, each with its key in a fleet file.
+_RELIED_ON: Final = {"command": "command", "build": "build", "environment": "env", "uses": "uses"}
 
 
 def promoted_specs(
@@ -49,10 +55,12 @@ def promoted_specs(
 
 
 def _own_name(spec: WorkloadSpec) -> str:
+    """Return a workload's name without that of its application."""
     return spec.name.partition(".")[2]
 
 
 def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator[str]:
+    """Yield how the fleet file differs from the workloads that the release `ran`, in what their code relies on."""
     written = {_own_name(spec): spec for spec in source.specs if is_released(spec)}
     for name in sorted(written.keys() | ran.keys()):
         if name not in written or name not in ran:
@@ -62,6 +70,7 @@ def _differences(source: FleetFile, ran: Mapping[str, WorkloadSpec]) -> Iterator
 
 
 def _with_artifact(spec: WorkloadSpec, model: WorkloadSpec | None, target: FleetFile, source: str) -> WorkloadSpec:
+    """Return a specification with the code or image of its model. Raises InputError if that has none to promote."""
     is_folder = target.sources[spec.name].folder is not None
     if model is None or (model.code if is_folder else model.image) is None:
         what = f"no workload of {source} runs this {'folder with these requirements' if is_folder else 'image'}"

@@ -1,4 +1,8 @@
-"""Answers a search from an application's topic, for the entries that their node cannot provide."""
+"""Answers a search from an application's topic, for the entries that their node cannot provide.
+
+Each node copies an application's log entries into its own partition of that topic (shipper.py). The partition's number is the
+node's id less 1. Kafka's client blocks, so it runs in threads.
+"""
 
 from __future__ import annotations
 
@@ -91,11 +95,12 @@ def _nodes(kafka: Kafka, application: str, present: Collection[int]) -> list[int
 
     topic = find_topic(kafka, application)
     partitions = topic.partitions if topic is not None else ()
-    held = offset_ranges(kafka, [each for each in partitions if each.number + 1 not in present])
-    return [each.number + 1 for each in partitions if each.key not in held or held[each.key]]
+    held = offset_ranges(kafka, [partition for partition in partitions if partition.number + 1 not in present])
+    return [partition.number + 1 for partition in partitions if partition.key not in held or held[partition.key]]
 
 
 def _read(kafka: Kafka, query: Query, node: int) -> Page:
+    """Return the next page of a node's partition, with a note if retention has deleted entries that the query asks for."""
     from loggos.deployment.logs.partition import LogPartition, find_topic
 
     topic = find_topic(kafka, query.application)

@@ -65,13 +65,20 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
         late = list(self.late)
         if oldest_ms < self.newest_ms - DISORDER_MS:
             late.append(LateRange(offset, offset + len(entries), oldest_ms))
-        gaps = [(late[at + 1].start - late[at].end, at) for at in range(len(late) - 1)]
-        if gaps and (min(gaps)[0] == 0 or len(late) > LATE_RANGES_MAX):
-            at = min(gaps)[1]
-            first, second = late[at : at + 2]
-            late[at : at + 2] = [LateRange(first.start, second.end, min(first.oldest_ms, second.oldest_ms))]
+        _merge_closest(late)
         newest_ms = max(self.newest_ms, entries[-1].time_us // 1000)
         return Checkpoint(self.position, self.begun_us, newest_ms, tuple(late))
+
+
+def _merge_closest(late: list[LateRange]) -> None:
+    """Merge the two ranges with the smallest gap between them, if they touch or there are too many."""
+    gaps = [(late[at + 1].start - late[at].end, at) for at in range(len(late) - 1)]
+    if not gaps:
+        return
+    gap, at = min(gaps)
+    if gap == 0 or len(late) > LATE_RANGES_MAX:
+        first, second = late[at : at + 2]
+        late[at : at + 2] = [LateRange(first.start, second.end, min(first.oldest_ms, second.oldest_ms))]
 
 
 def encode_batch(entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) -> bytes:
@@ -87,8 +94,10 @@ def encode_batch(entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) 
         put_varint(record, 2 * number)
         record.append(1)  # a null key
         _put_bytes(record, msgspec.json.encode(value))
-        record.append(0 if number else 2)  # the count of headers
-        if not number:
+        if number:
+            record.append(0)  # no headers
+        else:
+            record.append(2)  # one header
             _put_bytes(record, CHECKPOINT_HEADER)
             _put_bytes(record, msgspec.json.encode(checkpoint))
         _put_bytes(body, record)
@@ -137,6 +146,7 @@ class StoredBatch(NamedTuple):
         """Return at least the entries that have one of the filter's texts. Most others are not even decoded."""
         body = self._expanded()
         texts = [text.lower() if wanted.ignores_case else text for text in wanted.texts]
+        # The texts as JSON spells them, without the quotes. The node's own notices are always returned.
         needles = [msgspec.json.encode(text)[1:-1] for text in texts] + [b'"stream":"%s"' % NOTICES.encode()]
 
         def may_match(data: bytes) -> bool:
@@ -146,14 +156,15 @@ class StoredBatch(NamedTuple):
 
         if texts and not may_match(body):
             return []
-        found = []
+        entries = []
         for record in records_in(memoryview(body), self.header):
             if not texts or may_match(bytes(record.whole)):
-                row = _DECODER.decode(value_and_headers(record)[0] or b"")
-                found.append(
+                value, _ = value_and_headers(record)
+                row = _DECODER.decode(value or b"")
+                entries.append(
                     Entry(row.time_us, row.task, row.stream, row.stream_offset, row.node, row.workload, row.release, row.text)
                 )
-        return found
+        return entries
 
     def _expanded(self) -> bytes:
         if self.header.producer != PRODUCER_ID or self.header.codec not in (0, _GZIP):

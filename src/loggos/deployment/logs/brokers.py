@@ -16,10 +16,12 @@ TIMEOUT_S: Final = 8.0  # longer than a broker may take for an append
 
 def broker_addresses(agent: Agent) -> list[str]:
     """Return the addresses of the live brokers, this node's first. A cluster that serves no streams has none."""
-    live = [each for each in agent.members.registrations if not each.is_fenced]
-    found = {each.node: address.at for each in live for address in each.addresses if address.protocol == PROTOCOL}
-    own = [agent.config.seen_locally(found.pop(agent.config.id))] if agent.config.id in found else []
-    return [*own, *found.values()]
+    live = [broker for broker in agent.members.registrations if not broker.is_fenced]
+    by_node = {broker.node: address.at for broker in live for address in broker.addresses if address.protocol == PROTOCOL}
+    if agent.config.id not in by_node:
+        return list(by_node.values())
+    local = agent.config.seen_locally(by_node.pop(agent.config.id))
+    return [local, *by_node.values()]
 
 
 def connect(addresses: list[str], secrets: str | None) -> Kafka:

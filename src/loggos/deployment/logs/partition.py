@@ -1,4 +1,11 @@
-"""One node's partition of an application's topic of logs. Every method blocks, and raises KafkaFailure or CorruptRecordsError."""
+"""One node's partition of an application's topic of logs: appending entries to it, and searching it by time.
+
+Each batch carries a *checkpoint*, which says how far the node's logs have been read (batches.py). Entries are in the order of
+their times to within DISORDER_MS. The checkpoint lists the *late* ranges of offsets for which that does not hold, and a search
+reads those too. An entry's *key* begins with its time, and orders the entries. A page ends with the key at which the next begins.
+
+Every method blocks, and raises KafkaFailure or CorruptRecordsError.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +108,7 @@ class LogPartition:
         end = self.offset_at(LATEST)
         start = self.offset_at(EARLIEST)
         checkpoint = self._checkpoint_at(end - 1) if start < end else Checkpoint()
-        return Tail(start, end, replace(checkpoint, late=tuple(each for each in checkpoint.late if each.end > start)))
+        return Tail(start, end, replace(checkpoint, late=tuple(span for span in checkpoint.late if span.end > start)))
 
     def append(self, entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) -> None:
         """Append sorted entries at `offset`. If a batch of as many is there already, this succeeds without effect."""
@@ -118,22 +125,26 @@ class LogPartition:
         tail = self.tail()
         since_us = query.since_us
         until_us = min(query.until_us, (tail.checkpoint.newest_ms + 1) * 1000)
-        if query.after is not None and query.is_backward:
-            until_us = min(until_us, query.after[0] + 1)
-        elif query.after is not None:
-            since_us = max(since_us, query.after[0])
+        if query.after is not None:
+            after_us = query.after[0]
+            if query.is_backward:
+                until_us = min(until_us, after_us + 1)
+            else:
+                since_us = max(since_us, after_us)
         if since_us >= until_us:
             return Page()
         window = self._window(replace(query, since_us=since_us, until_us=until_us), tail)
-        found, following = self._collect(window, tail)
+        entries, following = self._collect(window, tail)
         if following is None and (window.since_us, window.until_us) != (since_us, until_us):
-            following = (window.since_us if query.is_backward else window.until_us, 0, NOTICES, 0)  # no task is 0
+            # The next page begins at the window's edge. No task is 0, so this key precedes all entries of that time.
+            edge_us = window.since_us if query.is_backward else window.until_us
+            following = (edge_us, 0, NOTICES, 0)
         trimmed_us = self._fetch(tail.start, 1)[0].header.first_ms * 1000 if tail.start else 0
-        return Page(packed(found), following, trimmed_us=trimmed_us)
+        return Page(packed(entries), following, trimmed_us=trimmed_us)
 
     def _collect(self, window: Query, tail: Tail) -> tuple[list[Entry], Key | None]:
         """Return the sorted entries of a window. If they are too large, return only the first ones, and the key of the last."""
-        found: list[Entry] = []
+        entries: list[Entry] = []
         size_bytes = 0
         last: Key | None = None
         for batch in self._batches(window, tail):
@@ -141,26 +152,33 @@ class LogPartition:
                 continue
             for entry in filter(window.admits, batch.entries(window)):
                 if last is None or (entry.key > last) == window.is_backward:
-                    found.append(entry)
+                    entries.append(entry)
                     size_bytes += len(entry.raw) + ENTRY_BYTES
-            if size_bytes > PAGE_BYTES_MAX:
-                found = sorted(found, key=_KEY, reverse=window.is_backward)[: len(found) // 2 + 1]
-                size_bytes = sum(len(entry.raw) + ENTRY_BYTES for entry in found)
-                last = found[-1].key
-                window = replace(window, since_us=last[0]) if window.is_backward else replace(window, until_us=last[0] + 1)
-        return sorted(found, key=_KEY, reverse=window.is_backward), last
+            if size_bytes > PAGE_BYTES_MAX:  # Keep the first half, and narrow the window to that.
+                entries = sorted(entries, key=_KEY, reverse=window.is_backward)[: len(entries) // 2 + 1]
+                size_bytes = sum(len(entry.raw) + ENTRY_BYTES for entry in entries)
+                last = entries[-1].key
+                last_us = last[0]
+                window = replace(window, since_us=last_us) if window.is_backward else replace(window, until_us=last_us + 1)
+        return sorted(entries, key=_KEY, reverse=window.is_backward), last
 
     def _window(self, query: Query, tail: Tail) -> Query:
         """Narrow a query to the times of the records with which it begins, in its direction."""
         count = TEXT_WINDOW_RECORDS if query.texts else WINDOW_RECORDS
-        first = self.offset_at((query.until_us if query.is_backward else query.since_us) // 1000)
-        last = (tail.end if first < 0 else first) + (-count if query.is_backward else count)
+        first_us = query.until_us if query.is_backward else query.since_us
+        first = self.offset_at(first_us // 1000)
+        if first < 0:  # all records are older
+            first = tail.end
+        last = first - count if query.is_backward else first + count
         if not tail.start <= last < tail.end:
             return query
         last_us = self._checkpoint_at(last).newest_ms * 1000
+        span_us_min = DISORDER_MS * 1000  # so that each page makes progress
         if query.is_backward:
-            return replace(query, since_us=max(query.since_us, min(last_us, query.until_us - DISORDER_MS * 1000)))
-        return replace(query, until_us=min(query.until_us, max(last_us, query.since_us + DISORDER_MS * 1000)))
+            edge_us = min(last_us, query.until_us - span_us_min)
+            return replace(query, since_us=max(query.since_us, edge_us))
+        edge_us = max(last_us, query.since_us + span_us_min)
+        return replace(query, until_us=min(query.until_us, edge_us))
 
     def _batches(self, window: Query, tail: Tail) -> Iterator[StoredBatch]:
         """Yield each batch that may have entries of a window of time, once."""
@@ -169,7 +187,7 @@ class LogPartition:
         if offset < 0:
             return
         last = self.offset_at(until_ms + 1 + DISORDER_MS)
-        late = [(each.start, each.end) for each in tail.checkpoint.late if each.oldest_ms <= until_ms]
+        late = [(span.start, span.end) for span in tail.checkpoint.late if span.oldest_ms <= until_ms]
         for first, end in [(offset, tail.end if last < 0 else last + 1), *late]:
             offset = max(offset, first)
             while offset < end:

@@ -24,6 +24,7 @@ BATCH_BYTES_MAX: Final = 16 << 20  # a page of entries, even if JSON has to esca
 def topic_settings(retention: LogRetention) -> dict[str, str]:
     """Return the settings on which a topic of logs relies, whatever the brokers' defaults are."""
     size_bytes = (retention.size_mib << 20) // REPLICAS
+    segment_bytes_min, segment_bytes_max = SEGMENT_BYTES_RANGE
     settings = {
         SCHEMA: LOG_SCHEMA,
         "cleanup.policy": DELETE,
@@ -34,7 +35,7 @@ def topic_settings(retention: LogRetention) -> dict[str, str]:
         "message.timestamp.type": CREATE_TIME,
         "retention.bytes": size_bytes,
         "retention.ms": retention.keep_ms,
-        "segment.bytes": min(max(size_bytes // SEGMENTS, SEGMENT_BYTES_RANGE[0]), SEGMENT_BYTES_RANGE[1]),
+        "segment.bytes": min(max(size_bytes // SEGMENTS, segment_bytes_min), segment_bytes_max),
         "segment.ms": max(retention.keep_ms // SEGMENTS, 1),
     }
     return {name: str(value) for name, value in settings.items()}
@@ -45,8 +46,8 @@ def _within_disks(fleet: FleetTables, retentions: dict[str, LogRetention]) -> di
     disks_mib = [row.offer.disk_mib for row in fleet.nodes if row.offer.disk_mib]
     if not disks_mib:
         return retentions
-    share_mib = equal_share([each.size_mib for each in retentions.values()], int(min(disks_mib) * DISK_SHARE))
-    return {name: LogRetention(each.keep_ms, min(each.size_mib, share_mib)) for name, each in retentions.items()}
+    share_mib = equal_share([retention.size_mib for retention in retentions.values()], int(min(disks_mib) * DISK_SHARE))
+    return {name: LogRetention(retention.keep_ms, min(retention.size_mib, share_mib)) for name, retention in retentions.items()}
 
 
 def log_topic_changes(topics: Topics, fleet: FleetTables) -> list[Command]:
@@ -61,5 +62,6 @@ def log_topic_changes(topics: Topics, fleet: FleetTables) -> list[Command]:
         present = {setting.name: setting.value for setting in topic.settings}
         wanted = present | topic_settings(retentions[application])
         if wanted != present:
-            commands.append(ChangeSettings(topic.id, topic.settings, tuple(Setting(*each) for each in sorted(wanted.items()))))
+            settings = tuple(Setting(name, value) for name, value in sorted(wanted.items()))
+            commands.append(ChangeSettings(topic.id, topic.settings, settings))
     return commands

@@ -45,9 +45,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ROUND_S: Final = 1.0  # between two batches of an application, each of which costs a process and a disk sync
-TRICKLE_S: Final = 5.0  # the same while it keeps writing very little, as a server does that logs its health checks
-TRICKLE_BYTES: Final = 1 << 10  # of a compressed page
-CATCH_UP_S: Final = 0.1  # the same while it has a backlog, which bounds a flood's load on the agent and the brokers
+TRICKLE_S: Final = 5.0  # between batches while it writes very little, as a server does that logs its health checks
+TRICKLE_BYTES: Final = 1 << 10  # a compressed page below this size counts as very little
+CATCH_UP_S: Final = 0.1  # between batches while it has a backlog, which bounds a flood's load on the agent and the brokers
+IDLE_S: Final = 3_600  # the longest wait for a first application or broker, before checking again
 RETRY_MAX_S: Final = 5.0
 LASTING_S: Final = 20.0  # after which a failure is a problem; longer than a partition needs for another leader
 REPORT_VALID_S: Final = 120.0  # longer than a round in which several applications time out
@@ -111,11 +112,12 @@ class LogShipper:
         agent.env.spawner.spawn(self._keep_shipping(), "log shipper")
 
     async def _watch_logs(self) -> None:
+        """Schedule a shipment for each application that has written to its logs."""
         agent = self._agent
         version = 0
         while True:
             if not len(agent.machine.applications) or not broker_addresses(agent):
-                await agent.changed(3_600)
+                await agent.changed(IDLE_S)
                 continue
             if agent.log.level < RELEASES_LEVEL:  # an older broker would not protect the topic
                 await asyncio.sleep(UNAVAILABLE_S)
@@ -130,6 +132,7 @@ class LogShipper:
             self._wake.set()
 
     async def _keep_shipping(self) -> None:
+        """Ship a page of the application that is due first, again and again."""
         loop = self._agent.env.loop
         while True:
             self._wake.clear()
@@ -199,7 +202,7 @@ class LogShipper:
         self._kafka = None
         self._writers.clear()
         now_s = self._agent.env.loop.time()
-        since_s = self._failures.get(application, (now_s, ""))[0]
+        since_s, _ = self._failures.get(application, (now_s, ""))
         self._failures[application] = since_s, str(error)
         return min(max(now_s - since_s, CATCH_UP_S), RETRY_MAX_S)
 

@@ -1,6 +1,9 @@
 """An agent's part in destroying an application. fleet/state/removal_commands.py describes the steps.
 
-Each step can be repeated, and is reported only after a second look has found nothing. So any agent can take over at any moment.
+A `Destruction` is a row whose `pending` lists the parts that remain: one for each node, which deletes its own logs, accounts and
+caches, and SHARED, for the volumes, znodes, files, certificates and the topic. The agent that is the scheduler does the last.
+
+Each step can be repeated, and is reported only after a second check has found nothing. So any agent can take over at any moment.
 Things are deleted by name, so an agent confirms with the leader before each deletion that no other has finished its step.
 """
 
@@ -47,8 +50,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRY_S: Final = 3.0
-LOOKS_MAX: Final = 40  # for what another component deletes by itself, before its delay is reported
-LOOK_PAUSE_S: Final = 0.25
+CHECKS_MAX: Final = 40  # for what another component deletes by itself, before its delay is reported
+CHECK_PAUSE_S: Final = 0.25
 
 logger = logging.getLogger("loggos.fleet")
 
@@ -83,15 +86,15 @@ class Destroyer:
 
     def live_nodes(self, row: Destruction) -> list[int]:
         """Return the nodes that are up, and have not done their part."""
-        return [each.node for each in self._agent.machine.nodes if each.is_live and each.node in row.pending]
+        return [node.node for node in self._agent.machine.nodes if node.is_live and node.node in row.pending]
 
     async def stored(self, name: str) -> list[Item]:
         """Return what would be deleted from Loggos files with an application. Raises ApiError."""
         machine = self._agent.machine
         databases = seeded_databases(machine, name)
         items = await self._with_files(lambda files: list(stored_items(files, name, databases))) or []
-        shared = {f"/{each.spec.bucket}" for each in machine.revisions if each.spec.application != name}
-        return [each for each in items if each.name not in shared]
+        shared = {f"/{revision.spec.bucket}" for revision in machine.revisions if revision.spec.application != name}
+        return [item for item in items if item.name not in shared]
 
     async def size(self, bucket: str) -> int | None:
         """Return the bytes in a bucket, or None if it does not exist. Raises ApiError."""
@@ -107,10 +110,10 @@ class Destroyer:
     async def certified(self, name: str, hosts: Iterable[str]) -> list[str]:
         """Return those of an application's hosts that have an ordered certificate, and that no other workload names."""
         machine = self._agent.machine
-        own = set(hosts) - hosts_of(each.spec for each in machine.revisions if each.spec.application != name)
-        if own:
+        unshared = set(hosts) - hosts_of(revision.spec for revision in machine.revisions if revision.spec.application != name)
+        if unshared:
             await self._certificates.follow()
-        return sorted(host for host in own if (CERTIFICATE, host) in self._certificates.settings.rows)
+        return sorted(host for host in unshared if (CERTIFICATE, host) in self._certificates.settings.rows)
 
     async def _with_files(self, work: Callable[[WebHdfs], T]) -> T | None:
         if not self._store.has_files():
@@ -124,11 +127,14 @@ class Destroyer:
 
     def _due(self) -> list[tuple[Destruction, int]]:
         """Return this agent's next steps, each as a row and the node whose part it is."""
-        agent, machine = self._agent, self._agent.machine
+        agent = self._agent
+        machine = agent.machine
+        if machine.is_rehearsal:
+            return []
         steps = []
-        for row in () if machine.is_rehearsal else machine.destructions:
+        for row in machine.destructions:
             if SHARED in row.pending and (row.name in machine.applications or machine.workloads_by_scope.count(row.name)):
-                continue
+                continue  # its workloads must be gone first
             if agent.config.id in row.pending:
                 steps.append((row, agent.config.id))
             elif agent.is_scheduler and not self.live_nodes(row):
@@ -158,7 +164,8 @@ class Destroyer:
             return False
         except Exception as error:  # the row stays, so a task that raises would stop the agent after every start
             is_known = isinstance(error, LoggosError | CommandRejectedError | OSError)
-            failure = clipped(f"node {agent.config.id}: {error if is_known else f'its agent raised {type(error).__name__}'}")
+            reason = str(error) if is_known else f"its agent raised {type(error).__name__}"
+            failure = clipped(f"node {agent.config.id}: {reason}")
             if failure == row.failure:
                 return False
             logger.warning("the removal of %s will be tried again: %s", row.name, error, exc_info=not is_known)
@@ -170,12 +177,16 @@ class Destroyer:
 
     async def _confirm(self, row: Destruction, node: int) -> None:
         """Raise _NotDueError unless the step is still due. This agent may lag behind, or have been frozen."""
-        if not await self._agent.catch_up() or (row.term, node) not in ((each.term, part) for each, part in self._due()):
+        if not await self._agent.catch_up():
+            raise _NotDueError
+        if not any((due.term, part) == (row.term, node) for due, part in self._due()):
             raise _NotDueError
 
     async def _delete_shared(self, row: Destruction) -> None:
-        agent, name = self._agent, row.name
-        volumes = [each.id for each in agent.machine.volumes if scope_of(each.workload) == name]
+        """Delete what the cluster as a whole stores for an application. Raises NotReadyError if something remains."""
+        agent = self._agent
+        name = row.name
+        volumes = [volume.id for volume in agent.machine.volumes if scope_of(volume.workload) == name]
         for start in range(0, len(volumes), COMMAND_ROWS_MAX):
             await commit(agent, DeleteVolumes(tuple(volumes[start : start + COMMAND_ROWS_MAX]), user=row.user))
         if seeded_databases(agent.machine, name):
@@ -188,7 +199,7 @@ class Destroyer:
             await self._confirm(row, SHARED)
             await self._certificates.propose(RemoveSetting(CERTIFICATE, host))
         await _await_absence(partial(self.has_topic, name), "the topic with its logs is")
-        if left := [each.name for each in await self.stored(name)] + await self.certified(name, row.hosts):
+        if left := [item.name for item in await self.stored(name)] + await self.certified(name, row.hosts):
             raise NotReadyError(f"{left[0]} is still there")
 
     async def _confirm_own(self, row: Destruction) -> None:
@@ -216,8 +227,8 @@ class Destroyer:
 
 
 async def _await_absence(exists: Callable[[], Awaitable[bool]], what: str) -> None:
-    for _ in range(LOOKS_MAX):
+    for _ in range(CHECKS_MAX):
         if not await exists():
             return
-        await asyncio.sleep(LOOK_PAUSE_S)
+        await asyncio.sleep(CHECK_PAUSE_S)
     raise NotReadyError(f"{what} still there")

@@ -1,4 +1,7 @@
-"""Sends the control process what the fleet stores on the node's disk, while that is nearly full (problems/disks.py)."""
+"""Sends the control process what the fleet stores on the node's disk, while that is nearly full.
+
+The control process uses those sizes to name the cause in its problem about the disk (problems/disks.py).
+"""
 
 from __future__ import annotations
 
@@ -45,14 +48,15 @@ async def keep_reporting_disk(agent: Agent, runner: RunnerClient, directory: Pat
                 report = None
                 continue
             if report is None or abs(disk.used - report.used_bytes) >= ladder.margin or loop.time() >= due_s:
-                device, own = await loop.run_in_executor(None, _read_own, data, directory)
+                device, of_node = await loop.run_in_executor(None, _read_own, data, directory)
                 folders = await _folder_sizes(runner, device)
-                report = DiskReport(disk.used, own | named_parts(agent.machine, folders), agent.section.directory)
+                report = DiskReport(disk.used, of_node | named_parts(agent.machine, folders), agent.section.directory)
                 due_s = loop.time() + MEASURE_S
             agent.log.send_to_peer(agent.config.node, FLEET, msgspec.msgpack.encode(report))
 
 
 async def _folder_sizes(runner: RunnerClient, device: int) -> dict[str, int]:
+    """Return the size of each of the runner's folders on a device. The runner measures in steps, one for each call."""
     while True:
         if (sizes := await runner.folder_sizes(device)) is not None:
             return sizes
@@ -60,15 +64,17 @@ async def _folder_sizes(runner: RunnerClient, device: int) -> dict[str, int]:
 
 
 def _read_own(data: Path, directory: Path) -> tuple[int, dict[str, int]]:
+    """Return the device of the node's data directory, and the sizes of the node's own logs and of the agent's files."""
     return os.stat(data).st_dev, {**own_log_sizes(data), "agent": files_bytes(directory)}
 
 
 def named_parts(fleet: FleetTables, folders: Mapping[str, int]) -> dict[str, int]:
     """Return the runner's folders as parts: volume/LABEL, work/WORKLOAD, output/APPLICATION and builds. A name may be unknown."""
-    names = {f"volumes/{each.directory}": f"volume/{each.label}" for each in fleet.volumes}
+    names = {f"volumes/{volume.directory}": f"volume/{volume.label}" for volume in fleet.volumes}
     names |= {f"tasks/{task.id}": f"work/{task.workload}" for task in fleet.tasks}
     unnamed = {"volumes": "volume/", "tasks": "work/"}
     parts: Counter[str] = Counter()
     for folder, size in folders.items():
-        parts[names.get(folder) or unnamed.get(folder.partition("/")[0], folder)] += size
+        kind, _, _ = folder.partition("/")
+        parts[names.get(folder) or unnamed.get(kind, folder)] += size
     return dict(parts)

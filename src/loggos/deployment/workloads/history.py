@@ -110,7 +110,10 @@ class DataMetrics(BaseLogListener):
         agent.log.subscribe(MEMBERS, self)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        if sender == self._node and isinstance(report := decode(message), MetricsReport) and report.kind == DATA:
+        if sender != self._node:
+            return
+        report = decode(message)
+        if isinstance(report, MetricsReport) and report.kind == DATA:
             self._report = report
             self._received_s = self._clock.monotonic()
 

@@ -1,4 +1,4 @@
-"""Joins measurements to the node's runner, its counters and the HTTP client of `balance`."""
+"""Gives a measurement of a service's capacity (capacity/measure/) its access to the node: CPU counters, and an HTTP client."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class MeasureHost:
-    """The real `Host`."""
+    """The implementation of `Host` for a real node."""
 
     def __init__(self, agent: Agent, runner: RunnerClient) -> None:
         self._agent = agent
@@ -25,9 +25,10 @@ class MeasureHost:
         self.exchange = runner.exchange
 
     async def cpu(self) -> NodeCpu:
-        """Return the counters. Raises RunnerUnavailableError."""
-        env, node = self._agent.env, self._agent.config.id
-        tasks_ms = {each.task: each.cpu_ms for each in await self._runner.peek_usage()}
+        """Return the CPU time that each task and the whole node have used. Raises RunnerUnavailableError."""
+        env = self._agent.env
+        node = self._agent.config.id
+        tasks_ms = {usage.task: usage.cpu_ms for usage in await self._runner.peek_usage()}
         host = await env.loop.run_in_executor(None, read_host, node, Path("/"), env.clock.monotonic())
         busy_s = host.counters.get(Key("node", str(node), "cpu"), 0.0)
         return NodeCpu(host.at_s, tasks_ms, busy_s, host.levels.get(Key("node", str(node), "cpu_total"), 0.0))

@@ -1,4 +1,8 @@
-"""The leader's plan that keeps the buckets' public prefixes equal to the workloads' `bucket_public` (docs/decisions/s3.md)."""
+"""The leader's plan that keeps the buckets' public prefixes equal to the workloads' `bucket_public` (docs/decisions/s3.md).
+
+The leader calls `plan` when one of the watched tables has changed, or when the time that it last returned has come. Each command
+names the present *epoch*, a counter that every such command increments. So a command that was planned earlier is rejected.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,8 @@ class PublicBuckets:
         An empty command announces each change by making the epoch odd. A leader ends an odd epoch even if nothing differs, so
         that a former leader's change cannot arrive later.
         """
-        if any(changed[1:]) or self._specs:
+        has_other_specs = any(changed[1:])  # the first of `tables` has only the tasks
+        if has_other_specs or self._specs:
             self._specs = publishers(self._fleet)
         wanted: dict[str, list[str]] = {}
         present: dict[str, bytes] = {}
@@ -49,5 +54,7 @@ class PublicBuckets:
         epoch = self._prefixes.epoch()
         is_announced = epoch % 2 == 1
         if changes or is_announced:
-            return [SetPublicPrefixes(epoch, changes[:CHANGES_MAX] if is_announced else ())], now_ms + STEP_MS
-        return [], now_ms + CHECK_MS if self._specs else None
+            next_changes = changes[:CHANGES_MAX] if is_announced else ()
+            return [SetPublicPrefixes(epoch, next_changes)], now_ms + STEP_MS
+        due_ms = now_ms + CHECK_MS if self._specs else None
+        return [], due_ms

@@ -34,18 +34,18 @@ def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must
     """
     is_absent = not store.has_bucket(bucket)
     store.ensure_bucket(bucket)
-    mark = {"xattr.name": CREATOR}
     own = _encoded(f"{application} {bucket}")
+    shared = _encoded("*")  # the record of a bucket that belongs to no application
     # A later preview of this name expires without a user, and must not take the bucket of an ordinary application with it.
     may_own = bool(application) and ("-preview-" not in application or is_preview_bucket(application, bucket))
     creator = None
     with suppress(PermissionError):  # a node without TLS may not be believed; it has then created no bucket either
         if is_absent and may_own:
             with suppress(OSError):  # another task was first. A bucket without the record is only kept
-                store.files.set("SETXATTR", f"/{bucket}", flag="CREATE", **mark, **{"xattr.value": own})
+                _set_creator(store.files, f"/{bucket}", own, flag="CREATE")
         creator = _creator(store.files, f"/{bucket}")
-        if not must_own and creator not in (None, own, _encoded("*")):
-            store.files.set("SETXATTR", f"/{bucket}", flag="REPLACE", **mark, **{"xattr.value": _encoded("*")})
+        if not must_own and creator not in (None, own, shared):
+            _set_creator(store.files, f"/{bucket}", shared, flag="REPLACE")
     if must_own and creator != own:
         what = f"/{bucket} is not the bucket of {application} alone, and a preview gets no other"
         # Another of its tasks may have created it a moment ago, and be about to record that.
@@ -53,11 +53,18 @@ def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must
 
 
 def _encoded(text: str) -> str:
+    """Return a text as WebHDFS writes the value of an extended attribute in hexadecimal."""
     return f"0x{text.encode().hex()}"
 
 
+def _set_creator(files: WebHdfs, path: str, value: str, *, flag: str) -> None:
+    files.set("SETXATTR", path, flag=flag, **{"xattr.name": CREATOR, "xattr.value": value})
+
+
 def _creator(files: WebHdfs, path: str) -> str | None:
-    return next((each["value"] for each in files.get("GETXATTRS", path, encoding="HEX") if each["name"] == CREATOR), None)
+    """Return the encoded record of a bucket's creator, or None if it has none."""
+    attributes = files.get("GETXATTRS", path, encoding="HEX")
+    return next((attribute["value"] for attribute in attributes if attribute["name"] == CREATOR), None)
 
 
 def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -> Iterator[Item]:
@@ -71,7 +78,9 @@ def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -
             with suppress(FileNotFoundError):
                 if _creator(files, path) == _encoded(f"{application} {name}"):
                     yield Item("bucket", path, size_of(files, path))
-    for path, status in files.listing(COPIES_FOLDER) if files.look(COPIES_FOLDER) else ():
+    if not files.look(COPIES_FOLDER):
+        return
+    for path, status in files.listing(COPIES_FOLDER):
         if path.startswith(f"{COPIES_FOLDER}/{prefix_of(application)}"):
             yield Item("volume's copy", path, status["length"])
 
@@ -88,6 +97,8 @@ def delete_znodes(znodes: KazooClient, application: str) -> None:
     """Delete the znodes of an application's databases. Raises KazooException unless they are gone."""
     for start in filter(None, (kind.znodes(prefix_of(application)) for kind in DATABASES)):
         parent, _, prefix = start.rpartition("/")
-        for child in znodes.get_children(parent) if znodes.exists(parent) else ():
+        if not znodes.exists(parent):
+            continue
+        for child in znodes.get_children(parent):
             if child.startswith(prefix):
                 znodes.delete(f"{parent}/{child}", recursive=True)
