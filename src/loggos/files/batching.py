@@ -40,7 +40,8 @@ class ReadBarriers:
 
         It becomes False if no quorum confirms that.
         """
-        self._waiting.append(passed := self._loop.create_future())
+        passed: asyncio.Future[bool] = self._loop.create_future()
+        self._waiting.append(passed)
         if not self._is_busy:
             self._is_busy = True
             self._loop.call_soon(self._begin)

@@ -77,7 +77,8 @@ class ChangeSender(BaseLogListener):
         Unless `waits_forever` is true, the result is an error after CHANGE_TIMEOUT_MS.
         """
         until_s = None if waits_forever else self._loop.time() + CHANGE_TIMEOUT_MS / 1000
-        self._queue.append(waiting := _PendingChange(change, self._loop.create_future(), until_s))
+        waiting = _PendingChange(change, self._loop.create_future(), until_s)
+        self._queue.append(waiting)
         if self._batch is None and len(self._queue) in (1, self._awaited):
             self._loop.call_soon(self._advance)
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
@@ -117,7 +118,10 @@ class ChangeSender(BaseLogListener):
     def _advance(self) -> None:
         if self._batch is not None:
             self._check_receipt(self._batch)
-        if self._batch is not None or not self._queue or not (epoch := self.epoch):
+        if self._batch is not None or not self._queue:
+            return
+        epoch = self.epoch
+        if not epoch:
             return
         now_s = self._loop.time()
         if len(self._queue) < self._awaited:

@@ -240,7 +240,8 @@ class FileEraser:
         """Yield the inode of every file, including those in snapshots, as of the start of the iteration."""
         async for leaf in paced(self._machine.tree.leaves.walk(), every=2):
             for entry in leaf.entries:
-                if isinstance(file := value_of(entry), File):
+                file = value_of(entry)
+                if isinstance(file, File):
                     yield file
 
     # --- blocks -----------------------------------------------------------------------------------------------------------------

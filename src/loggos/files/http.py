@@ -151,12 +151,13 @@ class HttpRequest:
             self.has_ended = not line
         elif self._is_after_chunk and not line:
             self._is_after_chunk = False
-        elif not self._is_after_chunk and (match := _CHUNK.fullmatch(line)):
+        else:
+            match = None if self._is_after_chunk else _CHUNK.fullmatch(line)
+            if match is None:
+                raise FrameError("A chunk of the body has a wrong or missing size; the upload was discarded")
             self._left = int(match[1], 16)
             self._is_after_chunk = True
             self._is_in_trailer = not self._left
-        else:
-            raise FrameError("A chunk of the body has a wrong or missing size; the upload was discarded")
 
 
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
@@ -439,7 +440,10 @@ def _chunk(buffers: Sequence[Buffer]) -> list[Buffer]:
 
 def _head(reply: HttpResponse, closes: bool, is_chunked: bool = False) -> bytes:
     size = sum(map(len, reply.body)) if reply.rest is None and reply.size is None else reply.size
-    framing = "Transfer-Encoding: chunked\r\n" if is_chunked else "" if size is None else f"Content-Length: {size}\r\n"
+    if is_chunked:
+        framing = "Transfer-Encoding: chunked\r\n"
+    else:
+        framing = "" if size is None else f"Content-Length: {size}\r\n"
     content = "" if reply.status in (204, 304) else f"Content-Type: {reply.content_type}\r\n{framing}"
     caching = f"Cache-Control: {reply.cache_control}\r\n" if reply.cache_control else ""
     ending = "Connection: close\r\n\r\n" if closes else "\r\n"

@@ -92,7 +92,8 @@ class FilesListener:
             logger.warning("stopping with unfinished WebHDFS or S3 requests", {"count": unfinished})
 
     def _handle(self, request: HttpRequest) -> Awaitable[HttpResponse]:
-        if request.target[0] != "/" and (absolute := _ABSOLUTE.fullmatch(request.target)):
+        absolute = None if request.target[0] == "/" else _ABSOLUTE.fullmatch(request.target)
+        if absolute:
             request.target = absolute[2]
             request.headers = {**request.headers, "host": absolute[1]}
         if request.is_http_10:

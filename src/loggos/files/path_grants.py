@@ -34,7 +34,10 @@ class MissingRight(NamedTuple):
 
 def _names_of(path: str) -> tuple[str, ...]:
     """Return the path and, if it is inside a snapshot, also the path without `.snapshot/NAME`."""
-    if paths.SNAPSHOTS not in path or paths.SNAPSHOTS not in (parts := paths.split(path)):
+    if paths.SNAPSHOTS not in path:  # which saves splitting almost every path
+        return (path,)
+    parts = paths.split(path)
+    if paths.SNAPSHOTS not in parts:
         return (path,)
     at = parts.index(paths.SNAPSHOTS)
     return path, paths.join(parts[:at] + parts[at + 2 :])

@@ -64,7 +64,10 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
     """
     file = resolved.node
     name = resolved.names[-1]
-    if isinstance(file, File) and (first := extents.count(file.extents) - MERGE_EXTENTS) >= 0:
+    if not isinstance(file, File):
+        return
+    first = extents.count(file.extents) - MERGE_EXTENTS
+    if first >= 0:
         tail = file.extents[first * extents.SIZE :]
         leaf = files.machine.tree.seek(resolved.directories[-1], name_prefix(name)).leaf
         sizes = [size for _, _, size in extents.unpack(tail)]
@@ -211,7 +214,8 @@ async def evacuate(files: FileService, blocks: Collection[int]) -> None:
 
 def _runs_in(leaf: Leaf, blocks: Collection[int]) -> Iterator[_ExtentRun]:
     for entry in leaf.entries:
-        if isinstance(file := value_of(entry), File):
+        file = value_of(entry)
+        if isinstance(file, File):
             for number, extent in enumerate(extents.unpack(file.extents)):
                 if extent[0] in blocks:
                     yield _ExtentRun(leaf.key, name_of(entry), number, extents.pack(*extent), file.replication)

@@ -45,6 +45,7 @@ async def run(files: FileService) -> None:
 
 
 async def _scan(files: FileService) -> None:
+    """Apply the rules of all buckets in the order of their names, from the position that an interrupted scan has recorded."""
     tree = files.machine.tree
     entries = paced(traversal.children(tree, tree.root))
     buckets = [name async for name, node in entries if stored.xattr(node, stored.LIFECYCLE) and keys.is_bucket_name(name)]
@@ -69,6 +70,8 @@ async def _scan(files: FileService) -> None:
 
 
 class _Scan:
+    """One pass over the buckets, which takes `agreed_ms` as the present time."""
+
     def __init__(self, files: FileService, agreed_ms: int) -> None:
         self._files = files
         self._state = files.machine.expiry
@@ -83,9 +86,15 @@ class _Scan:
             async for changes in pages:
                 for result in await asyncio.gather(*map(self._files.sender.send, changes)):
                     if not isinstance(result, int):
-                        reason = result[1]
-                    for counter in (counts, self._files.expiries):
-                        counter["spared" if result == 0 else outcome if result == 1 else "failed"] += 1
+                        _, reason = result
+                    if result == 0:
+                        counted_as = "spared"
+                    elif result == 1:
+                        counted_as = outcome
+                    else:
+                        counted_as = "failed"
+                    counts[counted_as] += 1
+                    self._files.expiries[counted_as] += 1
                 await asyncio.sleep(_PAUSE_S)
         if counts["deleted"] or counts["aborted"]:
             logger.info("applied lifecycle rules", {"bucket": bucket, **counts})
@@ -94,34 +103,40 @@ class _Scan:
             logger.warning(message, {"bucket": bucket, "failed": counts["failed"], "reason": reason})
 
     async def _uploads(self, bucket: str) -> AsyncIterator[list[Expire]]:
+        """Yield the removals of a bucket's expired uploads, a page at a time."""
         lifecycle = self._state.lifecycle(bucket)
         uploads = self._files.machine.multipart.uploads_in(bucket)
         while page := list(islice(uploads, BATCH_CHANGES_MAX)):
             yield [
-                ExpireUpload(bucket, each.key, keys.key_path(bucket, each.key), self._agreed_ms, each.id)
-                for each in page
-                if lifecycle.aborts(each.key, each.started_ms, self._agreed_ms, self._state.DAY_MS)
+                ExpireUpload(bucket, upload.key, keys.key_path(bucket, upload.key), self._agreed_ms, upload.id)
+                for upload in page
+                if lifecycle.aborts(upload.key, upload.started_ms, self._agreed_ms, self._state.DAY_MS)
             ]
 
     async def _objects(self, bucket: str, resume_after: str) -> AsyncIterator[list[Expire]]:
+        """Yield the removals of a bucket's expired objects, a page at a time, and record the scan's position now and then."""
         files = self._files
         for prefix in self._state.lifecycle(bucket).prefixes():
-            after: str | None = resume_after if prefix >= resume_after[: len(prefix)] else None
+            if prefix < resume_after[: len(prefix)]:  # an earlier scan has finished this prefix
+                continue
+            after: str | None = resume_after
             while after is not None:
                 listing = Listing(files.machine, files.superuser, None, Query(bucket, prefix, "", after, BATCH_CHANGES_MAX))
                 page = None
                 while page is None:
                     await asyncio.sleep(0)
-                    if not (lifecycle := self._state.lifecycle(bucket)).rules:  # They or the bucket were deleted.
+                    lifecycle = self._state.lifecycle(bucket)
+                    if not lifecycle.rules:  # They or the bucket were deleted.
                         return
                     page = listing.advance()
-                yield [change for each in page.objects if (change := self._expiry_of(lifecycle, bucket, each.key))]
+                yield [change for listed in page.objects if (change := self._expiry_of(lifecycle, bucket, listed.key))]
                 after = page.next_after
                 if files.env.loop.time() - self._recorded_s >= _RECORD_EVERY_S:
                     await files.sender.send(RecordExpiryScan(self._agreed_ms, bucket, after or prefix))
                     self._recorded_s = files.env.loop.time()
 
     def _expiry_of(self, lifecycle: Lifecycle, bucket: str, key: str) -> ExpireObject | None:
+        """Return the change that deletes an object, or None if it has not expired."""
         objects = self._files.machine.objects
         with suppress(FilesError):  # S3 cannot name this file of another protocol.
             path = keys.key_path(bucket, key)

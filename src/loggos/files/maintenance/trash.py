@@ -36,14 +36,16 @@ def root(user: str) -> str:
 
 def users(tree: InodeTree) -> Iterator[str]:
     """Yield the name of each user who has a home directory in /user."""
-    if isinstance(homes := tree.resolve(["user"]).node, Directory):
+    homes = tree.resolve(["user"]).node
+    if isinstance(homes, Directory):
         yield from (user for user, _ in traversal.children(tree, homes))
 
 
 def roots(tree: InodeTree, user_names: Iterable[str]) -> Iterator[tuple[str, Directory]]:
     """Yield the path and inode of the trash directory of each of these users that has one."""
     for user in user_names:
-        if isinstance(trash := tree.resolve(["user", user, ".Trash"]).node, Directory):
+        trash = tree.resolve(["user", user, ".Trash"]).node
+        if isinstance(trash, Directory):
             yield root(user), trash
 
 

@@ -47,12 +47,14 @@ class AttributeOps:
 
     def _resolve_owned(self, change: UserChange) -> tuple[ResolvedPath, Inode]:
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
-        checks.check_owner(change.by, node := checks.require_inode(resolved), change.path)
+        node = checks.require_inode(resolved)
+        checks.check_owner(change.by, node, change.path)
         return resolved, node
 
     def _resolve_writable(self, change: UserChange) -> tuple[ResolvedPath, Inode]:
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
-        checks.check_access(change.by, node := checks.require_inode(resolved), change.path, checks.WRITE)
+        node = checks.require_inode(resolved)
+        checks.check_access(change.by, node, change.path, checks.WRITE)
         return resolved, node
 
     def set_permission(self, change: SetPermission, origin: ChangeOrigin) -> int:
@@ -80,7 +82,8 @@ class AttributeOps:
     def set_quota(self, change: SetQuota, origin: ChangeOrigin) -> int:
         """Set or clear a directory's quotas, which requires the superuser."""
         checks.check_superuser(change.by, "setQuota")
-        checks.require_directory(resolved := checks.resolve_for_write(self._tree, change.by, change.path))
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        checks.require_directory(resolved)
         given = {"name_quota": change.names, "space_quota": change.space}
         self._tree.update(resolved, **{name: None if quota < 0 else quota for name, quota in given.items() if quota is not None})
         return 0

@@ -162,9 +162,11 @@ def check_quotas(resolved: ResolvedPath, names: int, space: int, first: int = 0)
     Only the ancestor directories at depth `first` or deeper are checked, where the root has depth 0.
     """
     for depth, each in enumerate(resolved.directories[first:], first):
-        if each.name_quota is not None and names > 0 and (count := each.files + each.folders + 1 + names) > each.name_quota:
-            what = f"The NameSpace quota (directories and files) of directory {resolved.path_at(depth)} is exceeded"
-            raise FilesError(ErrorKind.NAME_QUOTA, f"{what}: quota={each.name_quota} file count={count}")
+        if each.name_quota is not None and names > 0:
+            count = each.files + each.folders + 1 + names
+            if count > each.name_quota:
+                what = f"The NameSpace quota (directories and files) of directory {resolved.path_at(depth)} is exceeded"
+                raise FilesError(ErrorKind.NAME_QUOTA, f"{what}: quota={each.name_quota} file count={count}")
         if each.space_quota is not None and space > 0 and each.space + space > each.space_quota:
             what = f"quota = {_format_size(each.space_quota)} but diskspace consumed = {_format_size(each.space + space)}"
             raise FilesError(ErrorKind.SPACE_QUOTA, f"The DiskSpace quota of {resolved.path_at(depth)} is exceeded: {what}")

@@ -46,7 +46,10 @@ class ExpiryOps:
     def is_due(self, lifecycle: Lifecycle, key: str, node: Inode, now_ms: int) -> bool:
         """Return whether a rule has expired an object, and no client is writing it."""
         expiry = lifecycle.expiry(key, node, self.DAY_MS)
-        return expiry is not None and expiry.due_ms <= now_ms and not (isinstance(node, File) and self._leases.lease_on(node))
+        if expiry is None or expiry.due_ms > now_ms:
+            return False
+        is_being_written = isinstance(node, File) and self._leases.lease_on(node)
+        return not is_being_written
 
     def expire_object(self, change: ExpireObject, origin: ChangeOrigin) -> int:
         """Delete an object that is unchanged since the scan, and has expired by the current rules."""

@@ -275,7 +275,8 @@ class FileOps:
     def set_replication(self, change: SetReplication, origin: ChangeOrigin) -> int:
         """Set a file's replication factor. Returns 1, or 0 if the path is not a file."""
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
-        if not isinstance(file := resolved.node, File):
+        file = resolved.node
+        if not isinstance(file, File):
             return 0
         checks.check_access(change.by, file, change.path, checks.WRITE)
         checks.check_quotas(resolved, 0, file.length * (change.replication - file.replication))

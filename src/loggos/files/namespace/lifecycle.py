@@ -75,12 +75,12 @@ class Lifecycle(NamedTuple):
     def expiry(self, key: str, node: Inode, day_ms: int = DAY_MS) -> Expiry | None:
         """Return the earliest expiry of an object, or None if no rule expires it."""
         since_ms = max(node.modified_ms, int(stored.xattr(node, stored.RESTORED) or 0))
-        found = [
-            Expiry(_midnight_after(since_ms, rule.days, day_ms) if rule.days else rule.date_ms or 0, rule.id)
-            for rule in self.rules
-            if key.startswith(rule.prefix) and rule.expires_objects and rule.selects(node)
-        ]
-        return min(found, default=None)
+        expiries = []
+        for rule in self.rules:
+            if key.startswith(rule.prefix) and rule.expires_objects and rule.selects(node):
+                due_ms = _midnight_after(since_ms, rule.days, day_ms) if rule.days else rule.date_ms
+                expiries.append(Expiry(due_ms or 0, rule.id))
+        return min(expiries, default=None)
 
     def aborts(self, key: str, started_ms: int, now_ms: int, day_ms: int) -> bool:
         """Return whether a rule has expired a multipart upload."""
@@ -89,14 +89,15 @@ class Lifecycle(NamedTuple):
 
     def prefixes(self) -> list[str]:
         """Return the fewest prefixes that cover all objects which can expire, in order."""
-        found: list[str] = []
+        covering: list[str] = []
         for prefix in sorted([rule.prefix for rule in self.rules if rule.expires_objects]):
-            if not found or not prefix.startswith(found[-1]):
-                found.append(prefix)
-        return found
+            if not covering or not prefix.startswith(covering[-1]):
+                covering.append(prefix)
+        return covering
 
 
 def _midnight_after(since_ms: int, days: int, day_ms: int) -> int:
+    """Return the first midnight in UTC after `days` days have passed, which is how S3 rounds."""
     return (since_ms // day_ms + days + 1) * day_ms
 
 

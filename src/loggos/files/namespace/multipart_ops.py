@@ -88,20 +88,24 @@ class MultipartOps:
 
     def buckets(self) -> Iterator[str]:
         """Yield the names of the buckets that have had uploads. The state may change during the iteration."""
-        if isinstance(root := self.resolve().node, Directory):
+        root = self.resolve().node
+        if isinstance(root, Directory):
             yield from (name for name, _ in traversal.children(self._tree, root))
 
     def uploads_in(self, bucket: str) -> Iterator[UploadInfo]:
         """Yield a bucket's unfinished uploads, oldest first. The state may change during the iteration."""
-        if isinstance(uploads := self.resolve(bucket).node, Directory):
+        uploads = self.resolve(bucket).node
+        if isinstance(uploads, Directory):
             yield from (_decode_upload(stored.xattr(node, stored.UPLOAD)) for _, node in traversal.children(self._tree, uploads))
 
     def find(self, by: Caller, path: str, upload: str) -> tuple[ResolvedPath, UploadInfo]:
         """Return the directory and the description of an upload to `path`, which the caller must be allowed to write."""
-        checks.check_parent_write(by, target := self._objects.resolve(by, path))
+        target = self._objects.resolve(by, path)
+        checks.check_parent_write(by, target)
         _, bucket, key = path.split("/", 2)
         resolved = self.resolve(bucket, upload if upload.isalnum() else "")
-        if resolved.node is None or (info := _decode_upload(stored.xattr(resolved.node, stored.UPLOAD))).key != key:
+        info = None if resolved.node is None else _decode_upload(stored.xattr(resolved.node, stored.UPLOAD))
+        if info is None or info.key != key:
             reason = "it was completed or aborted, or has expired"
             raise FilesError(ErrorKind.NO_UPLOAD, f"The multipart upload to {path} does not exist: {reason}")
         if by.user != info.owner:
@@ -162,7 +166,7 @@ class MultipartOps:
             return 0
         upload, _ = self.find(change.by, change.path, change.upload)
         uploaded = {int(name): part for name, part in traversal.children(self._tree, checks.require_directory(upload))}
-        parts = [part for number in change.numbers if isinstance(part := uploaded.get(number), File)]
+        parts = [part for part in map(uploaded.get, change.numbers) if isinstance(part, File)]
         metadata = self.joined_metadata(change, parts)
         content = extents.coalesce(b"".join([part.extents for part in parts]))  # or each copy in parts would add extents
         check_extent_count(content, change.path)

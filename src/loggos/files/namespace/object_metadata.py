@@ -97,7 +97,8 @@ def with_xattr(node: Inode, name: str, value: bytes) -> Xattrs:
 
 def metadata_of(node: Inode) -> ObjectMetadata:
     """Return the inode's S3 metadata, which is empty if another protocol created it."""
-    return _decode(stored) if (stored := xattr(node, METADATA)) else _NONE
+    stored = xattr(node, METADATA)
+    return _decode(stored) if stored else _NONE
 
 
 def decode_restored(body: bytes) -> Xattrs:
@@ -105,14 +106,19 @@ def decode_restored(body: bytes) -> Xattrs:
     xattrs = msgspec.msgpack.decode(body, type=dict[str, bytes])
     if not xattrs.keys() <= set(RESTORABLE) or not all(0 <= int(xattrs.get(name, 0)) < 1 << 63 for name in (CREATED, RESTORED)):
         raise ValueError("an attribute is unknown or invalid")
-    if METADATA in xattrs and (parts := _decode(xattrs[METADATA]).parts):  # The state machine relies on decoding this.
-        msgspec.msgpack.decode(parts, type=list[Part])
+    if METADATA in xattrs:  # The state machine relies on decoding this.
+        parts = _decode(xattrs[METADATA]).parts
+        if parts:
+            msgspec.msgpack.decode(parts, type=list[Part])
     return tuple(xattrs.items())
 
 
 def without_digests(file: File) -> Xattrs:
     """Return the extended attributes that a file keeps when its content changes."""
-    if not file.xattrs or (old := metadata_of(file)) is _NONE:
+    if not file.xattrs:
+        return file.xattrs
+    old = metadata_of(file)
+    if old is _NONE:
         return file.xattrs
     headers = tuple([each for each in old.headers if each[0] != ACL_HEADER])  # The writer may lack the right to publish.
     return with_xattr(file, METADATA, encode(ObjectMetadata(headers=headers, copied_from=old.copied_from)))

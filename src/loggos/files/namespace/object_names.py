@@ -42,7 +42,10 @@ def plain_path(path: str) -> str:
 def possible_keys(names: Sequence[str]) -> tuple[str, ...]:
     """Return the keys that a file or directory can have at these components below a bucket. A directory's lacks its slash."""
     parent = "".join(["/" if name == EMPTY else f"{name}/" for name in names[:-1]])
-    return parent + names[-1], parent if names[-1] == EMPTY else parent + names[-1].removesuffix(OBJECT)
+    name = names[-1]
+    as_ordinary_name = parent + name
+    as_reserved_name = parent if name == EMPTY else parent + name.removesuffix(OBJECT)
+    return as_ordinary_name, as_reserved_name
 
 
 def possible_paths(path: str) -> tuple[str, ...]:

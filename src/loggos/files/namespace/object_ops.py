@@ -121,7 +121,10 @@ class ObjectOps:
         """Return whether S3 shows the inode as an object. It does not show the placeholder of an unfinished WebHDFS upload."""
         if isinstance(node, Directory):
             return bool(stored.xattr(node, stored.METADATA)) or not (self._has_flat_keys or node.children)
-        return bool(node.length) or (lease := self._leases.lease_on(node)) is None or not lease.made_file
+        if node.length:
+            return True
+        lease = self._leases.lease_on(node)
+        return lease is None or not lease.made_file
 
     def object_at(self, resolved: ResolvedPath, path: str) -> Inode | None:
         """Return the object at `path`, which resolves to `resolved`, or None."""
@@ -237,7 +240,8 @@ class ObjectOps:
         """
         top = paths.join(paths.split(change.path)[:1])
         self.resolve(change.by, top)
-        if not isinstance(bucket := self._tree.resolve(paths.split(change.path)).node, Directory):
+        bucket = self._tree.resolve(paths.split(change.path)).node
+        if not isinstance(bucket, Directory):
             return 0
         folders_max = SLICE_ITEMS if change.with_directories else 0
         for path, node in traversal.descendants(self._tree, change.path, bucket):
@@ -250,7 +254,8 @@ class ObjectOps:
 
     def set_cors(self, change: SetCors, origin: ChangeOrigin) -> int:
         """Store or remove a bucket's CORS rules, which requires write permission on it."""
-        bucket = checks.require_directory(resolved := self.resolve(change.by, change.path))
+        resolved = self.resolve(change.by, change.path)
+        bucket = checks.require_directory(resolved)
         checks.check_access(change.by, bucket, change.path, checks.WRITE)
         self._tree.update(resolved, xattrs=stored.with_xattr(bucket, stored.CORS, change.rules))
         return 0
@@ -335,7 +340,8 @@ class ObjectOps:
     def _prune(self, names: Sequence[str], origin: ChangeOrigin) -> None:
         for depth in range(len(names), 1, -1):
             resolved = self._tree.resolve(names[:depth])
-            if not self.is_prunable(directory := checks.require_directory(resolved)):
+            directory = checks.require_directory(resolved)
+            if not self.is_prunable(directory):
                 break
             self._names.remove(resolved, origin.now_ms)
             self._names.reinstate_object(directory, resolved.names, origin)

@@ -21,7 +21,8 @@ class SettingOps:
 
     def set_for_bucket(self, change: SetBucketSetting, origin: ChangeOrigin) -> int:
         """Store or remove a setting of a bucket, which requires write permission on it."""
-        bucket = checks.require_directory(resolved := self._objects.resolve(change.by, change.path))
+        resolved = self._objects.resolve(change.by, change.path)
+        bucket = checks.require_directory(resolved)
         checks.check_access(change.by, bucket, change.path, checks.WRITE)
         self._tree.update(resolved, xattrs=stored.with_xattr(bucket, change.name, change.value))
         return 0
@@ -34,7 +35,7 @@ class SettingOps:
         checks.check_access(change.by, node, change.path, checks.READ)
         checks.check_parent_write(change.by, resolved)
         metadata = stored.metadata_of(node)
-        headers = tuple([each for each in metadata.headers if each[0] != change.name])
+        headers = tuple([(name, value) for name, value in metadata.headers if name != change.name])
         if change.value:
             headers += ((change.name, change.value),)
         if headers != metadata.headers:

@@ -1,4 +1,8 @@
-"""Stores what the fleet has made public. The root lists those buckets, so finding them needs no scan."""
+"""Stores which prefixes of which buckets the fleet has made public, in extended attributes.
+
+The root directory lists those buckets, so finding them needs no scan. It also has the *epoch*, a counter that each change names
+and increments, so that a change which was planned from an earlier state is rejected.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +40,15 @@ class PublicPrefixes:
             raise CommandRejectedError("these public prefixes were planned in an earlier epoch")
         self._store([], stored.PUBLIC_EPOCH, b"%d" % (command.epoch + 1))
         for bucket, value in command.changes:
-            names = [name for name in self.buckets() if name != bucket] + [bucket] * bool(value)
+            names = [name for name in self.buckets() if name != bucket]
+            if value:
+                names.append(bucket)
             self._store([], stored.PUBLISHED, " ".join(names).encode())
             self._store([bucket], stored.PUBLIC, value)
         return 0
 
     def _store(self, names: list[str], attribute: str, value: bytes) -> None:
+        """Set an attribute of the directory at the path `names`, which is [] for the root, if that directory exists."""
         resolved = self._tree.resolve(names)
         if isinstance(resolved.node, Directory) and stored.xattr(resolved.node, attribute) != value:
             self._tree.update(resolved, xattrs=stored.with_xattr(resolved.node, attribute, value))

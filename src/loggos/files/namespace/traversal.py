@@ -13,7 +13,10 @@ from loggos.files.namespace.tree import InodeTree
 def children(tree: InodeTree, directory: Directory) -> Iterator[tuple[str, Inode]]:
     """Yield the name and inode of each child in listing order."""
     after = ""
-    while (now := tree.directories.get(directory.key)) is not None and (page := tree.page(now, after, SLICE_ITEMS)):
+    while (now := tree.directories.get(directory.key)) is not None:
+        page = tree.page(now, after, SLICE_ITEMS)
+        if not page:
+            return
         yield from page
         after = page[-1][0]
 
@@ -29,6 +32,7 @@ def descendants(tree: InodeTree, path: str, top: Inode, *, directories_only: boo
         path, directory = waiting.pop()
         if isinstance(directory, Directory) and (directory.folders or not directories_only):
             for name, node in children(tree, directory):
-                yield (found := (paths.child(path, name), node))
+                found = (paths.child(path, name), node)
+                yield found
                 if isinstance(node, Directory):
                     waiting.append(found)

@@ -160,7 +160,10 @@ class InodeTree:
         leaf = self.leaves[directory.leaves[position]]
         entries = leaf.entries
         offset = bisect_left(entries, prefix)
-        if offset == len(entries) or (encoded := entries[offset].removeprefix(prefix)) == entries[offset]:
+        if offset == len(entries):
+            return Cursor(prefix, leaf, position, offset)
+        encoded = entries[offset].removeprefix(prefix)
+        if encoded == entries[offset]:  # the entry has another name
             return Cursor(prefix, leaf, position, offset)
         value = decode_value(encoded)
         return Cursor(prefix, leaf, position, offset, self.directories[value] if isinstance(value, int) else value)
@@ -311,7 +314,8 @@ class InodeTree:
             right = self.leaves[directory.leaves[first + 1]]
             if left.shares or right.shares or len(left.entries) + len(right.entries) > self.LEAF_ENTRIES // 2:
                 continue
-            if sum(map(len, both := left.entries + right.entries)) <= LEAF_BYTES_MAX:
+            both = left.entries + right.entries
+            if sum(map(len, both)) <= LEAF_BYTES_MAX:
                 self.leaves.put(Leaf(left.key, both))
                 return self._without_leaf(directory, first + 1)
         return directory

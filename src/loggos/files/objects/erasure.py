@@ -49,7 +49,8 @@ class ErasedFiles:
             return False
         for block, start, size in extents.unpack(file.extents):
             ranges = self._ranges.get(block, ())
-            if (at := bisect_left(ranges, (start + size, 0))) and ranges[at - 1][1] > start:
+            at = bisect_left(ranges, (start + size, 0))
+            if at and ranges[at - 1][1] > start:
                 return True
         return any(_is_erased(source, self.path) for source in metadata_of(file).copied_from)
 

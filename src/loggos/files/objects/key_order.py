@@ -84,8 +84,10 @@ def _key_of(tree: InodeTree, directory: Directory, entry: bytes) -> bytes:
     """Return the listing key of an entry whose name may be reserved."""
     key = listing_key(entry)
     plain = key.removesuffix(_OBJECT)
-    if plain != key and (sibling := _find(tree, directory, plain)) and listing_key(sibling).endswith(b"/"):
-        return plain
+    if plain != key:
+        sibling = _find(tree, directory, plain)
+        if sibling and listing_key(sibling).endswith(b"/"):
+            return plain
     return b"/" if key == _EMPTY + b"/" else key
 
 

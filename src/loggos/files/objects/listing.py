@@ -120,7 +120,8 @@ class Listing:
         if isinstance(node, Directory) and node.files:
             if group:
                 return node
-            if isinstance(content := self._tree.seek(node, _CONTENT).node, File) and self._may_list(node):
+            content = self._tree.seek(node, _CONTENT).node
+            if isinstance(content, File) and self._may_list(node):
                 node = content
         return node if self._state.is_object(node) else None
 
@@ -142,7 +143,8 @@ class Listing:
         if self._grants is not None and not self._grants.may_see(path):
             return
         self._state.resolve(self._by, f"/{bucket}/{base}")  # checks the bucket and the ancestors' permissions
-        if isinstance(directory := self._tree.resolve(paths.split(path)).node, Directory):
+        directory = self._tree.resolve(paths.split(path)).node
+        if isinstance(directory, Directory):
             checks.check_access(self._by, directory, path, _LIST)
             if not stem and base.encode() >= self._floor:
                 yield base, directory

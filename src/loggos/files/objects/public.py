@@ -77,28 +77,34 @@ def has_public_acl(rules: dict[str, Rules], key: str, headers: stored.Headers) -
 
 def may_read(rules: dict[str, Rules], key: str, headers: stored.Headers = ()) -> bool:
     """Return whether anyone may read the object with this key and these stored headers."""
-    by_pattern = any(_matches(each.reads, key) for name, each in rules.items() if name != stored.OBJECT_ACLS)
+    by_pattern = any(_matches(source.reads, key) for name, source in rules.items() if name != stored.OBJECT_ACLS)
     return by_pattern or has_public_acl(rules, key, headers)
 
 
 def may_list(rules: dict[str, Rules], prefix: str) -> bool:
     """Return whether anyone may list the keys with this prefix."""
-    return any(_matches(each.lists, prefix) for each in rules.values())
+    return any(_matches(source.lists, prefix) for source in rules.values())
 
 
 def is_exposed_by_move(tree: InodeTree, source: str, target: str) -> bool:
     """Return whether moving the path `source` to or into `target` could let anyone read data that was private."""
-    if not (names := paths.split(target)) or (directory := tree.resolve(names[:1]).node) is None:
+    names = paths.split(target)
+    directory = tree.resolve(names[:1]).node if names else None
+    if directory is None:
         return False
-    reads = [each for name, rules in rules_of(names[0], directory).items() if name != stored.OBJECT_ACLS for each in rules.reads]
-    if len(names) == 1:
+    bucket, *below_bucket = names
+    reads = [read for name, rules in rules_of(bucket, directory).items() if name != stored.OBJECT_ACLS for read in rules.reads]
+    if not below_bucket:
         return bool(reads)
     if paths.parent(source) == paths.parent(target):  # as in an atomic write. Another directory's mode may keep it private.
-        prefixes = [each for each in reads if each.endswith("*")]
-        if all(_matches(prefixes, key) for key in object_names.possible_keys(paths.split(source)[1:])):
+        prefixes = [pattern for pattern in reads if pattern.endswith("*")]
+        was_public = all(_matches(prefixes, key) for key in object_names.possible_keys(paths.split(source)[1:]))
+        if was_public:
             return False
-    keys = object_names.possible_keys(names[1:])
-    return any(_matches(reads, key) or any(each.startswith(f"{key}/") for each in reads) for key in keys)
+    for key in object_names.possible_keys(below_bucket):
+        if _matches(reads, key) or any(pattern.startswith(f"{key}/") for pattern in reads):  # or something below it
+            return True
+    return False
 
 
 def exposures(bucket: str, directory: Inode) -> list[Exposure]:

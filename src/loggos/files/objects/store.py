@@ -172,7 +172,8 @@ class ObjectStore:
         while found:
             batch = [DeleteBucket(by, found.pop()) for _ in range(min(len(found), SLICE_ITEMS))]
             for future in [self.files.sender.send(change, waits_forever=False) for change in batch]:
-                if not isinstance(result := await future, int):
+                result = await future
+                if not isinstance(result, int):
                     raise FilesError(*result)
 
     async def bucket(self, by: Caller, bucket: str) -> Directory:
@@ -274,6 +275,7 @@ class ObjectStore:
             except FilesError as error:
                 errors[index] = FilesError(error.kind, error.reason)  # a copy, since the traceback refers to this frame
         for index, future in sent.items():
-            if not isinstance(result := await future, int):
+            result = await future
+            if not isinstance(result, int):
                 errors[index] = FilesError(*result)
         return errors

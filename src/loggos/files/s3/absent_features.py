@@ -43,6 +43,7 @@ _COLLECTIONS: Final = {  # the root of the listing
     "inventory": ("Inventory", "ListInventoryConfigurationsResult"),
     "metrics": ("Metrics", "ListMetricsConfigurationsResult"),
 }
+# The values of each element of a request's document that mean "off".
 _OFF: Final = {
     "Status": ("Suspended", "Disabled", "OFF"),
     "MfaDelete": ("Disabled",),
@@ -61,15 +62,20 @@ async def respond(response: HttpResponse, call: S3Call) -> HttpResponse:
 
 
 async def _fail(call: S3Call, code: str, status: int = 404, reason: str = "The configuration does not exist") -> HttpResponse:
+    """Raise the S3Error of a feature that is off, unless the request's bucket or object is missing, which is reported first."""
     await respond(NO_CONTENT, call)
     raise S3Error(status, code, f"{reason}, because Loggos does not support that feature", BucketName=call.bucket)
 
 
 async def _list_or_get(listing: HttpResponse, selector: str, code: str, call: S3Call) -> HttpResponse:
-    return await (_fail(call, code) if selector in call.parameters else respond(listing, call))
+    """Return an empty listing, or fail with `code` if the parameter `selector` asks for one of its items."""
+    if selector in call.parameters:
+        return await _fail(call, code)
+    return await respond(listing, call)
 
 
 async def _turn_off(root: str, call: S3Call) -> HttpResponse:
+    """Accept a document with the root element `root` if all its settings turn the feature off. Otherwise raise S3Error."""
     for setting in await documents.read(call.body, root, _OFF):
         if (value := (setting.text or "").strip()) not in _OFF[setting.tag]:
             raise not_implemented(f"{root} with the {setting.tag} {value!r:.64}")

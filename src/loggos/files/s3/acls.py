@@ -19,6 +19,7 @@ _PRIVATE: Final = ("", "private", "bucket-owner-full-control", "bucket-owner-rea
 _OTHERS: Final = ("public-read-write", "authenticated-read", "aws-exec-read", "log-delivery-write")
 _PERMISSIONS: Final = ("FULL_CONTROL", "READ", "READ_ACP", "WRITE", "WRITE_ACP")
 _ALL_USERS: Final = "http://acs.amazonaws.com/groups/global/AllUsers"
+# The elements that an ACL's document may have, at each level below its root.
 _LEVELS: Final = (
     ("Owner", "AccessControlList"),
     ("ID", "DisplayName", "Grant"),
@@ -52,18 +53,23 @@ async def is_public_in_request(call: S3Call, owner: str) -> bool:
     """Like `is_public_in_headers`, for a request that may have the ACL in its body instead."""
     try:
         root = await documents.read(call.body, "AccessControlPolicy", *_LEVELS)
-        if any(each.findtext("Permission") not in _PERMISSIONS for each in root.iter("Grant")):
+        if any(grant.findtext("Permission") not in _PERMISSIONS for grant in root.iter("Grant")):
             raise documents.malformed(f"give each Grant one of the permissions {', '.join(_PERMISSIONS)}")
     except S3Error as error:
-        raise (S3Error(400, "MalformedACLError", error.reason) if error.code == "MalformedXML" else error) from None
-    if bool(len(root)) == any(call.headers.get(name) for name in HEADERS):
-        code = "UnexpectedContent" if len(root) else "MissingSecurityHeader"
+        if error.code == "MalformedXML":
+            raise S3Error(400, "MalformedACLError", error.reason) from None
+        raise error from None
+    is_in_body = len(root) > 0
+    is_in_headers = any(call.headers.get(name) for name in HEADERS)
+    if is_in_body == is_in_headers:
+        code = "UnexpectedContent" if is_in_body else "MissingSecurityHeader"
         raise S3Error(400, code, "The request needs exactly one ACL: send it either in a header or in the body")
     grants = {
-        (each.findtext("Grantee/URI") or each.findtext("Grantee/ID") or "another user", each.findtext("Permission", ""))
-        for each in root.findall("AccessControlList/Grant")
+        (grant.findtext("Grantee/URI") or grant.findtext("Grantee/ID") or "another user", grant.findtext("Permission", ""))
+        for grant in root.findall("AccessControlList/Grant")
     }
-    for grantee, permission in sorted(grants - {(_ALL_USERS, "READ"), (owner, "FULL_CONTROL")}):
+    if unsupported := grants - {(_ALL_USERS, "READ"), (owner, "FULL_CONTROL")}:
+        grantee, permission = min(unsupported)
         raise _unsupported(f"a grant of {permission} to {grantee}")
     return (_ALL_USERS, "READ") in grants or is_public_in_headers(call.headers)
 

@@ -45,7 +45,8 @@ class ChunkDecoder:
         rest = memoryview(data)
         while rest:
             if self._left:
-                content.append(part := rest[: self._left])
+                part = rest[: self._left]
+                content.append(part)
                 self._left -= len(part)
                 rest = rest[len(part) :]
                 if self._signatures:
@@ -74,7 +75,10 @@ class ChunkDecoder:
         elif self._is_after_data and not line:
             self._is_after_data = False
             self._end_chunk()
-        elif not self._is_after_data and (head := _HEAD.fullmatch(line)):
+        else:
+            head = None if self._is_after_data else _HEAD.fullmatch(line)
+            if head is None:
+                raise _invalid("has a chunk with a wrong size")
             self._left = int(head[1], 16)
             self._line_credit = min(_LINE_CREDIT_MAX, self._line_credit + self._left // _BYTES_PER_LINE)
             self._signature = head[2] or ""
@@ -82,8 +86,6 @@ class ChunkDecoder:
             if not self._left:
                 self._is_in_trailer = True
                 self._end_chunk()
-        else:
-            raise _invalid("has a chunk with a wrong size")
 
     def _end_chunk(self) -> None:
         if self._signatures:

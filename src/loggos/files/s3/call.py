@@ -42,7 +42,8 @@ def parse_query(query: str) -> dict[str, str]:
 
 def number(values: Mapping[str, str], name: str, default: int) -> int:
     """Return a parameter or header that is a count."""
-    if (text := values.get(name, "")) and not _NUMBER.fullmatch(text):
+    text = values.get(name, "")
+    if text and not _NUMBER.fullmatch(text):
         raise S3Error(400, "InvalidArgument", f"{name} is invalid: send an integer that is not negative")
     return int(text or default)
 

@@ -101,7 +101,8 @@ async def copy_object(call: S3Call) -> HttpResponse:
 def _source_range(text: str | None, size: int) -> tuple[int, int]:
     if text is None:
         return 0, size
-    if (found := _RANGE.fullmatch(text)) is None or int(found[1]) > int(found[2]):
+    found = _RANGE.fullmatch(text)
+    if found is None or int(found[1]) > int(found[2]):
         raise S3Error(400, "InvalidArgument", f"{_SOURCE_RANGE} is invalid: send bytes=FIRST-LAST")
     if int(found[2]) >= size:
         raise S3Error(400, "InvalidRange", f"The range is outside the source, which has {size} bytes")

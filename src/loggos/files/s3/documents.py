@@ -156,7 +156,8 @@ def _feed(parser: expat.XMLParserType, text: bytes, is_last: bool) -> None:
 
 
 def _finish(builder: _BoundedBuilder, root: str) -> Element:
-    if (parsed := builder.tree.close()).tag != root:
+    parsed = builder.tree.close()
+    if parsed.tag != root:
         raise malformed(f"its root must be {root}")
     if builder.unknown:
         raise not_implemented(f"The element {builder.unknown:.64} of {root}")
