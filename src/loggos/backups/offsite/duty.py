@@ -105,10 +105,12 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
             databases[name] = replace(present, revision=done.revision, chance=done.chance)
         else:
             databases[name] = replace(present, judged=done.judged, obstacle=done.obstacle)
-    if report.error:
-        return replace(progress, databases=databases)
-    files = report.progress.files if task is Task.INTERIM else progress.files
-    return replace(progress, databases=databases, files=files, rival=report.progress.rival)
+    progress = replace(progress, databases=databases)
+    if report.has_checked_store:
+        progress = replace(progress, rival=report.progress.rival)
+    if task is Task.INTERIM and not report.error:
+        progress = replace(progress, files=report.progress.files)
+    return progress
 
 
 class StoreChecks:

@@ -35,6 +35,7 @@ class TaskReport(msgspec.Struct, frozen=True):
     error: str = ""
     is_postponed: bool = False  # The error is only that a prune is running.
     key_id: bytes | None = None  # of the repository, after shipping that has succeeded
+    has_checked_store: bool = False  # Only then does `progress.rival` say whether another cluster has taken the newest backup.
 
 
 class JobProcess(BackupChild[TaskReport]):

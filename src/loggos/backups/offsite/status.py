@@ -142,7 +142,7 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
     if at_risk := ", ".join(f"{each.database}: {each.text}" for each in found if each.lost_ms != 0):
         cause += f". What a disaster would lose: {at_risk}"
     remedy = "fix the cause, and the store catches up by itself"
-    if "another cluster" in cause:
+    if progress.rival:
         confirm = f"loggos backup schedule run {shlex.quote(location)} --full"
         remedy = f"if that cluster still runs, stop it or remove its schedule. Then run `{confirm}` on the one that continues"
     yield problem("backup_behind", location, f"Commits or files do not reach `{location}`", cause, remedy, "/backups")

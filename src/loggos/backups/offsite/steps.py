@@ -6,6 +6,7 @@ import math
 import os
 import sys
 import time
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -43,12 +44,21 @@ from loggos.security.secrets_directory import SecretsDirectory
 _FILES_MAX: Final = 64  # of one database in one task, so that a backlog does not hold up the others
 
 
-class _Steps:
-    """`done` has what is safe in the store, also after an error. Methods raise LoggosError or OSError."""
+@dataclass
+class _Findings:
+    """What a task has established so far. It is reported even if the task fails afterwards."""
 
-    def __init__(self, job: Job, done: dict[str, Shipped]) -> None:
+    shipped: dict[str, Shipped] = field(default_factory=dict)  # what is safe in the store, by database
+    rival: str | None = None  # as in `Progress`, or None until the task has checked the store
+
+
+class _Steps:
+    """Carries out one job, and keeps `findings` up to date. Its methods raise LoggosError or OSError."""
+
+    def __init__(self, job: Job, findings: _Findings) -> None:
         self._job = job
-        self._done = done
+        self._findings = findings
+        self._done = findings.shipped
         self._api = AdminClient(job.consoles, job.profile, job.authorization)
         self._checked_s = 0.0
         self._require_folder()
@@ -116,8 +126,9 @@ class _Steps:
                 errors.append(f"cannot read the archive of {source.database}: {error}")
         if errors:
             raise BackupError(errors[0])
-        rival = newest if newest and not self._is_own(newest) else ""
-        return TaskReport(Progress(rival=rival), key_id=repository.key_id)
+        if self._job.checks_store:
+            self._check_for_rival(newest)
+        return TaskReport(key_id=repository.key_id)
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
         """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
@@ -157,8 +168,10 @@ class _Steps:
             self._repository.existing_names()  # which raises: without a backup, nothing that follows one is of any use
         return max(names, default="")
 
-    def _is_own(self, name: str) -> bool:
-        return any(row.name == name for row in self._take_survey().backups)
+    def _check_for_rival(self, newest: str) -> None:
+        """Record whether another cluster has taken the newest backup in the store."""
+        is_own = any(row.name == newest for row in self._take_survey().backups)
+        self._findings.rival = "" if is_own else newest
 
     def take_interim(self) -> Progress:
         """Take an interim backup. It has at least what the survey shows, which was taken before."""
@@ -167,7 +180,8 @@ class _Steps:
             is_here = row.location == self._job.schedule.location
             if is_here and is_interim(row.name) and row.name != newest and not row.expires_ms:
                 self._api.call("backup/end", name=row.name, is_complete=False, is_empty=True)
-        if not self._is_own(newest):
+        self._check_for_rival(newest)
+        if self._findings.rival:
             raise BackupError(f"another cluster has taken the newest backup there, {newest}")
         found = {source.database: self._start_of_tail(source) for source in self._survey.sources}
         take_backup(BackupSession(self._api, is_interim=True), self._repository, self._require_folder)
@@ -185,21 +199,27 @@ class _Steps:
         return Shipped(source.folder, source.revision, source.chance, segment, until_ms)
 
 
+def carry_out(job: Job) -> TaskReport:
+    """Run a job's task in this process, and return how it has ended."""
+    findings = _Findings()
+    try:
+        steps = _Steps(job, findings)
+        report = steps.ship() if job.task is Task.SHIP else TaskReport(steps.take_interim())
+    except (LoggosError, OSError) as error:
+        report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
+    except Exception as error:
+        report = TaskReport(error=describe_crash(error))
+    progress = replace(report.progress, databases=findings.shipped, rival=findings.rival or "")
+    return replace(report, progress=progress, has_checked_store=findings.rival is not None)
+
+
 def main() -> None:
     """Read a job from standard input, and write its report to standard output."""
     job = msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)
     if job.task is Task.INTERIM:  # shipping keeps its priority, since it bounds what a disaster loses
         yield_to_parent(BATCH_NICENESS)
     end_with_monitor()
-    done: dict[str, Shipped] = {}
-    try:
-        steps = _Steps(job, done)
-        report = steps.ship() if job.task is Task.SHIP else TaskReport(steps.take_interim())
-    except (LoggosError, OSError) as error:
-        report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
-    except Exception as error:
-        report = TaskReport(error=describe_crash(error))
-    report = replace(report, progress=replace(report.progress, databases=done))
+    report = carry_out(job)
     sys.stdout.buffer.write(b"\n" + msgspec.json.encode(report) + b"\n")
 
 
