@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+from loggos.databases.api.endpoints import DB_FLUSH
+from loggos.fleet.volumes.endpoints import VOLUME_COPY
 from loggos.base.errors import LoggosError
 from loggos.fleet.machine.volume_copies import COPY_S, backup_settings
 from loggos.fleet.managed.archive_status import FLUSH_S
@@ -20,12 +22,14 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
     from loggos.node.config import NodeConfig
     from loggos.node.state_machine_registry import StateMachineRegistry
+    from loggos.protocols.api.endpoint import Request
+    from loggos.protocols.api.rights import FleetRight
 
 
 class Preparation(NamedTuple):
     """A call to the fleet's API for the workload `name`. `loss` is what its failure means."""
 
-    route: str
+    request: Request[FleetRight, None]
     name: str
     timeout_s: float
     loss: str
@@ -37,9 +41,9 @@ def preparations(registry: StateMachineRegistry) -> list[Preparation]:
     specs = [fleet.spec_of(row) for row in fleet.workloads if not row.is_removed] if fleet else []
     loss = "may lack the latest commits of database"
     copied = {volume.workload for volume in fleet.volumes if backup_settings(fleet, volume)} if fleet else set()
-    copies = [Preparation("volume.copy", name, COPY_S + 30, f"has no complete copy of {name}") for name in sorted(copied)]
-    routes = {spec.name: managed_of(spec).flush_route for spec in specs}
-    return copies + [Preparation(route, name, FLUSH_S, f"{loss} {name}") for name, route in routes.items() if route]
+    copies = [Preparation(VOLUME_COPY(name), name, COPY_S + 30, f"has no complete copy of {name}") for name in sorted(copied)]
+    flushed = [spec.name for spec in specs if managed_of(spec).is_flushed]
+    return copies + [Preparation(DB_FLUSH(name), name, FLUSH_S, f"{loss} {name}") for name in flushed]
 
 
 async def prepare(config: NodeConfig, registry: StateMachineRegistry) -> dict[str, str]:
@@ -63,7 +67,7 @@ def node_fleet_client(config: NodeConfig) -> FleetClient:
 def _call(config: NodeConfig, step: Preparation) -> str:
     try:
         with node_fleet_client(config) as fleet:
-            fleet.call(step.route, timeout_s=step.timeout_s, name=step.name)
+            fleet.send(step.request, timeout_s=step.timeout_s)
     except LoggosError as error:
         return f"the backup {step.loss}: {error}"
     return ""

@@ -1,5 +1,10 @@
 """The monitor's duty that keeps each schedule's store up to date. It runs on every node, beside the schedule's own steps.
 
+On each tick, the duty takes a `Survey` of the cluster, and compares it with each schedule's `Progress`, a setting that records what
+the store has (status.py). It then starts the tasks that are due as child processes: one ships archived WAL, and the other takes
+an interim backup. It also notes when each primary was at which position in its WAL. These *samples* give the time up to which a
+shipped segment has all commits.
+
 A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that
 has stopped changing. The claim only saves work, for two nodes would write the same files.
 """
@@ -14,9 +19,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.backups.offsite.endpoints import Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY, Source, Survey
 from loggos.backups.offsite.job import Job, JobProcess, TaskReport
-from loggos.backups.offsite.status import OFFSITE, Progress, Task, due_tasks, safe_ms
+from loggos.backups.offsite.status import OFFSITE, Progress, Shipped, Task, due_tasks, safe_ms
 from loggos.backups.records.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
@@ -27,12 +32,13 @@ logger = logging.getLogger("loggos.operations.offsite.duty")
 
 _TICK_S: Final = 3.0
 _TICK_S_MIN: Final = 0.5  # while a task runs, and at any speed of the monitor
-_TICKS_WITHOUT_DATABASES: Final = 10
-_CLAIM_S: Final = 30.0
+_IDLE_TICK_FACTOR: Final = 10  # by which the ticks are longer while the cluster has no database
+_CLAIM_S: Final = 30.0  # after which a claim that has not been renewed expires
 _CLAIM_S_MIN: Final = 10.0  # at any speed of the monitor
-_RETRY_S: Final = 10.0  # doubles with each failure
+_RENEW_S: Final = _CLAIM_S / 4
+_RETRY_S: Final = 10.0  # before a failed task is repeated; it doubles with each further failure
 _DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}
-_SHIP_PATIENCE_S: Final = 300.0
+_SHIP_PATIENCE_S: Final = 300.0  # without progress, after which shipping is ended
 _SAMPLES_MAX: Final = 1_200  # an hour of a busy database
 _LSN_AGE_MS: Final = 2_000  # Patroni records the primary's position once a second
 _LEADER_LOCK_MS: Final = 1_000 * LEADER_TTL_S
@@ -43,30 +49,45 @@ _NOT_DONE: Final = (AdminError, ConnectError, OutcomeUnknown)
 
 def run(context: DutyContext) -> None:
     """Serve all schedules until the monitor stops."""
-    workers: dict[str, _Worker] = {}
-    samples: dict[int, dict[int, int]] = {}
+    workers: dict[str, _Worker] = {}  # by the name of the schedule
+    samples: dict[int, dict[int, int]] = {}  # the `Samples` of each database, by its `Source.folder`
     wait_s = 0.0
     try:
         while context.wait(wait_s):
-            settings = {each.name: each for each in context.settings(SCHEDULE) if not each.value.get("is_trial")}
-            for name in [name for name, worker in workers.items() if not worker.serves(settings.get(name))]:
-                workers.pop(name).stop()
-            for name in settings.keys() - workers.keys():
-                workers[name] = _Worker(context, settings[name], samples)
+            _match_workers_to_schedules(context, workers, samples)
             wait_s = context.scaled(_TICK_S)
             with suppress(*_NOT_DONE):  # There is no quorum, or another node was faster. The next tick tries again.
-                for name in {each.name for each in context.settings(OFFSITE)}.difference(settings):
-                    context.remove(OFFSITE, name)
-                now_ms = time.time_ns() // 1_000_000
-                survey = msgspec.convert(context.admin.call("backup/survey", timeout_s=CALL_TIMEOUT_S), Survey)
-                _add_samples(samples, survey, now_ms)
-                for worker in workers.values():
-                    worker.tick(survey, now_ms)
-                wait_s *= 1 if survey.sources else _TICKS_WITHOUT_DATABASES
-            wait_s = _TICK_S_MIN if any(worker.processes for worker in workers.values()) else max(wait_s, _TICK_S_MIN)
+                survey = _tick(context, workers, samples)
+                if not survey.sources:
+                    wait_s *= _IDLE_TICK_FACTOR
+            is_busy = any(worker.processes for worker in workers.values())
+            wait_s = _TICK_S_MIN if is_busy else max(wait_s, _TICK_S_MIN)
     finally:
         for worker in workers.values():
             worker.stop()
+
+
+def _match_workers_to_schedules(context: DutyContext, workers: dict[str, _Worker], samples: dict[int, dict[int, int]]) -> None:
+    """Stop the workers whose schedules were changed or removed, and create one for each schedule that has none."""
+    schedules = {setting.name: setting for setting in context.settings(SCHEDULE) if not setting.value.get("is_trial")}
+    for name, worker in list(workers.items()):
+        if not worker.serves(schedules.get(name)):
+            del workers[name]
+            worker.stop()
+    for name in schedules.keys() - workers.keys():
+        workers[name] = _Worker(context, schedules[name], samples)
+
+
+def _tick(context: DutyContext, workers: dict[str, _Worker], samples: dict[int, dict[int, int]]) -> Survey:
+    """Remove the progress of schedules that are gone, and let each worker act on a new survey. Return that survey."""
+    for name in {setting.name for setting in context.settings(OFFSITE)}.difference(workers):
+        context.remove(OFFSITE, name)
+    now_ms = time.time_ns() // 1_000_000
+    survey = context.admin.send(BACKUP_SURVEY(), timeout_s=CALL_TIMEOUT_S)
+    _add_samples(samples, survey, now_ms)
+    for worker in workers.values():
+        worker.tick(survey, now_ms)
+    return survey
 
 
 def last_valid_ms(source: Source, now_ms: int) -> int:
@@ -80,31 +101,26 @@ def last_valid_ms(source: Source, now_ms: int) -> int:
 
 
 def _add_samples(samples: dict[int, dict[int, int]], survey: Survey, now_ms: int) -> None:
+    """Note the present position of each database, and forget the generations that are gone."""
     for folder in samples.keys() - {source.folder for source in survey.sources}:
         del samples[folder]
     for source in survey.sources:
         seen = samples.setdefault(source.folder, {})
         seen[source.lsn] = last_valid_ms(source, now_ms)
         if len(seen) > _SAMPLES_MAX:
-            del seen[next(iter(seen))]
+            oldest_lsn = next(iter(seen))
+            del seen[oldest_lsn]
 
 
 def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
     """Return the progress with what a task has achieved, while the other task may have achieved more."""
     databases = dict(progress.databases)
-    for name, done in report.progress.databases.items():
+    for name, reported in report.progress.databases.items():
         present = databases.get(name)
-        if present is None or present.folder != done.folder:
-            databases |= {name: done} if task is Task.INTERIM else {}
-            continue
-        # An interim backup that does not lead past a gap leaves it as it is.
-        is_further = done.segment > present.segment or (task is Task.SHIP and done.segment == present.segment)
-        if is_further:
-            present = replace(present, segment=done.segment, gap_at=done.gap_at, safe_ms=max(done.safe_ms, present.safe_ms))
-        if task is Task.INTERIM:
-            databases[name] = replace(present, revision=done.revision, chance=done.chance)
-        else:
-            databases[name] = replace(present, judged=done.judged, obstacle=done.obstacle)
+        if present is not None and present.folder == reported.folder:
+            databases[name] = _merged_database(present, task, reported)
+        elif task is Task.INTERIM:  # Only a backup brings a new generation into the store.
+            databases[name] = reported
     progress = replace(progress, databases=databases)
     if report.has_checked_store:
         progress = replace(progress, rival=report.progress.rival)
@@ -113,8 +129,22 @@ def merged(progress: Progress, task: Task, report: TaskReport) -> Progress:
     return progress
 
 
+def _merged_database(present: Shipped, task: Task, reported: Shipped) -> Shipped:
+    # If the segment stays the same, shipping may have found a gap after it. An interim backup leaves a known gap as it is.
+    is_current = reported.segment > present.segment or (task is Task.SHIP and reported.segment == present.segment)
+    if is_current:
+        present = replace(present, segment=reported.segment, gap_at=reported.gap_at, safe_ms=max(reported.safe_ms, present.safe_ms))
+    if task is Task.INTERIM:
+        return replace(present, revision=reported.revision, chance=reported.chance)
+    return replace(present, judged=reported.judged, obstacle=reported.obstacle)
+
+
 class StoreChecks:
-    """Decides when shipping also checks the store: at first, after trouble, and `interval_s` after a check if files followed."""
+    """Decides when shipping also lists the store's backups, to notice any that have vanished or that another cluster has taken.
+
+    That happens the first time, after trouble, and `interval_s` after a check if files were shipped since. `key_id` identifies the
+    repository's key, and is None until shipping has succeeded.
+    """
 
     def __init__(self, interval_s: float) -> None:
         self.key_id: bytes | None = None
@@ -135,12 +165,12 @@ class StoreChecks:
         return is_checking
 
     def end(self, report: TaskReport) -> None:
-        """Record how shipping has ended. A failure has no key, and another cluster may have changed it."""
+        """Record how shipping has ended. The key is forgotten after a failure, and if another cluster may have changed it."""
         self.key_id = None if report.progress.rival else report.key_id
 
 
 class _Worker:
-    """This node's part in one schedule. Its methods raise the errors of `AdminClient.call`."""
+    """Runs the tasks of one schedule on this node. Its methods raise the errors of `AdminClient.send`."""
 
     def __init__(self, context: DutyContext, setting: Setting, samples: dict[int, dict[int, int]]) -> None:
         self.processes: dict[Task, JobProcess] = {}
@@ -149,11 +179,11 @@ class _Worker:
         self._samples = samples
         self._schedule = msgspec.convert(setting.value, Schedule)
         self._fresh = Progress(cluster_id=context.cluster_id, schedule_ms=self._schedule.created_ms)
-        self._stored = Progress()
-        self._version = 0
-        self._changed_s = time.monotonic()
+        self._stored = Progress()  # the latest value of the setting
+        self._version = 0  # of that setting
+        self._changed_s = time.monotonic()  # when this node saw it change
         self._settled_s = self._changed_s  # the last time at which no task was waiting for a node
-        self._postponed_s: dict[Task, float] = {}
+        self._postponed_s: dict[Task, float] = {}  # before which this node does not start a task again
         self._checks = StoreChecks(context.scaled(_CHECK_STORE_S))
 
     def serves(self, setting: Setting | None) -> bool:
@@ -163,43 +193,63 @@ class _Worker:
     def stop(self) -> None:
         """End the running tasks."""
         while self.processes:
-            self.processes.popitem()[1].stop()
+            _, process = self.processes.popitem()
+            process.stop()
 
     def tick(self, survey: Survey, now_ms: int) -> None:
-        """Record what has ended, and start what is due."""
+        """Record the tasks that have ended, and start those that are due, unless another node has a claim."""
         context = self._context
-        for row in context.settings(OFFSITE):
-            if row.name == self._setting.name and row.version > self._version:
-                self._adopt(msgspec.convert(row.value, Progress), row.version)
-        progress = self._stored
-        if (progress.cluster_id, progress.schedule_ms) != (self._fresh.cluster_id, self._fresh.schedule_ms):
-            progress = self._fresh
+        progress = self._read_progress()
         unchanged_s = time.monotonic() - self._changed_s
-        if progress.node != context.node:
+        has_claim = progress.node == context.node
+        if not has_claim:
             self.stop()
-            if progress.running and unchanged_s < max(context.scaled(_CLAIM_S), _CLAIM_S_MIN):
+            if progress.running and unchanged_s < self._claim_s():
                 self._settled_s = time.monotonic()
                 return
-        patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
-        ended = {task: report for task, each in self.processes.items() if (report := each.report(patience_s[task]))}
+
+        ended = self._ended_tasks()
         for task, report in ended.items():
             progress = self._recorded(progress, task, report, now_ms)
         progress = self._refreshed(progress, survey)
+
         # After a task, the survey may be older than what that task has done.
         due = [] if ended else self._due(survey, progress, now_ms)
         running = tuple(sorted({*self.processes, *due}.difference(ended)))
-        if running != progress.running or (
-            running and (progress.node != context.node or unchanged_s > context.scaled(_CLAIM_S / 4))
-        ):
+        must_renew = bool(running) and (not has_claim or unchanged_s > context.scaled(_RENEW_S))
+        if running != progress.running or must_renew:
             progress = replace(progress, node=context.node, running=running, renewed_ms=now_ms)
         if progress != self._stored:
-            self._adopt(progress, context.put(OFFSITE, self._setting.name, progress, self._version))
+            version = context.put(OFFSITE, self._setting.name, progress, expected=self._version)
+            self._adopt(progress, version)
+
+        # If that write has failed, nothing starts, and the next tick reads the same reports again.
         for task in ended:
             del self.processes[task]
         if Task.SHIP in ended:
             self._checks.end(ended[Task.SHIP])
         for task in due:
             self.processes[task] = JobProcess(self._job(task))
+
+    def _claim_s(self) -> float:
+        return max(self._context.scaled(_CLAIM_S), _CLAIM_S_MIN)
+
+    def _read_progress(self) -> Progress:
+        """Return the stored progress, or an empty one if that is from before a restore or from an earlier schedule."""
+        for row in self._context.settings(OFFSITE):
+            if row.name == self._setting.name and row.version > self._version:
+                self._adopt(msgspec.convert(row.value, Progress), row.version)
+        stored = self._stored
+        is_current = stored.cluster_id == self._fresh.cluster_id and stored.schedule_ms == self._fresh.schedule_ms
+        return stored if is_current else self._fresh
+
+    def _ended_tasks(self) -> dict[Task, TaskReport]:
+        patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
+        ended = {}
+        for task, process in self.processes.items():
+            if report := process.report(patience_s[task]):
+                ended[task] = report
+        return ended
 
     def _adopt(self, progress: Progress, version: int) -> None:
         self._stored = progress
@@ -217,6 +267,7 @@ class _Worker:
         return replace(progress, databases=databases)
 
     def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
+        """Return the tasks that this node should start now."""
         context = self._context
         now_s = time.monotonic()
         due = due_tasks(survey, progress, self._schedule.location, now_ms, context.scaled(HOUR_MS))
@@ -224,38 +275,52 @@ class _Worker:
             due.append(Task.SHIP)
         if not due:
             self._settled_s = now_s
-        # A check may be a day old, so a node whose check has failed still does what no other node begins.
-        is_left = now_s - self._settled_s > max(context.scaled(_CLAIM_S), _CLAIM_S_MIN)
-        if self._setting.error or not (self._has_passed_check() or is_left):
+        # Nodes that could use the store go first. That result may be a day old, so the others take the work that is left over.
+        is_left_over = now_s - self._settled_s > self._claim_s()
+        if self._setting.error or not (self._could_use_store() or is_left_over):
             return []
         return [task for task in due if task not in self.processes and now_s >= self._postponed_s.get(task, 0)]
 
-    def _has_passed_check(self) -> bool:
-        rows = (each.value for each in self._context.settings(STATUS) if each.name == self._setting.name)
-        checks = (msgspec.convert(value, Status, str_keys=True).checks.get(self._context.node) for value in rows)
-        return any(check is not None and not check.error for check in checks)
+    def _could_use_store(self) -> bool:
+        """Return whether this node has passed the schedule's latest test of its access to the store."""
+        for row in self._context.settings(STATUS):
+            if row.name == self._setting.name:
+                check = msgspec.convert(row.value, Status, str_keys=True).checks.get(self._context.node)
+                return check is not None and not check.error
+        return False
 
     def _recorded(self, progress: Progress, task: Task, report: TaskReport, now_ms: int) -> Progress:
+        """Return the progress with the outcome of a task, and postpone the task if it has not succeeded."""
         context = self._context
         if report.is_postponed:
             self._postponed_s[task] = time.monotonic() + context.scaled(_RETRY_S)
-            first = progress.failures.get(task) or Failure(report.error, now_ms, now_ms, count=0, node=context.node)
-            return replace(progress, failures=progress.failures | {task: replace(first, retry_ms=now_ms)})
+            waiting = progress.failures.get(task) or Failure(report.error, now_ms, retry_ms=now_ms, count=0, node=context.node)
+            return replace(progress, failures=progress.failures | {task: replace(waiting, retry_ms=now_ms)})
         failures = dict(progress.failures)
-        count = earlier.count if (earlier := failures.pop(task, None)) else 0
+        earlier = failures.pop(task, None)
         if report.error:
             logger.warning("off-site task failed", {"task": task, "location": self._schedule.location, "reason": report.error})
+            count = earlier.count if earlier else 0
             delay_s = context.scaled(_RETRY_S * 2 ** min(count, _DOUBLINGS_MAX[task]))
-            failures[task] = Failure(report.error, now_ms, now_ms + round(1_000 * delay_s), count + 1, context.node)
+            retry_ms = now_ms + round(1_000 * delay_s)
+            failures[task] = Failure(report.error, now_ms, retry_ms, count=count + 1, node=context.node)
             self._postponed_s[task] = time.monotonic() + delay_s + context.scaled(2 * _TICK_S)  # Another node tries first.
         return replace(merged(progress, task, report), failures=failures)
 
     def _job(self, task: Task) -> Job:
         context = self._context
-        access = msgspec.json.decode(self._setting.secret, type=Access)
-        admin = (context.admin.consoles, context.admin.profile, context.view.assignment.authorization)
-        samples = {folder: dict(seen) for folder, seen in self._samples.items()}
-        job = Job(task, self._schedule, access, self._stored, samples, *admin, context.config.security.secrets)
-        if task is not Task.SHIP or self._stored.rival or Task.SHIP in self._stored.failures:  # which another node may have found
-            return job
+        job = Job(
+            task=task,
+            schedule=self._schedule,
+            access=msgspec.json.decode(self._setting.secret, type=Access),
+            progress=self._stored,
+            samples={folder: dict(seen) for folder, seen in self._samples.items()},
+            consoles=context.admin.consoles,
+            profile=context.admin.profile,
+            authorization=context.view.assignment.authorization,
+            secrets=context.config.security.secrets,
+        )
+        has_trouble = bool(self._stored.rival) or Task.SHIP in self._stored.failures  # which another node may have found
+        if task is not Task.SHIP or has_trouble:
+            return job  # which reads the key and checks the store
         return replace(job, key_id=self._checks.key_id, checks_store=self._checks.begin(time.monotonic()))

@@ -9,6 +9,8 @@ from loggos.base.durations import duration
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
+TIMELINE_DIGITS: Final = 8  # with which the name of a WAL segment begins
+
 
 class Source(msgspec.Struct, frozen=True):
     """The generation of a database that takes its commits. `folder` is the inode id of `path`."""
@@ -16,10 +18,10 @@ class Source(msgspec.Struct, frozen=True):
     database: str
     path: str
     folder: int
-    revision: int = 0
-    newest: str = ""  # segment
-    wal_files: int = 0
-    base_bytes: int = 0
+    revision: int = 0  # of its specification
+    newest: str = ""  # the newest WAL segment in its archive
+    wal_files: int = 0  # in its archive
+    base_bytes: int = 0  # of the base backups in its archive
     lsn: int = 0  # of the primary, or 0 if unknown
     recorded_lsn: int = 0  # as Patroni has last recorded it. `lsn` is lower if the records in between are no commits
     recorded_ms: int = 0  # when it did so
@@ -32,12 +34,12 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def chance(self) -> str:
-        """A text that changes whenever a base backup may have come to lead past a gap."""
-        return f"{self.newest[:8]}:{self.base_bytes}"
+        """A text that changes with each new timeline or base backup, which may let a recovery get past a gap in the WAL."""
+        return f"{self.newest[:TIMELINE_DIGITS]}:{self.base_bytes}"
 
     def has_left(self, segment: str) -> bool:
-        """Return whether it is past a segment's timeline. The same positions then stand for other commits."""
-        return segment[:8] < self.newest[:8]
+        """Return whether the database is on a later timeline than a segment. The same positions then stand for other commits."""
+        return segment[:TIMELINE_DIGITS] < self.newest[:TIMELINE_DIGITS]
 
 
 class Survey(msgspec.Struct, frozen=True):
@@ -49,9 +51,13 @@ class Survey(msgspec.Struct, frozen=True):
     is_drilling: bool = False
     hosts: tuple[str, ...] = ()  # for ZooKeeper clients
 
+    def complete_backups(self, location: str) -> list[BackupRow]:
+        """Return the cluster's records of its complete backups at a location."""
+        return [row for row in self.backups if row.location == location and row.is_complete]
+
     def newest_backup(self, location: str) -> str:
         """Return the name of the last complete backup at a location, or ""."""
-        return max((row.name for row in self.backups if row.location == location and row.is_complete), default="")
+        return max((row.name for row in self.complete_backups(location)), default="")
 
 
 class Loss(msgspec.Struct, frozen=True):

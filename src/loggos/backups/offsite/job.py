@@ -1,4 +1,7 @@
-"""The job and the report of the child process that ships WAL or takes an interim backup."""
+"""The job and the report of the child process that ships WAL or takes an interim backup.
+
+The monitor's duty (duty.py) starts a `JobProcess` with a `Job`. The child (steps.py) carries it out, and returns a `TaskReport`.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,19 @@ from loggos.security.profile import Profile
 
 
 class Job(msgspec.Struct, frozen=True):
-    """All that the child needs. `samples` has the `Samples` of each source, by its folder."""
+    """All that the child needs."""
 
     task: Task
     schedule: Schedule
-    access: Access
-    progress: Progress
-    samples: dict[int, dict[int, int]]
-    consoles: tuple[str, ...]
+    access: Access  # the store's URL and credentials
+    progress: Progress  # when the task began
+    samples: dict[int, dict[int, int]]  # the `Samples` of each database, by its `Source.folder`
+    consoles: tuple[str, ...]  # addresses of the admin API, which takes `profile` or `authorization`
     profile: Profile | None
     authorization: str
-    secrets: str
-    key_id: bytes | None = None  # from an earlier `TaskReport`, or None to ask the store
-    checks_store: bool = True  # for backups that have vanished, and for those of another cluster
+    secrets: str  # the node's secrets directory, or "" on a cluster without security
+    key_id: bytes | None = None  # of the repository, from an earlier `TaskReport`; None to read it from the store
+    checks_store: bool = True  # whether shipping looks for backups that have vanished, and for those of another cluster
 
 
 class TaskReport(msgspec.Struct, frozen=True):

@@ -1,4 +1,10 @@
-"""What the cluster has, what has left the site, and what follows from the two: the work that is due, problems, and losses."""
+"""Compares what the cluster has with what a schedule's store has, and derives the work that is due, the losses and the problems.
+
+A `Survey` describes the cluster, with one `Source` for each database (endpoints.py). A `Progress` describes the store, with one
+`Shipped` for each database. To *ship* is to copy archived WAL to the store, where it forms the *tail* of the newest backup. An
+*interim backup* is one that the cluster takes by itself between the scheduled ones. A database begins a new *generation* of its
+archive when it is created, recovered or upgraded. The names of WAL segments sort in the order in which they were written.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.backups.offsite.endpoints import Loss, Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_LOSSES, Loss, Source, Survey
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.records.schedule import HOUR_MS, Failure
+from loggos.base.durations import duration
 from loggos.databases.postgres.wal import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
@@ -20,7 +29,8 @@ if TYPE_CHECKING:
 
 OFFSITE: Final = "backup-offsite"  # the kind of the setting that holds a `Progress`. It is named like its schedule
 OFFSITE_LEVEL: Final = 7  # A node of an earlier release would take a pruned interim backup for a vanished one.
-STALL_MS: Final = 900_000  # of commits that the store lacks, while archived WAL waits; and of waiting for a lock
+# It is a problem if the store lacks this much of the commits while archived WAL waits, or if a task waits this long for a prune.
+STALL_MS: Final = 900_000
 
 Samples = Mapping[int, int]  # for positions in a primary's WAL, the last time at which it was seen there
 
@@ -44,7 +54,7 @@ class Shipped(msgspec.Struct, frozen=True):
     segment: str = ""
     safe_ms: int = 0
     gap_at: int = 0  # `Source.wal_files` when a gap was found after `segment`, or 0
-    judged: str = ""  # the last backup after which the recovery was planned, because a restore starts from the newest
+    judged: str = ""  # the last backup from which a recovery was planned as a check. A restore starts from the newest backup
     obstacle: str = ""  # why that plan does not reach `segment`
 
 
@@ -55,7 +65,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     schedule_ms: int = 0
     node: int = 0
     running: tuple[Task, ...] = ()
-    renewed_ms: int = 0
+    renewed_ms: int = 0  # when `node` last renewed its claim on those tasks
     files: int = 0  # `Survey.files` before the last interim backup
     databases: dict[str, Shipped] = {}
     failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
@@ -74,7 +84,10 @@ def safe_ms(samples: Samples, segment: str) -> int:
 
 def has_wal_to_ship(source: Source, shipped: Shipped | None) -> bool:
     """Return whether the archive has segments that may continue the tail."""
-    return shipped is not None and "" < shipped.segment < source.newest and shipped.gap_at != source.wal_files
+    if shipped is None or not shipped.segment:
+        return False
+    is_stuck_at_gap = shipped.gap_at == source.wal_files  # no file has arrived since the gap was found
+    return shipped.segment < source.newest and not is_stuck_at_gap
 
 
 def needs_judging(shipped: Shipped | None, newest_backup: str) -> bool:
@@ -87,59 +100,76 @@ def needs_backup(source: Source, shipped: Shipped | None) -> bool:
     if shipped is None or shipped.revision != source.revision:
         return True
     is_broken = bool(shipped.gap_at or shipped.obstacle) or not shipped.segment
-    return is_broken and shipped.chance != source.chance
+    may_be_repaired = shipped.chance != source.chance
+    return is_broken and may_be_repaired
 
 
 def due_tasks(survey: Survey, progress: Progress, location: str, now_ms: int, interval_ms: float) -> list[Task]:
-    """Return what should run. Files wait for `interval_ms` after a backup, and once more for a drill to remove its own."""
-    began_ms = [row.began_wall_ms for row in survey.backups if row.location == location and row.is_complete]
-    if not began_ms:
+    """Return the tasks that should run now. Changed files are backed up `interval_ms` after the last backup began."""
+    backups = survey.complete_backups(location)
+    if not backups:
         return []
-    is_old = abs(now_ms - max(began_ms)) >= interval_ms * (2 if survey.is_drilling else 1)
-    is_urgent = any(needs_backup(source, progress.of(source)) for source in survey.sources)
+    if survey.is_drilling:  # A drill's copy is in Loggos files too, so the drill gets time to remove it.
+        interval_ms *= 2
+    age_ms = abs(now_ms - max(row.began_wall_ms for row in backups))
+    are_files_due = age_ms >= interval_ms and survey.files != progress.files
+    is_database_due = any(needs_backup(source, progress.of(source)) for source in survey.sources)
     has_wal = any(has_wal_to_ship(source, progress.of(source)) for source in survey.sources)
     is_unjudged = any(needs_judging(progress.of(source), survey.newest_backup(location)) for source in survey.sources)
     is_wanted = {
         Task.SHIP: has_wal or is_unjudged,
-        Task.INTERIM: is_urgent or (is_old and survey.files != progress.files),
+        Task.INTERIM: is_database_due or are_files_due,
     }
-    waiting = {task for task, failure in progress.failures.items() if now_ms < failure.retry_ms < now_ms + HOUR_MS}
-    return [task for task in Task if (is_wanted[task] or task in progress.failures) and task not in waiting]
+    # A task that has failed is repeated after a pause, even if nothing else calls for it.
+    pausing = {task for task, failure in progress.failures.items() if now_ms < failure.retry_ms < now_ms + HOUR_MS}
+    return [task for task in Task if (is_wanted[task] or task in progress.failures) and task not in pausing]
 
 
 def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Loss]:
     """Yield the loss of each database."""
     for source in survey.sources:
-        shipped = progress.of(source)
-        error = _error(progress, shipped)
-        if shipped is None or shipped.obstacle or progress.rival:
-            yield Loss(location, source.database, error=error)
-        elif covers(shipped.segment, source.lsn) and not source.has_left(shipped.segment):
-            yield Loss(location, source.database, 0, now_ms, shipped.segment, error)
-        else:
-            lost_ms = max(now_ms - shipped.safe_ms, 1) if shipped.safe_ms else None
-            if not error and (lost_ms or 0) > STALL_MS and has_wal_to_ship(source, shipped):
-                error = "no node ships the archived WAL, or it is written faster than the store takes it"
-            yield Loss(location, source.database, lost_ms, shipped.safe_ms, shipped.segment, error)
+        yield _loss(source, progress, location, now_ms)
+
+
+def _loss(source: Source, progress: Progress, location: str, now_ms: int) -> Loss:
+    shipped = progress.of(source)
+    error = _error(progress, shipped)
+    if shipped is None or shipped.obstacle or progress.rival:
+        return Loss(location, source.database, lost_ms=None, error=error)
+    has_every_commit = covers(shipped.segment, source.lsn) and not source.has_left(shipped.segment)
+    if has_every_commit:
+        return Loss(location, source.database, lost_ms=0, safe_ms=now_ms, segment=shipped.segment, error=error)
+    lost_ms = max(now_ms - shipped.safe_ms, 1) if shipped.safe_ms else None  # 0 would mean that nothing is lost
+    is_far_behind = lost_ms is not None and lost_ms > STALL_MS
+    if not error and is_far_behind and has_wal_to_ship(source, shipped):
+        error = "no node ships the archived WAL, or it is written faster than the store takes it"
+    return Loss(location, source.database, lost_ms=lost_ms, safe_ms=shipped.safe_ms, segment=shipped.segment, error=error)
 
 
 def _error(progress: Progress, shipped: Shipped | None) -> str:
+    """Return the gravest reason why the store falls behind, or "". Without `shipped`, only those of the whole schedule count."""
     if progress.rival:
         return f"another cluster has taken the newest backup there, {progress.rival}, so a restore would return that cluster"
     if shipped is not None and shipped.obstacle:
         return f"a database cannot be restored from backup {shipped.judged}, so it waits for a base backup: {shipped.obstacle}"
     if shipped is not None and shipped.gap_at:
         return f"an archive has a gap after the segment {shipped.segment}, so its WAL waits for the next base backup"
-    failures = (each for each in progress.failures.values() if each.count or each.retry_ms - each.wall_ms > STALL_MS)
-    return next((f"on node {each.node}: {each.reason}" for each in failures), "")
+    for failure in progress.failures.values():
+        has_failed = failure.count > 0  # otherwise the task has only waited for a prune
+        has_waited_long = failure.retry_ms - failure.wall_ms > STALL_MS
+        if has_failed or has_waited_long:
+            return f"on node {failure.node}: {failure.reason}"
+    return ""
 
 
 def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Problem]:
     """Yield the problem of a schedule whose store does not get what it should."""
-    found = list(losses(survey, progress, location, now_ms))
-    if not (cause := next((each.error for each in found if each.error), _error(progress, None))):
+    database_losses = list(losses(survey, progress, location, now_ms))
+    errors = [loss.error for loss in database_losses if loss.error]
+    cause = errors[0] if errors else _error(progress, shipped=None)
+    if not cause:
         return
-    if at_risk := ", ".join(f"{each.database}: {each.text}" for each in found if each.lost_ms != 0):
+    if at_risk := ", ".join(f"{loss.database}: {loss.text}" for loss in database_losses if loss.lost_ms != 0):
         cause += f". What a disaster would lose: {at_risk}"
     remedy = "fix the cause, and the store catches up by itself"
     if progress.rival:
@@ -149,12 +179,12 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
 
 
 def read_losses(api: AdminClient) -> list[Loss]:
-    """Return the loss of each database at each schedule's location. Raises the errors of `AdminClient.call`."""
+    """Return the loss of each database at each schedule's location. Raises the errors of `AdminClient.send`."""
     from loggos.client.admin_api import AdminError
 
     try:
-        return msgspec.convert(api.call("backup/losses"), list[Loss])
+        return api.send(BACKUP_LOSSES())
     except AdminError as error:
-        if error.status != 404:  # from a node of an earlier release
+        if error.code is not ErrorCode.UNKNOWN_ENDPOINT:  # A node of an earlier release ships nothing.
             raise
         return []

@@ -1,4 +1,9 @@
-"""The program that ships WAL, or takes an interim backup. job.py starts it."""
+"""The child process that ships WAL to a schedule's store, or takes an interim backup. job.py starts it.
+
+Each database has an archive in Loggos files, with one folder for each generation. A *key* is the path of a file below that folder.
+Shipping copies the archived WAL that no backup has yet to the store, where it forms the *tail* of the newest backup. A `Survey`
+and its `Source`s describe what the cluster has. A `Progress` and its `Shipped`s describe what the store has.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY
+from loggos.backups.capture.endpoints import BACKUP_END
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
@@ -42,6 +49,13 @@ from loggos.security.profile import node_profile
 from loggos.security.secrets_directory import SecretsDirectory
 
 _FILES_MAX: Final = 64  # of one database in one task, so that a backlog does not hold up the others
+_PROGRESS_EVERY_S: Final = 1.0  # between two signs of progress during a backup
+_WAL_FOLDER_DIGITS: Final = 16  # a WAL segment is stored in the folder that is named like the beginning of its name
+
+
+def _is_segment(name: str) -> bool:
+    """Return whether a file of the WAL is a segment. The others are histories of timelines, such as "00000002.history"."""
+    return name.isalnum()
 
 
 @dataclass
@@ -58,10 +72,9 @@ class _Steps:
     def __init__(self, job: Job, findings: _Findings) -> None:
         self._job = job
         self._findings = findings
-        self._done = findings.shipped
         self._api = AdminClient(job.consoles, job.profile, job.authorization)
-        self._checked_s = 0.0
-        self._require_folder()
+        self._reported_s = 0.0
+        self._report_progress()
         self._repository = Repository(job.access.url, options=job.access.options, passphrase=job.access.passphrase)
         self._survey = self._take_survey()
         hosts = list(self._survey.hosts)
@@ -70,30 +83,33 @@ class _Steps:
         self._files = WebHdfs(NodeSelector(",".join(hosts), "", TIMEOUT_S, profile), profile.user if profile else "")
 
     def _take_survey(self) -> Survey:
-        return msgspec.convert(self._api.call("backup/survey"), Survey)
+        return self._api.send(BACKUP_SURVEY())
 
-    def _require_folder(self, *progress: object) -> None:
-        if progress and time.monotonic() - self._checked_s < 1:
-            return
-        self._checked_s = time.monotonic()
+    def _report_progress_if_due(self, *_: object) -> None:
+        if time.monotonic() - self._reported_s >= _PROGRESS_EVERY_S:
+            self._report_progress()
+
+    def _report_progress(self) -> None:
+        """Show the monitor that the task does not hang. First check that a store that is a folder is still the same folder."""
+        self._reported_s = time.monotonic()
         if self._job.schedule.folder_id:
             require_folder(Path(self._job.schedule.location), self._job.schedule.folder_id)
         os.write(sys.stdout.fileno(), b"\n")
 
-    def _keys(self, source: Source, folder: str, since: str = "", until_ms: float = math.inf) -> dict[str, int]:
-        """Return the sizes of the files in a folder of a generation.
+    def _file_sizes(self, source: Source, folder: str, since: str = "", until_ms: float = math.inf) -> dict[str, int]:
+        """Return the sizes of the files in a folder of a generation, by key.
 
         The folders of WAL before the segment `since` are left out, and so are the files that were written after `until_ms`.
         """
-        keys: dict[str, int] = {}
+        sizes: dict[str, int] = {}
         for path, status in self._files.listing(f"{source.path}/{folder}"):
             key = path.removeprefix(f"{source.path}/")
             if status["type"] == "DIRECTORY":
-                if key[-16:] >= since[:16]:
-                    keys |= self._keys(source, key, until_ms=until_ms)
+                if key[-_WAL_FOLDER_DIGITS:] >= since[:_WAL_FOLDER_DIGITS]:
+                    sizes |= self._file_sizes(source, key, until_ms=until_ms)
             elif status["modificationTime"] <= until_ms:
-                keys[key] = status["length"]
-        return keys
+                sizes[key] = status["length"]
+        return sizes
 
     def _read(self, source: Source, key: str) -> bytes:
         return self._files.content(f"{source.path}/{key}")
@@ -101,8 +117,8 @@ class _Steps:
     def _contents(self, source: Source, began_ms: float = math.inf) -> Contents:
         """Return what a backup that began at `began_ms` has of a generation, with the WAL that can follow that backup."""
         bucket = source.path.rpartition("/")[0]
-        keys = self._keys(source, "base", until_ms=began_ms) | self._keys(source, "wals")
-        sizes = {f"{source.generation}/{key}": size for key, size in keys.items()}
+        files = self._file_sizes(source, "base", until_ms=began_ms) | self._file_sizes(source, "wals")
+        sizes = {f"{source.generation}/{key}": size for key, size in files.items()}
         return Contents(sizes, lambda key, start: self._files.content(f"{bucket}/{key}", start))
 
     def ship(self) -> TaskReport:
@@ -119,9 +135,10 @@ class _Steps:
                 continue
             try:
                 if needs_judging(shipped, self._survey.newest_backup(self._job.schedule.location)):
-                    shipped = self._done[source.database] = self._judged(source, shipped)
+                    shipped = self._judged(source, shipped)
+                    self._findings.shipped[source.database] = shipped
                 if has_wal_to_ship(source, shipped):
-                    self._ship(source, shipped)
+                    self._ship_database(source, shipped)
             except OSError as error:  # of this archive alone
                 errors.append(f"cannot read the archive of {source.database}: {error}")
         if errors:
@@ -131,7 +148,10 @@ class _Steps:
         return TaskReport(key_id=repository.key_id)
 
     def _judged(self, source: Source, shipped: Shipped) -> Shipped:
-        """Plan the recovery from what a backup has just copied. It replaces the earlier backups, also if it has less."""
+        """Check that a recovery from the newest backup reaches the WAL that was shipped, and return `shipped` with the result.
+
+        A restore starts from the newest backup, even if an earlier one has more of the archive.
+        """
         name = self._survey.newest_backup(self._job.schedule.location)
         began_ms = next((row.began_wall_ms for row in self._survey.backups if row.name == name), 0)
         plan = plan_recovery(self._contents(source, began_ms), source.generation)
@@ -140,29 +160,35 @@ class _Steps:
             obstacle = f"its archive has lost the WAL after the segment {plan.last_segment}"
         return replace(shipped, judged=name, obstacle=obstacle)
 
-    def _ship(self, source: Source, shipped: Shipped) -> None:
-        keys = self._keys(source, "wals", shipped.segment) | {key_of(shipped.segment): 0}
-        path = replay_path(keys, shipped.segment, partial(self._read, source))
-        names = [name for name in path if name != shipped.segment]
-        # Asked after the listing, so a backup that begins later has all of these files.
-        after = max(row.name for row in self._take_survey().backups)
+    def _ship_database(self, source: Source, shipped: Shipped) -> None:
+        """Copy the files that continue a database's tail to the store, in the order in which a recovery replays them."""
+        sizes = self._file_sizes(source, "wals", since=shipped.segment)
+        sizes[key_of(shipped.segment)] = 0  # The replay starts there, even if the archive no longer has that segment.
+        replayed = replay_path(sizes, shipped.segment, partial(self._read, source))
+        names = [name for name in replayed if name != shipped.segment]
+        # The survey is taken after the listing, so a backup that begins later has all of these files.
+        last_backup = max(row.name for row in self._take_survey().backups)
         samples = self._job.samples.get(source.folder, {})
 
         def upload(name: str) -> tuple[str, int]:
-            until_ms = safe_ms(samples, name) if name.isalnum() else 0
+            until_ms = safe_ms(samples, name) if _is_segment(name) else 0
             content = STAMP.pack(until_ms) + self._read(source, key_of(name))
-            self._repository.write_checked(TailFile(self._job.progress.cluster_id, after, source.folder, name).path, content)
+            file = TailFile(self._job.progress.cluster_id, last_backup, source.folder, name)
+            self._repository.write_checked(file.path, content)
             return name, until_ms
 
         shipped = replace(shipped, gap_at=0)
-        for name, until_ms in in_order(upload, names[:_FILES_MAX], lambda name: keys[key_of(name)]):
-            self._require_folder()
-            if name.isalnum():
-                shipped = self._done[source.database] = replace(shipped, segment=name, safe_ms=until_ms or shipped.safe_ms)
-        if len(names) <= _FILES_MAX and shipped.segment != segments_in(keys)[-1]:
-            self._done[source.database] = replace(shipped, gap_at=source.wal_files)
+        for name, until_ms in in_order(upload, names[:_FILES_MAX], lambda name: sizes[key_of(name)]):
+            self._report_progress()
+            if _is_segment(name):
+                shipped = replace(shipped, segment=name, safe_ms=until_ms or shipped.safe_ms)
+                self._findings.shipped[source.database] = shipped
+        has_shipped_all = len(names) <= _FILES_MAX
+        if has_shipped_all and shipped.segment != segments_in(sizes)[-1]:  # A later segment exists, but no replay reaches it.
+            self._findings.shipped[source.database] = replace(shipped, gap_at=source.wal_files)
 
     def _newest_backup(self) -> str:
+        """Return the name of the newest backup in the store. Raises BackupError if it has none, or only interim ones."""
         names = self._repository.all_names()
         if all(map(is_interim, names)):
             self._repository.existing_names()  # which raises: without a backup, nothing that follows one is of any use
@@ -176,27 +202,35 @@ class _Steps:
     def take_interim(self) -> Progress:
         """Take an interim backup. It has at least what the survey shows, which was taken before."""
         newest = self._newest_backup()
-        for row in self._survey.backups:  # The cluster's short history is for the other backups.
-            is_here = row.location == self._job.schedule.location
-            if is_here and is_interim(row.name) and row.name != newest and not row.expires_ms:
-                self._api.call("backup/end", name=row.name, is_complete=False, is_empty=True)
+        self._forget_interim_backups(keep=newest)
         self._check_for_rival(newest)
         if self._findings.rival:
             raise BackupError(f"another cluster has taken the newest backup there, {newest}")
-        found = {source.database: self._start_of_tail(source) for source in self._survey.sources}
-        take_backup(BackupSession(self._api, is_interim=True), self._repository, self._require_folder)
-        self._require_folder()
-        self._done |= found
+        tails = {source.database: self._start_of_tail(source) for source in self._survey.sources}
+        take_backup(BackupSession(self._api, is_interim=True), self._repository, self._report_progress_if_due)
+        self._report_progress()
+        self._findings.shipped |= tails
         return Progress(files=self._survey.files)
 
+    def _forget_interim_backups(self, keep: str) -> None:
+        """Remove the cluster's records of ended interim backups, so that they do not displace others from its short history."""
+        for row in self._survey.backups:
+            is_here = row.location == self._job.schedule.location
+            is_running = bool(row.expires_ms)
+            if is_here and is_interim(row.name) and row.name != keep and not is_running:
+                self._api.send(BACKUP_END(row.name, is_complete=False, is_empty=True))
+
     def _start_of_tail(self, source: Source) -> Shipped:
-        """A tail that works continues where it is, so that it also follows the earlier backups without a gap."""
+        """Return from where a database's WAL is shipped after the interim backup that is about to begin.
+
+        A tail without a gap continues where it is, so that it also follows the earlier backups.
+        """
         shipped = self._job.progress.of(source)
         if shipped is not None and shipped.segment and not shipped.gap_at:
             return replace(shipped, revision=source.revision, chance=source.chance)
         segment = plan_recovery(self._contents(source), source.generation).last_segment
         until_ms = safe_ms(self._job.samples.get(source.folder, {}), segment)
-        return Shipped(source.folder, source.revision, source.chance, segment, until_ms)
+        return Shipped(source.folder, source.revision, source.chance, segment=segment, safe_ms=until_ms)
 
 
 def carry_out(job: Job) -> TaskReport:

@@ -106,7 +106,8 @@ class ScheduleClient:
         for status in self._watch(row_name(schedule.location), schedule.location):
             if status.requested < request:
                 raise BackupError(f"the schedule of {schedule.location} was removed meanwhile")
-            if (lease := status.lease) and lease.total_bytes:
+            lease = status.lease
+            if lease and lease.total_bytes:
                 progress(f"{lease.work} on node {lease.node}", lease.done_bytes, lease.total_bytes)
             elif lease and (lease.notice or lease.request < request):
                 progress(lease.notice or f"waiting for the {lease.work} on node {lease.node}", 0, 0)
@@ -138,8 +139,8 @@ class ScheduleClient:
             for name in databases:
                 if (record := status.drills.get(name)) is None:
                     results.setdefault(name, Drill("", now_ms, "the newest backup does not have it"))
-                elif (latest := record.latest) is not None and latest != before[name].latest:
-                    results.setdefault(name, latest)
+                elif record.latest is not None and record.latest != before[name].latest:
+                    results.setdefault(name, record.latest)
             if len(results) == len(databases):
                 return results
         reasons = failed_checks(status) or "see `loggos status`"

@@ -1,7 +1,10 @@
-"""Drives the restore drills of one backup. The caller has the store's credentials, and the task that restores has none.
+"""Drives restore drills, each of which tests a backup by recovering a scratch copy of one of its databases.
 
-The driver copies a database's newest base backup and its WAL from the store into the task's own bucket, as `init --restore` would
-bring them back into Loggos files. databases/postgres/drill.py does the rest.
+The copy is recovered by a task of the fleet (databases/postgres/drill.py), which does not have the store's credentials. So this
+driver copies the database's newest base backup and its WAL from the store into the task's own bucket in Loggos files, as
+`init --restore` would bring them back. It exchanges messages with the task through that task's standard input and output.
+
+A drill that passes leaves a *mark* in the store's folder drilled/, so that a prune keeps the last backup that is known to work.
 """
 
 from __future__ import annotations
@@ -19,6 +22,11 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.databases.api.endpoints import DB_DRILL
+from loggos.fleet.api.endpoints.sessions import EXEC_CLOSE, EXEC_READ, EXEC_WRITE, SessionNews
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST, FLEET_SHOW
+from loggos.protocols.api.released_errors import has_found_no_node
+from loggos.backups.offsite.endpoints import TIMELINE_DIGITS
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import StoredArchive, stored_archives
 from loggos.backups.partial_restore.source import BackupReader
@@ -47,6 +55,8 @@ if TYPE_CHECKING:
 RETRY_S: Final = SESSION_SILENCE_MS / 1000  # after which the node has ended the task
 FILES_RESERVE_BYTES: Final = 512 << 20  # stays free in Loggos files, for the archives of the live databases
 _POLL_S: Final = 0.5
+_SESSION_SUFFIX: Final = "-drill"
+_ERROR_BYTES_MAX: Final = 1_000  # of the end of a task's standard error, whose last line explains a crash
 
 
 class _UnfinishedError(LoggosError):
@@ -56,14 +66,18 @@ class _UnfinishedError(LoggosError):
 def _newest_manifest(repository: Repository) -> Manifest:
     """Return the newest backup, or the interim one after it if a database was created, recovered or upgraded in between."""
     regular = repository.manifest()
-    if (newest := repository.all_names()[-1]) == regular.name:
+    newest = repository.all_names()[-1]
+    if newest == regular.name:
         return regular
     interim = repository.manifest(newest)
-    before, after = (
-        {archive.folder for archive in stored_archives(repository, each, with_tail=False).values() if archive.generation}
-        for each in (regular, interim)
-    )
+    before = _generation_folders(repository, regular)
+    after = _generation_folders(repository, interim)
     return regular if after <= before else interim
+
+
+def _generation_folders(repository: Repository, manifest: Manifest) -> set[int]:
+    """Return the folder of each database's present generation. A creation, a recovery or an upgrade begins another one."""
+    return {archive.folder for archive in stored_archives(repository, manifest, with_tail=False).values() if archive.generation}
 
 
 class BackupDrills:
@@ -89,10 +103,18 @@ class BackupDrills:
             report = DrillReport(str(error), is_damage)
         if report.is_damage and self.manifest.name not in self._repository.all_names():
             report = DrillReport("a prune has deleted the backup meanwhile")
-        times = report.recovery_ms, round((time.monotonic() - began_s) * 1000), report.last_commit_ms
-        return Drill(self.manifest.name, time.time_ns() // 1_000_000, report.error, report.is_damage, *times)
+        return Drill(
+            backup=self.manifest.name,
+            wall_ms=time.time_ns() // 1_000_000,
+            error=report.error,
+            is_damage=report.is_damage,
+            return_ms=report.recovery_ms,
+            duration_ms=round((time.monotonic() - began_s) * 1000),
+            last_commit_ms=report.last_commit_ms,
+        )
 
     def _drill(self, spec: WorkloadSpec, fleet: FleetClient, progress: Progress) -> DrillReport:
+        """Start the task, fill its bucket, and let it recover the copy. The task and the bucket are removed in any case."""
         from loggos.client.files.filesystem import LoggosFileSystem
 
         assert spec.postgres is not None
@@ -116,7 +138,7 @@ class BackupDrills:
             copying = pool.submit(copy.fill, archive, keys)
             shown_bytes = -1
             while wait([copying], _POLL_S).not_done:
-                task.keep()
+                task.keep_alive()
                 if copy.done_bytes != shown_bytes:  # so that a schedule notices a store that hangs
                     shown_bytes = copy.done_bytes
                     progress("reading the backup", shown_bytes, max(shown_bytes, copy.total_bytes))
@@ -130,32 +152,44 @@ def needed_objects(contents: Contents, generation: int, flushed: str) -> tuple[B
 
     `flushed` has the generation and the WAL segment that the database had completed when the backup began, or is empty.
     """
-    own = contents.of(generation)
-    backups = [backup for backup in own.backups() if backup.end_ms]
+    archived = contents.of(generation)
+    backups = [backup for backup in archived.backups() if backup.end_ms]
     if not backups:
         raise BackupError("its archive has no complete base backup")
     base = backups[-1]
-    wal = {key: name for name, key in wal_keys(own.sizes).items()}
-    flushed_generation, _, segment = flushed.partition(" ")
-    end = max((name[8:] for name in wal.values() if name.isalnum()), default="")  # on any timeline
-    if flushed_generation == str(generation) and segment[8:] > end:
-        raise BackupError(f"the archive ends too early, because the WAL segment {segment} is missing")
-    keys = [key for key in own.sizes if key.startswith(f"{generation}/base/{base.id}/")]
-    if any(key.rpartition("/")[2][0].isdigit() for key in keys):  # Barman would unpack those where the live ones are.
+
+    wal = wal_keys(archived.sizes)  # by PostgreSQL's name of each file
+    segments = {name for name in wal if name.isalnum()}  # the other files are histories of timelines
+    last_position = max((name[TIMELINE_DIGITS:] for name in segments), default="")  # on any timeline
+    flushed_generation, _, flushed_segment = flushed.partition(" ")
+    if flushed_generation == str(generation) and flushed_segment[TIMELINE_DIGITS:] > last_position:
+        raise BackupError(f"the archive ends too early, because the WAL segment {flushed_segment} is missing")
+
+    base_keys = [key for key in archived.sizes if key.startswith(f"{generation}/base/{base.id}/")]
+    if any(map(_is_tablespace, base_keys)):  # Barman would unpack those where the live ones are.
         raise _UnfinishedError("it has a tablespace, which a drill cannot restore without touching the original")
-    return base, keys + [key for key, name in wal.items() if not name.isalnum() or name >= base.first_segment]
+    replayed_keys = [key for name, key in wal.items() if name not in segments or name >= base.first_segment]
+    return base, base_keys + replayed_keys
+
+
+def _is_tablespace(key: str) -> bool:
+    """Return whether a file of a base backup holds a tablespace. Such a file is named after the tablespace's number."""
+    _, _, file = key.rpartition("/")
+    return file[0].isdigit()
 
 
 def _present_query(fleet: FleetClient, saved: WorkloadSpec) -> str:
-    """Return the query that the fleet file has at present, so that a mistake in it can be corrected without a backup."""
-    if not fleet.call("fleet.list", retry_s=RETRY_S, names=[saved.name])["workloads"]:
+    """Return the `drill_query` that the fleet file has at present, so that a mistake in it can be corrected without a backup."""
+    if not fleet.send(FLEET_LIST(names=(saved.name,)), retry_s=RETRY_S).workloads:
         return saved.drill_query
-    return str(fleet.call("fleet.show", retry_s=RETRY_S, name=saved.name)["spec"].get("drill_query", ""))
+    return fleet.send(FLEET_SHOW(name=saved.name), retry_s=RETRY_S).spec.drill_query
 
 
 def _require_room(fs: LoggosFileSystem, size: int) -> None:
-    free = [node["free"] for node in fs.api.get("GETNODES") if node["live"]]
-    free_bytes = sum(free) // max(min(len(free), fs.api.get("GETSERVERDEFAULTS")["replication"]), 1)
+    """Raise _UnfinishedError unless Loggos files can store `size` more bytes with all their replicas, and keep their reserve."""
+    free_by_node = [node["free"] for node in fs.api.get("GETNODES") if node["live"]]
+    replicas = min(len(free_by_node), fs.api.get("GETSERVERDEFAULTS")["replication"])
+    free_bytes = sum(free_by_node) // max(replicas, 1)
     if free_bytes < size + FILES_RESERVE_BYTES:
         raise _UnfinishedError(
             f"there is no room for the copy: Loggos files have {format_size(free_bytes)} free, and it needs "
@@ -201,37 +235,38 @@ class _Copy:
 
 
 class _Task:
-    """The session of one drill. Its methods raise LoggosError."""
+    """The task of one drill, which is reached like the session of `loggos fleet exec`. Its methods raise LoggosError."""
 
     def __init__(self, fleet: FleetClient, spec: WorkloadSpec, progress: Progress) -> None:
         self._fleet = fleet
         self._spec = spec
         self._progress = progress
-        self._session: dict[str, Any] = {"name": f"{spec.name[: NAME_CHARS_MAX - 6]}-drill", "id": os.urandom(4).hex()}
+        self._name = spec.name[: NAME_CHARS_MAX - len(_SESSION_SUFFIX)] + _SESSION_SUFFIX
+        self._id = os.urandom(4).hex()
         self._written_bytes = 0
-        self._offsets = [0, 0]
-        self._output = b""  # the beginning of a line
+        self._output_bytes = 0  # that were read from standard output
+        self._error_bytes = 0  # and from standard error
+        self._partial_line = b""  # of standard output
         self._errors = b""  # the end of standard error
         self._latest = Message("preparing")
         self._waiting = ""  # why no node has taken it
 
-    def _call(self, route: str, **arguments: Any) -> Any:
-        return self._fleet.call(route, retry_s=RETRY_S, **self._session, **arguments)
-
     def open(self) -> str:
         """Submit the task, and return its bucket."""
-        return str(self._call("db.drill", constraints=self._spec.constraints, tolerates=self._spec.tolerates))
+        request = DB_DRILL(self._name, self._id, constraints=self._spec.constraints, tolerates=self._spec.tolerates)
+        return self._fleet.send(request, retry_s=RETRY_S)
 
     def start(self, request: Request) -> DrillReport | None:
         """Wait until the task is ready for its objects. Return its report if it gives up before that."""
-        while not (reply := self._read()).get("is_running") and "output" not in reply:
-            pass
+        news = self._read()
+        while not news.get("is_running") and "output" not in news:
+            news = self._read()
         self._write(msgspec.json.encode(request) + b"\n")
         while self._latest.step != READY and self._latest.report is None:
             self._read()
         return self._latest.report
 
-    def keep(self) -> None:
+    def keep_alive(self) -> None:
         """Keep the task from ending for lack of a client."""
         self._write(b"")
 
@@ -245,32 +280,45 @@ class _Task:
     def close(self) -> None:
         """Remove the task. If that fails, its node ends it."""
         with suppress(LoggosError):
-            self._fleet.call("exec.close", **self._session)
+            self._fleet.send(EXEC_CLOSE(self._name, self._id))
 
     def _write(self, data: bytes, *, is_last: bool = False) -> None:
-        while not self._call("exec.write", offset=self._written_bytes, data=data, is_last=is_last):
+        request = EXEC_WRITE(self._name, self._id, offset=self._written_bytes, data=data, is_last=is_last)
+        while not self._fleet.send(request, retry_s=RETRY_S):  # The task has not accepted the data yet.
             self._read()  # which raises if it has ended
         self._written_bytes += len(data)
 
-    def _read(self) -> dict[str, Any]:
-        reply: dict[str, Any] = self._call("exec.read", offsets=self._offsets)
-        output, errors = map(b64decode, reply.get("output", ("", "")))
-        self._offsets = [self._offsets[0] + len(output), self._offsets[1] + len(errors)]
-        *lines, self._output = (self._output + output).split(b"\n")
-        self._errors = (self._errors + errors)[-1_000:]
+    def _read(self) -> SessionNews:
+        """Wait a moment for the task's output, and report its progress. Raises _UnfinishedError if the task has ended."""
+        request = EXEC_READ(self._name, self._id, offsets=(self._output_bytes, self._error_bytes))
+        news = self._fleet.send(request, retry_s=RETRY_S)
+        if "output" in news:
+            output, errors = map(b64decode, news["output"])
+            self._take_output(output, errors)
+        if self._latest.step not in ("", READY):
+            self._progress(self._latest.step, self._latest.done_bytes, self._latest.total_bytes)
+        note = news.get("note", "").replace("the command", "its task")
+        if (exit_code := news.get("exit_code")) is not None:
+            raise _UnfinishedError(self._why_ended(note, exit_code))
+        _, _, reason = note.partition("). ")  # as in "waiting for a node (--memory asks for less). REASON"
+        self._waiting = reason or self._waiting
+        return news
+
+    def _take_output(self, output: bytes, errors: bytes) -> None:
+        """Decode each complete line of standard output as a `Message`, and keep the end of standard error."""
+        self._output_bytes += len(output)
+        self._error_bytes += len(errors)
+        *lines, self._partial_line = (self._partial_line + output).split(b"\n")
+        self._errors = (self._errors + errors)[-_ERROR_BYTES_MAX:]
         for line in lines:
             with suppress(msgspec.DecodeError):
                 self._latest = msgspec.json.decode(line, type=Message)
-        if self._latest.step not in ("", READY):
-            self._progress(self._latest.step, self._latest.done_bytes, self._latest.total_bytes)
-        note = reply.get("note", "").replace("the command", "its task")
-        if reply.get("exit_code") is None:
-            self._waiting = note.partition("). ")[2] or self._waiting
-            return reply
-        if "found no node" in note:
-            raise _UnfinishedError(f"there is no room for the copy on any node. {self._waiting}".rstrip(". "))
-        last_line = self._errors.decode(errors="replace").strip().rpartition("\n")[2]
-        raise _UnfinishedError(note or f"its task has exited with code {reply['exit_code']}: {last_line}")
+
+    def _why_ended(self, note: str, exit_code: int) -> str:
+        if has_found_no_node(note):
+            return f"there is no room for the copy on any node. {self._waiting}".rstrip(". ")
+        _, _, last_line = self._errors.decode(errors="replace").strip().rpartition("\n")
+        return note or f"its task has exited with code {exit_code}: {last_line}"
 
 
 def _digest(database: str) -> str:
@@ -281,14 +329,17 @@ def _digest(database: str) -> str:
 def drilled_backups(repository: Repository) -> set[str]:
     """Return the last backup that has passed a drill, for each database that the newest backup has. Raises StoreError."""
     names = repository.names()
-    marks = (mark.rpartition(".") for mark in sorted(repository.entries("drilled")))
-    last = {digest: backup for backup, _, digest in marks if backup in names}
-    if set(last.values()) <= set(names[-1:]):
-        return set(last.values())
+    last_passed = {}  # by the digest of the database
+    for mark in sorted(repository.entries("drilled")):
+        backup, _, digest = mark.rpartition(".")
+        if backup in names:
+            last_passed[digest] = backup
+    if all(backup == names[-1] for backup in last_passed.values()):  # Then the newest backup need not be read.
+        return set(last_passed.values())
     try:
         present = set(map(_digest, BackupDrills(repository, names[-1]).databases))
     except StoreError:
         raise
     except BackupError:  # The newest one is damaged.
-        present = set(last)
-    return {backup for digest, backup in last.items() if digest in present}
+        present = set(last_passed)
+    return {backup for digest, backup in last_passed.items() if digest in present}

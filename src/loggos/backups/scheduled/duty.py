@@ -139,7 +139,8 @@ class _Worker:
         waits_s = [(due_ms - now_ms) / 1000]
         if status.lease is not None and status.lease.node != context.node:
             waits_s.append(self._lease_changed_s + context.scaled(LEASE_S) - now_s)
-        if (failure := status.failures.get(step)) and failure.node == context.node and failure.retry_ms <= now_ms:
+        failure = status.failures.get(step)
+        if failure and failure.node == context.node and failure.retry_ms <= now_ms:
             waits_s.append((failure.retry_ms - now_ms) / 1000 + context.scaled(_YIELD_S))
         if is_unfit := bool(status.checks[context.node].error):
             waits_s.append(self._check_again_s - now_s)

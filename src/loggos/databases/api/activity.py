@@ -1,4 +1,8 @@
-"""What a database does: its measurements for the agent's history, and the route for its statements."""
+"""Reports on the activity of databases.
+
+`StatementsApi` serves a database's slowest statements and its locks. `ActivityReader` collects measurements, such as the number of
+connections and the lengths of job queues, for the history of metrics that the agent records.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +29,12 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.launch import DatabaseStep
     from loggos.fleet.agent.agent import Agent
 
-READ_S: Final = 10.0
+READ_S: Final = 10.0  # between two readings of the measurements
 TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos fleet why` soon shows its end
 
 
 class StatementsApi:
-    """Serves `routes`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
+    """Serves `db.statements`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
 
     def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
         self._agent = agent
@@ -43,25 +47,30 @@ class StatementsApi:
         from loggos.databases.postgres.statements import slowest_statements
 
         rows = find_rows(self._agent.machine, call, arguments.name)
-        task = next((each for each in rows.live_tasks if each.is_primary and each.ports), None)
-        if rows.spec.postgres is None or task is None:
+        primary = next((task for task in rows.live_tasks if task.is_primary and task.ports), None)
+        if rows.spec.postgres is None or primary is None:
             return Statements()
         if not allows(call.principal, FleetRight.EXEC, rows.name):
             return Statements(unavailable="The slowest statements are shown only to users with the grant `exec` on the database.")
         locks: tuple[LockSession, ...] = ()
         try:
             async with self._reading:
-                server = await self._databases.server(task)
+                server = await self._databases.server(primary)
                 locks = tuple(await asyncio.to_thread(read_lock_sessions, server))
-                return Statements(tuple(await asyncio.to_thread(slowest_statements, server)), locks=locks)
+                statements = tuple(await asyncio.to_thread(slowest_statements, server))
+                return Statements(statements, locks=locks)
         except (LoggosError, OSError) as error:
-            remedy = f"install pg_stat_statements on every node, and run `loggos fleet restart {rows.name}`"
-            reason = remedy if "pg_stat_statements" in str(error) else error
+            reason = str(error)
+            if "pg_stat_statements" in reason:  # This text is PostgreSQL's, whose error names the extension that it lacks.
+                reason = f"install pg_stat_statements on every node, and run `loggos fleet restart {rows.name}`"
             return Statements(unavailable=f"The slowest statements cannot be read: {reason}.", locks=locks)
 
 
 class ActivityReader:
-    """Follows the measurements of the databases whose primaries are on the agent's node. The node's own page has them."""
+    """Periodically reads the status of all databases from its node's page /databases, while the node runs one of them.
+
+    `values` and `backlogs` have the latest measurements of the databases whose primaries are on this node.
+    """
 
     def __init__(self, agent: Agent) -> None:
         self.values: dict[Key, float] = {}
@@ -74,14 +83,15 @@ class ActivityReader:
     async def _run(self) -> None:
         agent = self._agent
         while True:
-            await asyncio.sleep(TROUBLED_READ_S if any(each.problems for each in self._views) else READ_S)
+            has_problem = any(view.problems for view in self._views)
+            await asyncio.sleep(TROUBLED_READ_S if has_problem else READ_S)
             listed = DatabaseList((), is_current=False)
             if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
                 with suppress(LoggosError, OSError):  # the history then has a gap
                     listed = await asyncio.to_thread(self._read)
-            queues = job_queues_of(listed, agent.config.id)
-            self.values = series_of(listed, agent.config.id) | queue_series(queues)
-            self.backlogs = {redis: {each.name: each.jobs for each in own} for redis, own in queues.items()}
+            queues_by_redis = job_queues_of(listed, agent.config.id)
+            self.values = series_of(listed, agent.config.id) | queue_series(queues_by_redis)
+            self.backlogs = {redis: {queue.name: queue.jobs for queue in queues} for redis, queues in queues_by_redis.items()}
             self._views = listed.databases
 
     async def _answer_views(self, names: list[str]) -> list[DatabaseView]:
@@ -93,35 +103,35 @@ class ActivityReader:
         from loggos.security.secrets_directory import SecretsDirectory
 
         config = self._agent.config
-        addresses = list(filter(None, [config.admin_address]))
+        addresses = [config.admin_address] if config.admin_address else []
         profile = node_profile(SecretsDirectory(config.security.secrets), (), addresses) if config.security.secrets else None
         return msgspec.convert(AdminClient(addresses, profile).read_page(PAGE), DatabaseList)
 
 
 def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
-    """Return the values that `node` records."""
+    """Return the history's values of the databases whose primaries are on `node`, and of the services that use them."""
     values: dict[Key, float] = {}
     for view in listed.databases:
         if view.activity and view.primary and view.primary.node == node:
             measured = zip(DATABASE_METRICS, astuple(view.activity), strict=True)
             values |= {Key("service", view.name, metric): value for metric, value in measured if value is not None}
-            for each in view.connections:
-                key = Key("service", each.service, REPLICA_CONNECTIONS)
-                values[key] = max(values.get(key, 0), each.per_replica)
+            for connections in view.connections:  # A service that uses several databases gets its highest count.
+                key = Key("service", connections.service, REPLICA_CONNECTIONS)
+                values[key] = max(values.get(key, 0), connections.per_replica)
     return values
 
 
 def job_queues_of(listed: DatabaseList, node: int) -> dict[str, tuple[QueueView, ...]]:
-    """Return the job queues that `node` records, by Redis."""
-    own = (view for view in listed.databases if view.primary and view.primary.node == node)
-    return {view.name: view.queues for view in own if view.queues is not None}
+    """Return the job queues of each Redis whose primary is on `node`, by its name."""
+    local = (view for view in listed.databases if view.primary and view.primary.node == node)
+    return {view.name: view.queues for view in local if view.queues is not None}
 
 
-def queue_series(queues: Mapping[str, Iterable[QueueView]]) -> dict[Key, float]:
+def queue_series(queues_by_redis: Mapping[str, Iterable[QueueView]]) -> dict[Key, float]:
     """Return the history's values of job queues."""
     values: dict[Key, float] = {}
-    for redis, own in queues.items():
-        for queue in own:
+    for redis, queues in queues_by_redis.items():
+        for queue in queues:
             values[Key("service", f"{redis}/{queue.name}", "backlog")] = queue.jobs
             values[Key("service", f"{redis}/{queue.name}", "stalled")] = queue.stalled_s
     return values

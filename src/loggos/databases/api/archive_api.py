@@ -52,6 +52,7 @@ FAIL_OVER_S: Final = 40  # how long a flush waits for a primary
 ARCHIVING_S: Final = 60  # and then for the archiver, which pauses that long after failures
 GAP_PAUSE_S: Final = 10  # between the attempts while a base backup is awaited, for each may cost a WAL segment
 _GAP: Final = "its archive has a gap or lacks a whole base backup, which stops a recovery until the next base backup"
+# _FLUSH makes PostgreSQL raise this text, and psql prints it.
 _LATE: Final = f"its WAL was not archived within {ARCHIVING_S} s"
 # It returns the generation, the last complete segment, and a position in that segment.
 _FLUSH: Final = f"""
@@ -155,7 +156,10 @@ class ArchiveApi:
                             return
                         failure, reason = _GapError, _GAP
                 except (LoggosError, OSError) as error:
-                    failure, reason = (_LateError, _LATE) if _LATE in str(error) else (ApiError, str(error))  # psql's output
+                    if _has_archiver_timed_out(psql_output=str(error)):
+                        failure, reason = _LateError, _LATE
+                    else:
+                        failure, reason = ApiError, str(error)
             if not running or loop.time() >= deadline_s:
                 founded = await self._founded(name) if failure is ApiError else 0
                 if founded and not await self._is_recoverable(name, founded):
@@ -261,6 +265,11 @@ class ArchiveApi:
             return await self._store.in_thread(work, is_transfer=False)
         except (LoggosError, OSError) as error:
             raise ApiError(f"the archives in Loggos files are not available: {error}", 502) from None
+
+
+def _has_archiver_timed_out(psql_output: str) -> bool:
+    """Return whether _FLUSH has given up waiting. The text is PostgreSQL's response to that script, which psql only prints."""
+    return _LATE in psql_output
 
 
 def check_time(name: str, time_ms: int, status: ArchiveStatus, now_ms: int) -> None:

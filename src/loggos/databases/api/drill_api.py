@@ -1,4 +1,9 @@
-"""The routes that start a drill's task and ask for a base backup, and the removal of the buckets that killed drills leave."""
+"""Serves the endpoints that start a restore drill and that ask for a base backup.
+
+A drill tests a backup by recovering a scratch copy of a database. It runs as a temporary task, which reads the backup from a bucket
+of its own in Loggos files. The caller fills that bucket and deletes it (backups/scheduled/drill.py). If the caller is killed first,
+the scheduling agent deletes the bucket.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +45,12 @@ def drill_memory_mib(fleet: FleetTables) -> int:
     """Return the memory that a drill reserves. It takes the small amount only if it could not start with the usual one."""
 
     def spare_mib(node: int) -> int:
+        """Return the memory that a node's services leave."""
         specs = map(fleet.spec_of, fleet.tasks_on(node))
-        return fleet.nodes[node].offer.memory_mib - sum(spec.resources.memory_mib for spec in specs if spec.kind is Kind.SERVICE)
+        reserved_mib = sum(spec.resources.memory_mib for spec in specs if spec.kind is Kind.SERVICE)
+        return fleet.nodes[node].offer.memory_mib - reserved_mib
 
-    has_room = any(spare_mib(each.node) >= MEMORY_MIB for each in fleet.nodes if each.is_open)
+    has_room = any(spare_mib(row.node) >= MEMORY_MIB for row in fleet.nodes if row.is_open)
     return MEMORY_MIB if has_room else SMALL_MEMORY_MIB
 
 
@@ -66,7 +73,7 @@ def drill_spec(asked: OpenDrill, application: str, memory_mib: int) -> WorkloadS
 
 
 class DrillApi:
-    """The agent's component for drills."""
+    """The agent's component that serves both endpoints, and deletes the buckets of drills that have ended."""
 
     def __init__(self, agent: Agent, store: CodeStore) -> None:
         self._agent = agent
@@ -78,21 +85,23 @@ class DrillApi:
         agent.env.spawner.spawn(self._keep_sweeping(), "drill sweeper")
 
     async def _open(self, call: Call, asked: OpenDrill) -> str:
-        """Return the task's bucket. Repeating the call changes nothing."""
+        """Submit the task of a drill, and return its bucket. Repeating the call changes nothing."""
         agent = self._agent
         if agent.log.level < DRILL_LEVEL:
             raise level_not_active_error("a restore drill", DRILL_LEVEL, agent.log.level)
         scope = scope_of(asked.name)
-        spec = drill_spec(asked, scope if scope in agent.machine.applications else "", drill_memory_mib(agent.machine))
+        application = scope if scope in agent.machine.applications else ""
+        spec = drill_spec(asked, application, drill_memory_mib(agent.machine))
         for refusal in impossible_resources([spec], list(agent.machine.nodes)):
-            raise ApiError(f"there is no room for the copy: {refusal.reason.partition('. ')[0]}", 409)
+            first_sentence, _, _ = refusal.reason.partition(". ")
+            raise ApiError(f"there is no room for the copy: {first_sentence}", 409)
         if spec.name not in agent.machine.workloads:
             agent.access.record_administration(call.principal, "restore drill", call.client, session=spec.name)
             await commit(agent, Apply((spec,), user=call.principal.name))
         return DRILL.archive(spec.name)
 
     async def _request_base_backup(self, call: Call, named: OfDatabase) -> int:
-        """Return the time of the request, which the primary reads within seconds."""
+        """Write the request to a znode, which the primary reads within seconds, and return its time."""
         agent = self._agent
         rows = find_rows(agent.machine, call, named.name)
         if rows.spec.postgres is None or rows.workload.is_stopped:
@@ -103,14 +112,16 @@ class DrillApi:
         return now_ms
 
     async def _keep_sweeping(self) -> None:
+        """Delete the bucket of each drill that has ended. Every agent follows the drills, but only the scheduling one deletes."""
         agent = self._agent
-        seen: set[str] = set()
+        drills: set[str] = set()  # the tasks whose buckets may exist
         while True:
             await asyncio.sleep(SWEEP_S)
-            seen.update(row.name for row in agent.machine.workloads if DRILL.describes(agent.machine.spec_of(row)))
-            for name in [name for name in seen if not agent.machine.active_runs_of(name)]:
+            drills.update(row.name for row in agent.machine.workloads if DRILL.describes(agent.machine.spec_of(row)))
+            ended = [name for name in drills if not agent.machine.active_runs_of(name)]
+            for name in ended:
                 with suppress(LoggosError, OSError):  # the next round tries again
                     if agent.is_scheduler:
                         delete = partial(StoredArchives.delete_bucket, name=DRILL.archive(name))
                         await self._store.in_thread(delete, is_transfer=False)
-                    seen.remove(name)
+                    drills.remove(name)

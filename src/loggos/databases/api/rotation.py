@@ -1,6 +1,11 @@
-"""The agent's component that keeps its node's database instances in step with their credentials, and advances rotations.
+"""Changes the credentials of databases for `loggos db rotate`, and keeps each instance in step with its credentials.
 
-The scheduling agent takes each step, so a rotation ends without the command that began it. handlers/rotations.py has the stages.
+A rotation has three stages (fleet/machine/handlers/rotations.py). In OFFERED, the instances learn to accept the next credentials
+too. In SWITCHED, the tasks that have the former ones are replaced. In RETIRING, the instances stop accepting the former ones. Then
+it is SETTLED. The scheduling agent takes each step, so a rotation ends without the command that began it.
+
+To *enforce* is to make one instance accept exactly the credentials of the present stage. The instance's own agent does that
+periodically, and whenever the scheduling agent asks for it.
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ import logging
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
-import msgspec
+from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.polling import seconds_until_tick
@@ -31,33 +36,40 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
 ENFORCE: Final = "credentials.enforce"  # the request to an agent, with the id of one of its tasks
-ENFORCE_S: Final = 20.0
-RECONCILE_MS: Final = 5_000
-STEP_S: Final = 0.5
-IDLE_S: Final = 60.0
-_STEPS: Final = ("done", "adding", "restarting", "retiring")  # by stage
+OBSTACLE: Final = "credentials.obstacle"  # the request to the scheduling agent for what a database's rotation waits for
+ENFORCE_S: Final = 20.0  # for another agent to enforce the credentials
+RECONCILE_MS: Final = 5_000  # between two periodic checks of an instance
+STEP_S: Final = 0.5  # the least time between two attempts
+IDLE_S: Final = 60.0  # the longest wait for a change of the fleet's state
+_STEPS: Final = {  # what users see of each stage
+    RotationStage.SETTLED: "done",
+    RotationStage.OFFERED: "adding",
+    RotationStage.SWITCHED: "restarting",
+    RotationStage.RETIRING: "retiring",
+}
 
 logger = logging.getLogger("loggos.fleet")
 
 
 class Rotations:
-    """Serves `routes`."""
+    """The agent's component that serves `db.rotate` and `db.rotation`, and runs the loops that enforce and advance."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._agent = agent = host.agent
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by database
-        self._kept: set[int] = set()  # this node's instances
+        self._kept: set[int] = set()  # the tasks on this node for which `_keep_enforcing` runs
         self._advanced: dict[str, str] = {}  # the rotations that this agent advances, each with what its step waits for
         self.routes: Routes = route_table(
             serve(DB_ROTATE, self._begin),
             serve(DB_ROTATION, self._show),
         )
         agent.answer(ENFORCE, int, self._enforce)
-        agent.answer("credentials.obstacle", str, self._obstacle)
+        agent.answer(OBSTACLE, str, self._obstacle)
         agent.env.spawner.spawn(self._run(), "rotations")
 
     async def _begin(self, call: Call, arguments: Rotate) -> int:
+        """Begin a rotation unless one is under way, and return its round."""
         agent = self._agent
         if agent.log.level < ROTATION_LEVEL:
             raise level_not_active_error("`loggos db rotate`", ROTATION_LEVEL, agent.log.level)
@@ -76,17 +88,30 @@ class Rotations:
         if rotation.stage is RotationStage.SETTLED:
             return view
         if rotation.stage is RotationStage.SWITCHED:
-            return msgspec.structs.replace(view, waits_for=tuple(map(self._holder, former_holders(machine, rotation))))
+            return replace(view, waits_for=tuple(map(self._describe_holder, former_holders(machine, rotation))))
         try:
-            _, scheduler = min(((node.epoch, node.node) for node in machine.nodes if node.is_live), default=(0, agent.config.id))
-            obstacle = await agent.ask(scheduler, "credentials.obstacle", rotation.name, str)
+            obstacle = await agent.ask(self._scheduling_node(), OBSTACLE, rotation.name, str)
         except LoggosError as error:
             obstacle = str(error)
-        return msgspec.structs.replace(view, waits_for=(obstacle,) if obstacle else ())
+        return replace(view, waits_for=(obstacle,) if obstacle else ())
 
-    def _holder(self, task: Task) -> str:
+    def _scheduling_node(self) -> int:
+        """Return the node of the live agent with the lowest epoch, or this one if no agent is live."""
+        live = [(row.epoch, row.node) for row in self._agent.machine.nodes if row.is_live]
+        if not live:
+            return self._agent.config.id
+        _, node = min(live)
+        return node
+
+    def _describe_holder(self, task: Task) -> str:
+        """Return the words for a task that still has the former credentials."""
         machine = self._agent.machine
-        kind = "session" if machine.spec_of(task).session else "batch task" if task.run else "replica"
+        if machine.spec_of(task).session:
+            kind = "session"
+        elif task.run:
+            kind = "batch task"
+        else:
+            kind = "replica"
         where = "" if machine.is_visible(task) else f" on node {task.node}, which does not respond"
         return f"{kind} {task.id} of {machine.spec_of(task).acts_as}{where}"
 
@@ -94,69 +119,80 @@ class Rotations:
         return self._advanced.get(name, "")
 
     async def _run(self) -> None:
+        """Start a loop for each instance on this node, and on the scheduling agent also one for each rotation."""
         agent = self._agent
         machine = agent.machine
         while True:
             for task in machine.tasks_on(agent.config.id):
                 if task.state is TaskState.RUNNING and task.id not in self._kept and managed_of(machine.spec_of(task)).rotates:
                     self._kept.add(task.id)
-                    agent.env.spawner.spawn(self._keep(task.id), "keep credentials")
-            for rotation in machine.rotations if agent.is_scheduler else ():
-                if self._is_due(rotation) and rotation.name not in self._advanced:
-                    self._advanced[rotation.name] = ""
-                    agent.env.spawner.spawn(self._advance(rotation.name), "advance rotation")
+                    agent.env.spawner.spawn(self._keep_enforcing(task.id), "keep credentials")
+            if agent.is_scheduler:
+                for rotation in machine.rotations:
+                    if self._is_under_way(rotation) and rotation.name not in self._advanced:
+                        self._advanced[rotation.name] = ""
+                        agent.env.spawner.spawn(self._advance(rotation.name), "advance rotation")
             await agent.changed(IDLE_S)
 
     # --- on an instance's node --------------------------------------------------------------------------------------------------
 
-    async def _keep(self, number: int) -> None:
+    async def _keep_enforcing(self, task_id: int) -> None:
         """Enforce an instance's credentials periodically, and as soon as its role or its database's specification changes."""
         machine = self._agent.machine
         loop = self._agent.env.loop
-        seen: object = None
+        last_inputs: object = None
         due_s = 0.0
         failure = ""
         repeats = Repeats()
-        while (task := machine.tasks.get(number)) and task.holds_room:
+        while True:
+            task = machine.tasks.get(task_id)
+            if task is None or not task.holds_room:
+                break
             inputs = task.is_primary, task.is_ready, machine.workloads[task.workload].revision, machine.rotation_of(task.workload)
-            if inputs == seen and loop.time() < due_s:
+            is_unchanged = inputs == last_inputs
+            if is_unchanged and loop.time() < due_s:
                 await self._agent.changed(due_s - loop.time())
-            else:
-                part = rotation_part(managed_of(machine.spec_of(task)))
-                written = await part.written(self._host, task) if inputs == seen else None
-                seen = inputs
-                try:
-                    if repeats.is_needed(written, loop.time()):
-                        await self._enforce(number)
-                        repeats.passed(loop.time())
-                    failure = ""
-                except (LoggosError, OSError) as error:
-                    if not failure:
-                        logger.warning("credentials cannot be reconciled yet", {"database": task.workload, "why": str(error)})
-                    failure = str(error)
-                due_s = loop.time() + seconds_until_tick(self._agent.env.clock, RECONCILE_MS)
-                await asyncio.sleep(STEP_S)
-        self._kept.discard(number)
+                continue
+            # Enforcing is costly, so `repeats` skips it while nobody has changed the instance's logins. None forces it.
+            part = rotation_part(managed_of(machine.spec_of(task)))
+            logins_version = await part.written(self._host, task) if is_unchanged else None
+            last_inputs = inputs
+            try:
+                if repeats.is_needed(logins_version, loop.time()):
+                    await self._enforce(task_id)
+                    repeats.passed(loop.time())
+                failure = ""
+            except (LoggosError, OSError) as error:
+                if not failure:
+                    logger.warning("credentials cannot be reconciled yet", {"database": task.workload, "why": str(error)})
+                failure = str(error)
+            due_s = loop.time() + seconds_until_tick(self._agent.env.clock, RECONCILE_MS)
+            await asyncio.sleep(STEP_S)
+        self._kept.discard(task_id)
 
-    async def _enforce(self, number: int) -> None:
+    async def _enforce(self, task_id: int) -> None:
         agent = self._agent
-        if (task := agent.machine.tasks.get(number)) is None:
+        if (task := agent.machine.tasks.get(task_id)) is None:
             return
         async with self._locks[task.workload]:
             if not await agent.catch_up():  # an agent that is cut off would bring back former credentials
                 raise NotReadyError("its agent does not reach the leader")
-            task = agent.machine.tasks.get(number)
+            task = agent.machine.tasks.get(task_id)
             if task is not None and task.holds_room and task.node == agent.config.id:
                 await rotation_part(managed_of(agent.machine.spec_of(task))).enforce(self._host, task)
 
     # --- on the scheduling agent ------------------------------------------------------------------------------------------------
 
-    def _is_due(self, rotation: Rotation) -> bool:
+    def _is_under_way(self, rotation: Rotation) -> bool:
         return rotation.stage is not RotationStage.SETTLED and rotation.name in self._agent.machine.workloads
 
     async def _advance(self, name: str) -> None:
+        """Take the steps of a database's rotation, until it has ended or another agent schedules."""
         agent = self._agent
-        while agent.is_scheduler and self._is_due(rotation := agent.machine.rotation_of(name)):
+        while agent.is_scheduler:
+            rotation = agent.machine.rotation_of(name)
+            if not self._is_under_way(rotation):
+                break
             try:
                 await self._step(rotation)
                 self._advanced[name] = ""
@@ -166,23 +202,29 @@ class Rotations:
         del self._advanced[name]
 
     async def _step(self, rotation: Rotation) -> None:
+        """Move a rotation to its next stage, if the present one has done its work. Raises LoggosError or OSError."""
         agent = self._agent
         machine = agent.machine
         managed = managed_of(machine.spec_of(machine.workloads[rotation.name]))
-        is_switched = rotation.stage is RotationStage.SWITCHED
-        if not managed.rotates or (is_switched and former_holders(machine, rotation) and not rotation.is_urgent):
+        if not managed.rotates:
             return
         caveat = ""
-        if is_switched:
+        if rotation.stage is RotationStage.SWITCHED:
+            if former_holders(machine, rotation) and not rotation.is_urgent:
+                return
             caveat = await rotation_part(managed).why_internal_stays(self._host, rotation.name)
         else:
             await self._confirm(rotation.name)
         await commit(agent, AdvanceRotation(rotation.name, rotation.round, rotation.stage, caveat))
 
     async def _confirm(self, name: str) -> None:
-        """Return once the instances have the present credentials. One on a node that is down gets them when that returns."""
+        """Return once the instances have the present credentials. One on a node that is down gets them when that returns.
+
+        Raises NotReadyError, whose text is what the rotation waits for.
+        """
         machine = self._agent.machine
         tasks = [task for task in machine.open_tasks_of(name) if task.state is TaskState.RUNNING and machine.is_visible(task)]
+        # A database without the health check `primary` has no roles, so any instance that is ready stands for its primary.
         if not any(task.is_primary or (task.is_ready and not machine.spec_of(task).primary) for task in tasks):
             raise NotReadyError(f"a primary of {name}")
         for task in tasks:

@@ -1,4 +1,9 @@
-"""The routes of `loggos db upgrade`. They only write the request, which the instances carry out (postgres/upgrader.py)."""
+"""Serves the endpoints of `loggos db upgrade`, which moves a database to another major version of PostgreSQL.
+
+Each database has one *record* of its latest upgrade, an `Upgrade` in a znode. The endpoints only check a request and write it
+there. The database's instances carry it out, and update the record (postgres/upgrader.py). After an upgrade, one volume keeps the
+data of the earlier version. That is the *way back*: a revert returns to it, and a confirmation deletes it.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class UpgradeApi:
-    """Serves `routes`, each of which returns the database's record."""
+    """The agent's component for these endpoints, each of which returns the database's record."""
 
     def __init__(self, agent: Agent, archives: ArchiveApi) -> None:
         self._agent = agent
@@ -48,11 +53,13 @@ class UpgradeApi:
     async def _status(self, call: Call, named: OfDatabase) -> Upgrade:
         _, record = await self._read(named.name)
         present = await data_version(self._agent, named.name)
-        # A cluster that is restored may recover a generation from after its record.
-        is_outdated = record.phase == DONE and present != record.target and record.way_back is None and record.resumed_ms
-        return Upgrade(DONE, present, present) if is_outdated else record
+        is_over = record.phase == DONE and record.way_back is None and bool(record.resumed_ms)
+        if is_over and present != record.target:  # A cluster that is restored may recover data that is newer than the record.
+            return Upgrade(DONE, source=present, target=present)
+        return record
 
     async def _upgrade(self, call: Call, asked: Upgrading) -> Upgrade:
+        """Request an upgrade. If it is under way or the database has that version, only return the record."""
         name = asked.name
         stored, record = await self._read(name)
         if record.is_active and record.target == asked.version:
@@ -61,21 +68,25 @@ class UpgradeApi:
             raise level_not_active_error("`loggos db upgrade`", UPGRADE_LEVEL, self._agent.log.level)
         present = await data_version(self._agent, name)
         if present == asked.version and not record.is_active:
-            return record if record.phase == DONE else Upgrade(DONE, present, present, way_back=record.way_back)
+            return record if record.phase == DONE else Upgrade(DONE, source=present, target=present, way_back=record.way_back)
         if record.is_active or record.way_back:
             raise ApiError(f"{name} has an unfinished upgrade. {record.notice(name)}", 409)
         if asked.version < present:
             raise ApiError(f"{name} runs PostgreSQL {present}: for an earlier version, copy it with `loggos db dump`", 409)
-        workload = self._agent.machine.workloads[name]
-        ready = {task.number for task in self._agent.machine.open_tasks_of(name) if task.is_ready and task.is_active}
-        is_changing = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
-        if is_changing or not ready or ready != set(range(workload.replicas)):
+        if not self._is_wholly_ready(name):
             raise ApiError(f"an upgrade needs every replica of {name} to be ready: see `loggos db show {name}`", 409)
         try:
             await self._archives.flush(name)
         except ApiError as error:
             raise ApiError(f"{name} cannot be upgraded while {error}", 409) from None
         return await self._begin(call, name, stored, replace(record, source=present, target=asked.version))
+
+    def _is_wholly_ready(self, name: str) -> bool:
+        """Return whether a database has replicas, all of them are ready, and no rollout is replacing them."""
+        workload = self._agent.machine.workloads[name]
+        ready = {task.number for task in self._agent.machine.open_tasks_of(name) if task.is_ready and task.is_active}
+        is_changing = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
+        return not is_changing and bool(ready) and ready == set(range(workload.replicas))
 
     async def _revert(self, call: Call, named: OfDatabase) -> Upgrade:
         stored, record = await self._read(named.name)
@@ -103,9 +114,12 @@ class UpgradeApi:
         """Write a request with the versions and the way back of `wanted`."""
         workload = self._agent.machine.workloads[name]
         generation = msgspec.json.decode(await published(self._agent, name, "generation") or b"{}", type=Generation)
-        usable = self._volumes(name).items()
-        volumes = {volume: replica for volume, replica in usable if replica < workload.replicas and volume in generation.holders}
-        worker = wanted.way_back.volume if wanted.way_back else 0
+        volumes = {  # those that have the present data, and whose instances must therefore take part
+            volume: replica
+            for volume, replica in self._replicas_by_volume(name).items()
+            if replica < workload.replicas and volume in generation.holders
+        }
+        worker = wanted.way_back.volume if wanted.way_back else 0  # A revert is done by the instance with the earlier data.
         if workload.is_stopped or (worker and worker not in volumes):
             raise ApiError(f"the replica of {name} with the earlier data does not run: apply a fleet file that has it", 409)
         request = Upgrade(
@@ -125,16 +139,21 @@ class UpgradeApi:
         self._agent.access.record_administration(call.principal, action, call.client, database=name, version=request.target)
         return await self._write(name, stored, request)
 
-    def _volumes(self, name: str) -> dict[int, int]:
-        return {each.id: each.replica for each in self._agent.machine.volumes_of(name) if each.state is VolumeState.CREATED}
+    def _replicas_by_volume(self, name: str) -> dict[int, int]:
+        volumes = self._agent.machine.volumes_of(name)
+        return {volume.id: volume.replica for volume in volumes if volume.state is VolumeState.CREATED}
 
     async def _read(self, name: str) -> tuple[bytes, Upgrade]:
-        """Return the znode's data, and the record as it applies at present."""
+        """Return the znode's data, which `_write` needs, and the record as it applies at present.
+
+        A request that the instances have not taken up in time counts as failed, and a way back whose volume is gone is left out.
+        """
         stored = await published(self._agent, self._archives.database(name).name, UPGRADE_ZNODE)
         record = msgspec.json.decode(stored or b"{}", type=Upgrade).at(self._agent.env.clock.wall_ms())
-        return stored, record.within(self._volumes(name))
+        return stored, record.within(self._replicas_by_volume(name))
 
     async def _write(self, name: str, stored: bytes, record: Upgrade) -> Upgrade:
+        """Store a record, and return it. Raises ApiError if the znode no longer has the data `stored`."""
         path = f"{namespace_of(name)}/{UPGRADE_ZNODE}"
 
         def write(znodes: KazooClient) -> None:

@@ -114,12 +114,16 @@ class VolumeCopies:
         await self._agent.catch_up()
         machine = self._agent.machine
         volume = machine.volumes.get(volume_id)
-        if volume is None or not (settings := backup_settings(machine, volume)) or not (spec := spec_of_volume(machine, volume)):
+        settings = backup_settings(machine, volume) if volume else None
+        spec = spec_of_volume(machine, volume) if volume and settings else None
+        if volume is None or settings is None or spec is None:
             raise LoggosError("its service has changed meanwhile")
         paths = await self._make_consistent(volume, spec, settings)
         with self._archive(volume) as archive:
             failure = await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
-            if not failure or (CHANGED in failure and archive.stat().st_size):  # or a busy volume would have no copy at all
+            # A copy of files that kept changing is stored too, or a busy volume would have none. The runner returns only the
+            # archiver's output, in which CHANGED marks that case.
+            if not failure or (CHANGED in failure and archive.stat().st_size):
                 await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
         if failure:
             raise LoggosError(failure)

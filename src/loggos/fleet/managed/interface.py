@@ -1,8 +1,9 @@
-"""The traits of a managed service (docs/decisions/fleet.md).
+"""The traits of a managed service, which is one that Loggos itself operates, such as PostgreSQL, Redis or the proxy.
 
-A managed service has a `service.py` with a subclass of `Managed`, which is pure, because the state machine uses it. The modules
-that need the machine are its *parts*, and are in a higher layer. Each is loaded by the process that needs it, and fits a protocol
-in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
+The rest of the fleet asks these traits instead of testing for a kind of service (docs/decisions/fleet.md). Each kind has a
+`service.py` with a subclass of `Managed`, which must be pure, because the fleet's state machine uses it. The code of a kind that
+needs that state machine is in a higher layer, in modules that are called its *parts*. A process loads only the parts that it needs.
+Each part fits a protocol in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
 """
 
 from __future__ import annotations
@@ -18,35 +19,47 @@ if TYPE_CHECKING:
 class Managed:
     """The traits of one kind of service. The values here are those of a workload that Loggos does not manage."""
 
-    table = ""  # in a fleet file
-    package = ""  # of its parts
-    noun = "service"
+    # In the comments below, "it" is a workload of this kind.
+    table = ""  # the table that declares it in a fleet file, such as "postgres"
+    package = ""  # the Python package with its parts
+    noun = "service"  # what messages call it
     level = 0  # the feature level that added its field to the specification, if that is above SPEC_LEVEL
+
+    # --- databases ---
     # A database keeps an application's data. It is no member of releases, which wait for it. It has an account of its own, only
     # its fleet file can scale it, and a session on it runs its clients.
     is_database = False
-    account_suffix = ""
     is_synchronous = False  # an acknowledged write is on the primary and on one named standby
     needs_majority = False  # its own replicas elect its primary, which copies writes to them after it has acknowledged those
-    uses_many_cores = False
-    cache_share = 0.0  # of its memory, which it fills in time whatever its load
-    memory_caveat = ""  # why its reservation is never lowered by its use
-    slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
-    flush_route = ""  # the call that brings its archive up to date before a backup
+    is_flushed = False  # a backup first calls `db.flush`, which brings its archive up to date
     is_drilled = False  # restore drills test its archive
+    rotates = False  # `loggos db rotate` can change its credentials
+    has_job_queues = False  # the services that use it can be scaled by the lengths of its queues
+    has_superuser = False  # a session can sign in to it as its superuser
+    # If this is set, its clients connect directly, without the node's relay, while the response to its health check `primary`
+    # matches this regular expression.
+    steady_pattern = ""
+
+    # --- how it runs ---
+    account_suffix = ""  # ends the name of the operating system's account under which it runs
     is_unprivileged = False  # its command never runs as root
-    has_environment = False
-    steady_pattern = ""  # if set, its users bypass the relay while the answer to the check `primary` matches
+    has_environment = False  # its node provides a Python environment for its command
     checks_own_address = False  # its instances get the port of its stable address in $LOGGOS_STABLE_PORT
+    slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
+
+    # --- how its resources are planned ---
+    uses_many_cores = False  # one replica can use several cores
+    cache_share = 0.0  # the share of its memory that it fills with a cache in time, whatever its load
+    memory_caveat = ""  # a sentence that says why its reservation is never lowered by its use
+    # The environment variable that gives it its reservation in MiB. It sizes itself by that, so low use is no reason to lower it.
+    memory_variable = ""
+
+    # --- built-in services, such as the proxy ---
     # A built-in service runs this command of Loggos, which reloads its profile and answers the runner's watchdog. A cluster has
     # one, which belongs to no project. Its workload and its account have the name of its table.
     own_command: tuple[str, ...] = ()
     serves_routes = False  # the requests to all routed services pass through it
     has_node_port = False  # it listens on its node's `proxy_port` by default, so a node cannot run two of its replicas
-    memory_variable = ""  # gives it its reservation in MiB. Its limits follow that, so low use is no reason to lower it
-    rotates = False  # `loggos db rotate` can change its credentials
-    has_job_queues = False  # whose lengths the services that use it can be scaled by
-    has_superuser = False  # as which a session can sign in
 
     def describes(self, spec: WorkloadSpec) -> bool:
         """Return whether a workload is of this kind."""

@@ -1,4 +1,7 @@
-"""What a node's page /databases tells. The fields are keys of the JSON of `loggos db ls` and `loggos db show`."""
+"""The status of databases, as a node's page /databases and the endpoints `db.*` return it.
+
+The fields are keys of the JSON of `loggos db ls` and `loggos db show`.
+"""
 
 from __future__ import annotations
 
@@ -141,7 +144,9 @@ class DatabaseView(msgspec.Struct, frozen=True):
     @property
     def notices(self) -> tuple[str, ...]:
         """The sentences that an owner should read, apart from failures."""
-        rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress." * self.is_rotating
+        rotation = ""
+        if self.is_rotating:
+            rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress."
         return tuple(filter(None, (*self.waiting, *self.warnings, *self.suspended, self.upgrade, rotation, self.unchecked)))
 
     @property

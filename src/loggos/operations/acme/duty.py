@@ -15,7 +15,8 @@ from loggos.base.addresses import split_address
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.client.fleet.api import FleetClient
 from loggos.operations.acme.orders import Orders
-from loggos.operations.certificates.state import READINESS_ROUTE, OrderError, Readiness
+from loggos.operations.certificates.state import OrderError
+from loggos.operations.certificates.endpoints import CERTIFICATE_READINESS, Challenge
 from loggos.operations.dns.zone import ZoneError
 from loggos.operations.dns_plan import DNS, DnsPlan, dns_state, is_being_published
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext
@@ -57,7 +58,7 @@ class _OwnNode:
             records = dns_state(row for row in assignment.rows if row.kind == DNS)
             if assignment.dns and is_being_published(host, assignment.dns, records, int(time.time() * 1000)):
                 return f"the DNS records of {host} are being written"
-            return self._ask_proxies("challenge", host=host, challenge=challenge)
+            return self._ask_proxies("challenge", Challenge(host, challenge))
         try:
             return self._dns_challenges.waits_for(self._dns_plan(), host, challenge)
         except ZoneError as error:
@@ -81,13 +82,13 @@ class _OwnNode:
         return DnsChallenges(self.speed)
 
     def why_not_served(self, host: str, serial: str) -> str:
-        return self._ask_proxies("certificate", host=host, challenge="", serial=serial)
+        return self._ask_proxies("certificate", Challenge(host, challenge="", serial=serial))
 
-    def _ask_proxies(self, what: str, **arguments: Any) -> str:
+    def _ask_proxies(self, what: str, asked: Challenge) -> str:
         view = self._context.view
         try:
             with FleetClient(",".join(view.assignment.fleet_nodes), view.profile()) as fleet:
-                readiness = msgspec.convert(fleet.call(READINESS_ROUTE, **arguments), Readiness)
+                readiness = fleet.send(CERTIFICATE_READINESS.request(asked))
         except LoggosError as error:
             return f"the proxies cannot be checked: {error}"
         for address in readiness.unattended:

@@ -98,8 +98,10 @@ class CertificateApi:
             if found := hosts.covering(own, host):
                 state = "valid" if found.expires_ms > now_ms else "expired"
                 view = CertificateView(host, state, f"secret {found.secret}", found.expires_ms)
-            elif (why := hosts.why_not_ordered(host, proxy)) or plan is None:
-                view = CertificateView(host, "none", detail=why or "this cluster is a rehearsal, which orders nothing")
+            elif why := hosts.why_not_ordered(host, proxy):
+                view = CertificateView(host, "none", detail=why)
+            elif plan is None:
+                view = CertificateView(host, "none", detail="this cluster is a rehearsal, which orders nothing")
             else:
                 name = hosts.certificate_name(host, proxy, certified)
                 view = replace(ordered_view(name, states, plan, now_ms), host=host)
@@ -132,7 +134,8 @@ class CertificateApi:
         """Raise ApiError for a host that shares a wildcard's certificate, since a change would concern other hosts too."""
         proxy = hosts.proxy_spec(self._context.machine)
         certified = certified_names(host_states(self._delivery.settings.of(CERTIFICATE)))
-        if proxy is not None and (name := hosts.certificate_name(host, proxy, certified)) != host:
+        name = host if proxy is None else hosts.certificate_name(host, proxy, certified)
+        if name != host:
             raise ApiError(f"{host} has the certificate of '{name}': name that instead", 404)
 
     async def _update(self, call: Call, kind: str, name: str, make_value: Callable[[], object]) -> None:

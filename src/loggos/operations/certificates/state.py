@@ -15,7 +15,6 @@ from loggos.operations.settings import SettingRow
 
 CERTIFICATE: Final = "certificate"  # the kind of the settings with a `HostState` and sealed `HostKeys`, by host
 ACCOUNT: Final = "acme-account"  # the kind of the settings with a sealed account key, one for each directory
-READINESS_ROUTE: Final = "certificate.readiness"
 
 HOUR_MS: Final = 3_600_000
 RENEWAL_SHARE: Final = 2 / 3  # of a certificate's lifetime

@@ -35,3 +35,8 @@ def unknown_field(error: Exception) -> str:
 def is_unknown_call(error: Exception) -> bool:
     """Return whether a runner, or another node's agent, has rejected an agent's request because it is too old for it."""
     return any(text in str(error) for text in _UNKNOWN_CALLS)
+
+
+def has_found_no_node(note: str) -> bool:
+    """Return whether the `note` with which `exec.read` reports the end of a session says that no node took its task."""
+    return "found no node" in note

@@ -1,4 +1,4 @@
-"""PostgreSQL as a managed service."""
+"""The traits of PostgreSQL as a managed service. `Managed`, in ../interface.py, says what each attribute and method means."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from loggos.fleet.managed.postgres.setting_losses import settings_loss
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
+_LAUNCHER: Final = ("python", "-m", "loggos.fleet.postgres.launcher")  # the command of every ordinary database
+
 
 class _Postgres(Managed):
     table = "postgres"
@@ -26,10 +28,11 @@ class _Postgres(Managed):
     cache_share = 0.25  # shared_buffers
     memory_caveat = "A database uses the rest of its memory for its buffers and the page cache."
     slow_starts = "a restore, a clone or a replay of WAL"
-    flush_route = "db.flush"
+    is_flushed = True
     is_drilled = True
     has_environment = True
-    steady_pattern = '^(?!.*"(?:scheduled_restart|pending_restart|pause)":).*"state": "running"'  # see leases.py
+    # Patroni reports that the instance runs, is not paused, and has no restart ahead. See databases/postgres/leases.py.
+    steady_pattern = '^(?!.*"(?:scheduled_restart|pending_restart|pause)":).*"state": "running"'
     checks_own_address = True
     has_superuser = True
     rotates = True
@@ -44,12 +47,11 @@ class _Postgres(Managed):
         return ("version", problem) if problem else None
 
     def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
-        before, after = ((spec.postgres and spec.postgres.retention_days) or RETENTION_DAYS for spec in (present, wanted))
-        if after < before:
+        if _retention_days(wanted) < _retention_days(present):
             return f"lower the retention of {present.name}, and so delete part of its archive"
         if present.postgres is None or wanted.postgres is None:
             return ""
-        return settings_loss(present.name, dict(present.postgres.settings), dict(wanted.postgres.settings))
+        return settings_loss(present.name, _settings(present), _settings(wanted))
 
     def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
         if spec.count == 2:
@@ -62,10 +64,10 @@ class _Postgres(Managed):
         return role_problem(name, access)
 
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
-        settings = spec.postgres.settings if spec.postgres else ()
-        has_hook = any(name.lower().endswith("_command") for name, _ in settings)
-        is_furnished = spec.code or spec.image or spec.build or spec.environment or spec.secrets or spec.inherits_secrets
-        return bool(has_hook or is_furnished) or spec.command != ("python", "-m", "loggos.fleet.postgres.launcher")
+        sets_shell_command = any(name.lower().endswith("_command") for name in _settings(spec))  # such as archive_command
+        brings_programs = bool(spec.code or spec.image or spec.build)
+        sets_variables = bool(spec.environment or spec.secrets or spec.inherits_secrets)
+        return sets_shell_command or brings_programs or sets_variables or spec.command != _LAUNCHER
 
     def archive(self, name: str) -> str:
         return archive_bucket(name)
@@ -77,10 +79,22 @@ class _Postgres(Managed):
         return namespace_of(name)
 
     def growing_share(self, spec: WorkloadSpec) -> float:
-        return 0.0 if spec.postgres and "shared_buffers" in dict(spec.postgres.settings) else self.cache_share
+        has_fixed_cache = "shared_buffers" in _settings(spec)
+        return 0.0 if has_fixed_cache else self.cache_share
 
     def connections_max(self, spec: WorkloadSpec) -> int:
-        return client_connections(dict(spec.postgres.settings) if spec.postgres else {})
+        return client_connections(_settings(spec))
+
+
+def _settings(spec: WorkloadSpec) -> dict[str, str]:
+    """Return the parameters of PostgreSQL that a fleet file has set."""
+    return dict(spec.postgres.settings) if spec.postgres else {}
+
+
+def _retention_days(spec: WorkloadSpec) -> int:
+    if spec.postgres and spec.postgres.retention_days:
+        return spec.postgres.retention_days
+    return RETENTION_DAYS
 
 
 POSTGRES: Final = _Postgres()
