@@ -19,7 +19,7 @@ from loggos.backups.repository.repository import Repository
 from loggos.base.engine_names import PAXOS
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.client.admin_api import AdminError
+from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.node.config import SecurityConfig
 from loggos.protocols.kafka.errors import Code
@@ -52,12 +52,12 @@ class BackupCluster(SimCluster):
         return msgspec.structs.replace(super().config(host), services=services, security=SecurityConfig(anonymous_admin=True))
 
 
-class SimulatedApi:
+class SimulatedApi(AdminClient):
     """Stands in for `AdminClient`. Arguments and results pass through JSON, as they do over HTTP."""
 
     def __init__(self, scene, consoles):
+        super().__init__(consoles)
         self.scene = scene
-        self.consoles = tuple(consoles)
 
     def at(self, consoles):
         return SimulatedApi(self.scene, consoles)

@@ -35,6 +35,7 @@ from loggos.operations.alerts.settings import (
     read_alert_settings,
 )
 from loggos.operations.problems.kinds import KINDS
+from loggos.protocols.api.settings import SETTINGS_LIST, SETTINGS_PUT, Setting
 from loggos.security.sealing import Protection
 
 alert_app = command_group("Send the cluster's problems to mail, chat or a webhook.")
@@ -73,7 +74,7 @@ def _test_url(api: AdminClient, service: str, url: str, destination: str) -> int
 
 
 def _store(api: AdminClient, kind: str, name: str, value: object, url: str, expected: int | None = None) -> None:
-    row = api.call("settings/put", kind=kind, name=name, value=value, secret=url, expected=expected)
+    row = api.send(SETTINGS_PUT(kind=kind, name=name, value=value, secret=url, expected=expected))
     if row["protection"] == Protection.NONE:
         warn(
             "this cluster has no key, so anyone who can read a node's data directory or a backup can read the URL. "
@@ -81,12 +82,12 @@ def _store(api: AdminClient, kind: str, name: str, value: object, url: str, expe
         )
 
 
-def _receiver(api: AdminClient, name: str) -> dict[str, Any]:
+def _receiver(api: AdminClient, name: str) -> Setting:
     if "://" in name:
         raise ConfigError("this command takes a receiver's name, not its URL: `loggos alert ls` lists the names")
-    for row in api.call("settings/list", kind=RECEIVER):
+    for row in api.send(SETTINGS_LIST(kind=RECEIVER)):
         if row["name"] == name:
-            return dict(row)
+            return row
     raise Situation.NOT_FOUND.error(kind="receiver", name=name, command="loggos alert ls")
 
 
@@ -180,7 +181,7 @@ def send_tests(
     Example: loggos alert test
     """
     api = admin.client()
-    rows = [_receiver(api, name)] if name else api.call("settings/list", kind=RECEIVER)
+    rows = [_receiver(api, name)] if name else api.send(SETTINGS_LIST(kind=RECEIVER))
     if not rows:
         raise CommandError(Situation.NEGATIVE_RESULT, _NO_RECEIVER)
     results = [manage.send_test(api, DeliveryTest(row["value"]["service"], row["name"])) for row in rows]
@@ -218,7 +219,7 @@ def silence(
             raise Situation.NOT_FOUND.error(kind="silence", name=pattern, command="loggos alert ls")
         print(json.dumps({"pattern": pattern}) if as_json else escape_controls(f"Ended the silence of {pattern}."))
         return
-    stored = describe_silence(api.call("settings/put", kind=SILENCE, name=pattern, value=Silence(duration_ms, comment)))
+    stored = describe_silence(api.send(SETTINGS_PUT(kind=SILENCE, name=pattern, value=Silence(duration_ms, comment))))
     what = "all problems" if pattern == "*" else escape_controls(pattern)
     print(json.dumps(stored) if as_json else f"Silenced {what} until {_moment(stored['until_wall_ms'])}.")
 

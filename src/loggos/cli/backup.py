@@ -8,13 +8,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import msgspec
 import typer
 from typer import Option
 
 from loggos.backups.messages import BackupError
+from loggos.backups.records.endpoints import BACKUP_REPORT, CommandResult
 from loggos.backups.records.schedule import REASON_CHARS_MAX
 from loggos.backups.repository import verify_and_prune
 from loggos.backups.repository.manifest import Manifest
@@ -41,7 +42,7 @@ from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, open_repo
 from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.security.grants import Principal
+from loggos.protocols.api.security import SECURITY_CALLER
 from loggos.security.node_directory import own_node_directory
 
 if TYPE_CHECKING:
@@ -129,8 +130,12 @@ def create(
     else:
         totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes, "databases": protection_keys(databases)}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
-    details = f", of which {format_size(stored_bytes)} had to be stored.{' It is encrypted.' * repository.has_passphrase}"
-    conclude(manifest.outcome, as_json, details + " It holds no logs of applications." * session.begun.omits_logs)
+    details = f", of which {format_size(stored_bytes)} had to be stored."
+    if repository.has_passphrase:
+        details += " It is encrypted."
+    if session.begun.omits_logs:
+        details += " It holds no logs of applications."
+    conclude(manifest.outcome, as_json, details)
 
 
 @backup_app.command()
@@ -313,7 +318,8 @@ def _restore_whole(source: RestoreSource, config: Path | None, data: Path | None
     if configs[0].consensus != manifest.consensus:
         print(f"The consensus engine changes from {manifest.consensus} to {configs[0].consensus}, for all nodes.")
     if data is not None:
-        print(f"Start the cluster: loggos up --data {data} --nodes {len(configs)}{' --secure' * manifest.is_secured}")
+        secure = " --secure" if manifest.is_secured else ""
+        print(f"Start the cluster: loggos up --data {data} --nodes {len(configs)}{secure}")
         return
     if consensus or configs[0].consensus != manifest.consensus:
         print(f'Every node needs consensus = "{configs[0].consensus}" in its configuration, or that value for --consensus.')
@@ -357,7 +363,7 @@ class BackupFindings:
 
 
 @contextmanager
-def reported(step: str, url: str, admin: AdminOptions) -> Iterator[BackupFindings]:
+def reported(step: Literal["backup", "verify", "prune"], url: str, admin: AdminOptions) -> Iterator[BackupFindings]:
     """Report to the cluster how the block has ended, so that a failure in a cron job becomes a problem.
 
     The command's own outcome never depends on that. Verifying and pruning need no cluster, so they report only to one that is
@@ -385,16 +391,16 @@ def reported(step: str, url: str, admin: AdminOptions) -> Iterator[BackupFinding
             has_cluster = step == "backup" or is_named or own_node_directory()
             if has_cluster and (report.damage or not report.is_partial):
                 api = admin.client()
-                caller = api.call("security/caller", timeout_s=_REPORT_TIMEOUT_S)  # first, so that no denial is logged
-                if msgspec.convert(caller["principal"], Principal).may_back_up:
-                    result = {"error": error[:REASON_CHARS_MAX], "is_damage": bool(report.damage)}
-                    _send_report(api, report.outcome, location=location, step=step, **result)
+                caller = api.send(SECURITY_CALLER(), timeout_s=_REPORT_TIMEOUT_S)  # first, so that no denial is logged
+                if caller["principal"].may_back_up:
+                    result = CommandResult(location, step, error=error[:REASON_CHARS_MAX], is_damage=bool(report.damage))
+                    _send_report(api, report.outcome, result)
 
 
-def _send_report(api: AdminClient, outcome: Outcome | None, **result: Any) -> None:
+def _send_report(api: AdminClient, outcome: Outcome | None, result: CommandResult) -> None:
     if outcome is not None and not outcome.is_complete:
         with suppress(AdminError):  # A node of release 0.15 or earlier rejects these arguments.
-            warning = outcome.warning[:REASON_CHARS_MAX]
-            api.call("backup/report", timeout_s=_REPORT_TIMEOUT_S, name=outcome.name, warning=warning, **result)
+            with_warning = msgspec.structs.replace(result, name=outcome.name, warning=outcome.warning[:REASON_CHARS_MAX])
+            api.send(BACKUP_REPORT.request(with_warning), timeout_s=_REPORT_TIMEOUT_S)
             return
-    api.call("backup/report", timeout_s=_REPORT_TIMEOUT_S, **result)
+    api.send(BACKUP_REPORT.request(result), timeout_s=_REPORT_TIMEOUT_S)

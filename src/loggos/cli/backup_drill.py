@@ -1,4 +1,8 @@
-"""`loggos backup drill` and `loggos backup status`."""
+"""`loggos backup drill` and `loggos backup status`.
+
+A drill tests a backup by recovering a scratch copy of a database from it. A database's *return* is the time until that copy could
+have served. A `Protection` joins the last drill of a database at one backup location with what a disaster would lose there.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from typer import Argument, Option
 from loggos.backups.offsite.drill_health import Protection, failure_remedy, protections
 from loggos.backups.offsite.status import read_losses
 from loggos.backups.records.drills import Drill
+from loggos.backups.records.endpoints import BACKUP_DRILLED
 from loggos.backups.repository.verify_and_prune import Progress
 from loggos.backups.scheduled.client import ScheduleClient, location_of
 from loggos.base.durations import duration
@@ -49,25 +54,46 @@ def drill(
     client = ScheduleClient(admin.client())
     with working() as progress:
         location = location_of(url) if url else find_schedule(client, url).location
-        found = next((each for each in client.destinations() if each.status.location == location), None)
-        if found is not None and found.schedule is not None and not name:
-            drills = client.drill(location, _chosen(found.databases, database, "the cluster"), progress)
+        destination = next((each for each in client.destinations() if each.status.location == location), None)
+        if destination is not None and destination.schedule is not None and not name:  # The nodes drill only the newest backup.
+            drills = client.drill(location, _chosen(destination.databases, database, "the cluster"), progress)
         else:
-            with exported(admin.cluster.variables if "loggos://" in location else {}):  # fsspec takes the profile from there
+            variables = admin.cluster.variables if "loggos://" in location else {}  # from which fsspec takes the profile
+            with exported(variables):
                 drills = _drill_here(admin, url or location, name, database, passphrase_file, progress)
+    _print_drills(location, drills, as_json)
+    _require_passed(drills)
+
+
+def _print_drills(location: str, drills: dict[str, Drill], as_json: bool) -> None:
     if as_json:
-        print(json.dumps({"location": location, "drills": [{"database": db, **_keys(each)} for db, each in drills.items()]}))
+        results = [{"database": database, **_drill_keys(result)} for database, result in drills.items()]
+        print(json.dumps({"location": location, "drills": results}))
+    elif drills:
+        for database, result in drills.items():
+            print(_verdict(database, result))
+        print("A drill's copy runs with its subscriptions and scheduled jobs off.")
     else:
-        print(*[_verdict(*each) for each in drills.items()] or ["There is no database to drill."], sep="\n")
-        if drills:
-            print("A drill's copy runs with its subscriptions and scheduled jobs off.")
-    for each, result in sorted(drills.items(), key=lambda item: not item[1].is_damage):
-        if result.error:
-            advice = failure_remedy(each) if result.is_damage else "fix the cause, and run it again"
-            raise CommandError(Situation.NEGATIVE_RESULT, f"{each} has not passed its drill: {advice}")
+        print("There is no database to drill.")
+
+
+def _require_passed(drills: dict[str, Drill]) -> None:
+    """Raise CommandError unless every drill has passed. A damaged backup is named before a drill that could not finish."""
+    errors = {database: result for database, result in drills.items() if result.error}
+    if not errors:
+        return
+    damaged = [database for database, result in errors.items() if result.is_damage]
+    if damaged:
+        database = damaged[0]
+        advice = failure_remedy(database)
+    else:
+        database = next(iter(errors))
+        advice = "fix the cause, and run it again"
+    raise CommandError(Situation.NEGATIVE_RESULT, f"{database} has not passed its drill: {advice}")
 
 
 def _chosen(databases: Sequence[str], wanted: str, holder: str) -> Sequence[str]:
+    """Return the database `wanted`, or all of them without one. Raises ConfigError, in which `holder` names what lacks it."""
     if wanted and wanted not in databases:
         raise ConfigError(f"{holder} has no database {wanted} to drill: choose from {', '.join(databases) or 'none'}")
     return [wanted] if wanted else databases
@@ -76,7 +102,10 @@ def _chosen(databases: Sequence[str], wanted: str, holder: str) -> Sequence[str]
 def _drill_here(
     admin: AdminOptions, url: str, name: str, database: str, passphrase_file: Path | None, progress: Progress
 ) -> dict[str, Drill]:
-    """Read the store from this process. Only a drill of the newest backup says what a disaster would do, and is recorded."""
+    """Drill the backup `name`, or the newest, reading the store from this process. Return the result of each database.
+
+    The cluster records only the drills of the newest backup, because only those say what a disaster would do.
+    """
     from loggos.backups.scheduled.drill import BackupDrills
 
     api = admin.client()
@@ -85,27 +114,41 @@ def _drill_here(
     unwind_on_stop_signals()
     drills = {}
     for each in _chosen(sorted(backup.databases), database, f"backup {backup.manifest.name}"):
-        named = lambda step, done, total, each=each: progress(f"{each}: {step}", done, total)
-        drills[each] = backup.run(each, admin.cluster.managed.hosts, api.profile, named)
+        drills[each] = backup.run(each, admin.cluster.managed.hosts, api.profile, _with_name(progress, each))
         if backup.is_newest:
             with suppress(AdminError):  # A node of release 0.15 or earlier lacks the route, and has refused the drill too.
-                api.call("backup/drilled", location=repository.location, database=each, drill=drills[each])
+                api.send(BACKUP_DRILLED(location=repository.location, database=each, drill=drills[each]))
     return drills
 
 
-def _keys(result: Drill) -> dict[str, Any]:
-    fields = msgspec.structs.asdict(result)
-    del fields["is_damage"]
-    return {"result": result.result, **fields, **{key: fields[key] or None for key in ("return_ms", "last_commit_ms")}}
+def _with_name(progress: Progress, database: str) -> Progress:
+    """Return a callback that shows each step with the name of its database."""
+    return lambda step, done_bytes, total_bytes: progress(f"{database}: {step}", done_bytes, total_bytes)
+
+
+def _drill_keys(result: Drill) -> dict[str, Any]:
+    """Return the JSON of a drill. An unknown time is null."""
+    keys = {"result": result.result, **msgspec.structs.asdict(result)}
+    del keys["is_damage"]  # which "result" shows
+    keys["return_ms"] = result.return_ms or None
+    keys["last_commit_ms"] = result.last_commit_ms or None
+    return keys
+
+
+def _rounded_up(ms: int) -> str:
+    """Return a length of time that was rounded up to whole seconds, so that a short one is not shown as 0 s."""
+    return duration(ms + 999)
 
 
 def _verdict(database: str, result: Drill) -> str:
     if result.error:
-        what = f"FAILED in backup {result.backup}" if result.is_damage else "could not be drilled"
-        return escape_controls(f"{database}: {what}: {result.error}")
-    commits = f"Its last commit is from {format_time(result.last_commit_ms)}" if result.last_commit_ms else ""
-    checked = f"returned in {duration(result.return_ms + 999)}, and was checked after {duration(result.duration_ms + 999)}"
-    return f"{database}: passed. The copy from backup {result.backup} {checked}. {commits}".rstrip(". ") + "."
+        outcome = f"FAILED in backup {result.backup}" if result.is_damage else "could not be drilled"
+        return escape_controls(f"{database}: {outcome}: {result.error}")
+    times = f"returned in {_rounded_up(result.return_ms)}, and was checked after {_rounded_up(result.duration_ms)}"
+    verdict = f"{database}: passed. The copy from backup {result.backup} {times}."
+    if result.last_commit_ms:
+        verdict += f" Its last commit is from {format_time(result.last_commit_ms)}."
+    return verdict
 
 
 def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
@@ -114,45 +157,58 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
     Example: loggos backup status
     """
     api = admin.client()
-    found = ScheduleClient(api).destinations()
+    destinations = ScheduleClient(api).destinations()
     rows = read_protections(api)
     if as_json:
-        locations = [{"location": each.status.location, "last_backup_ms": each.complete_ms or None} for each in found]
+        locations = [{"location": each.status.location, "last_backup_ms": each.complete_ms or None} for each in destinations]
         print(json.dumps({"locations": locations, "databases": protection_keys(rows)}))
         return
-    if not found:
+    if not destinations:
         print("There is no backup, so a disaster would lose everything. Set a schedule with `loggos backup schedule URL`.")
-    for each in found:
-        location = each.status.location
-        last = f"The last backup to {location} is from {format_time(each.complete_ms)}."
-        print(last if each.complete_ms else f"There is no backup in {location} yet.")
+    for destination in destinations:
+        location = destination.status.location
+        if destination.complete_ms:
+            print(f"The last backup to {location} is from {format_time(destination.complete_ms)}.")
+        else:
+            print(f"There is no backup in {location} yet.")
         print_protections([row for row in rows if row.location == location])
-        if each.databases and each.schedule is not None and each.schedule.drill_every_ms is None:
+        schedule = destination.schedule
+        if destination.databases and schedule is not None and schedule.drill_every_ms is None:
             print("Its schedule has no drills. To add them, set it again with `--drill-every 1d`.")
 
 
 def read_protections(api: AdminClient) -> list[Protection]:
     """Return what a disaster would mean for each database that the user may view, by location."""
-    found = ScheduleClient(api).destinations()
-    losses = read_losses(api) if any(each.databases for each in found) else []
-    return protections(found, losses, time.time_ns() // 1_000_000)
+    destinations = ScheduleClient(api).destinations()
+    losses = read_losses(api) if any(each.databases for each in destinations) else []
+    return protections(destinations, losses, time.time_ns() // 1_000_000)
 
 
 def protection_keys(rows: Sequence[Protection]) -> list[dict[str, Any]]:
     """Return the JSON of `rows`."""
-    return [{key: _keys(value) if isinstance(value, Drill) else value for key, value in row._asdict().items()} for row in rows]
+    return [{key: _json_value(value) for key, value in row._asdict().items()} for row in rows]
+
+
+def _json_value(value: object) -> object:
+    return _drill_keys(value) if isinstance(value, Drill) else value
+
+
+def _loss_text(lost_ms: int | None) -> str:
+    if lost_ms is None:
+        return "unknown"
+    return f"the last {_rounded_up(lost_ms)}" if lost_ms else "nothing"
 
 
 def print_protections(rows: Sequence[Protection]) -> None:
     """Print a table of the databases at one location, and why drills have failed or not finished."""
     cells = []
     for row in rows:
-        loss = "unknown" if row.lost_ms is None else f"the last {duration(row.lost_ms + 999)}" if row.lost_ms else "nothing"
-        last = f"{row.drill.result} at {format_time(row.drill.wall_ms)}" if row.drill else "none yet"
-        cells.append([row.database, loss, "unknown" if row.return_ms is None else duration(row.return_ms + 999), last])
+        return_time = "unknown" if row.return_ms is None else _rounded_up(row.return_ms)
+        last_drill = f"{row.drill.result} at {format_time(row.drill.wall_ms)}" if row.drill else "none yet"
+        cells.append([row.database, _loss_text(row.lost_ms), return_time, last_drill])
     if cells:
         show("If all machines were lost:", ["database", "would lose", "return took", "last drill"], cells)
     for row in rows:
-        for result in filter(None, (row.drill, row.unfinished)):
-            if result.error:
+        for result in (row.drill, row.unfinished):
+            if result is not None and result.error:
                 print(_verdict(row.database, result))

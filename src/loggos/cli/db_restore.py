@@ -27,10 +27,10 @@ from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesO
 from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
 from loggos.client.fleet.api import FleetClient
+from loggos.databases.api.endpoints import DB_ARCHIVE, DB_BASE_BACKUP, DB_DELETE_ARCHIVE, DB_PLAN_RESTORE
 from loggos.deployment.workloads.logs import read_logs
 from loggos.fleet.api.endpoints.workloads import Submit
 from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
-from loggos.fleet.specs.workloads import WorkloadSpec
 
 # The lines in which a recovery logs its progress.
 _PROGRESS: Final = re.compile(rb"WARNING: (?:([\w ]+): (\d+) of (\d+) MiB|(taking the first base backup))")
@@ -56,11 +56,10 @@ def restore(
     """
     time_ms = 0 if moment is None else parse_moment(moment, time.time_ns() // 1_000_000)
     with fleet_client(options.cluster) as api:
-        plan = api.call("db.plan_restore", timeout_s=FLUSH_S, name=name, copy=copy, time_ms=time_ms)
-        spec = msgspec.convert(plan["spec"], WorkloadSpec)
-        spec = msgspec.structs.replace(spec, count=replicas or spec.count)
-        if plan["warning"]:
-            warn(plan["warning"])
+        plan = api.send(DB_PLAN_RESTORE(name=name, copy=copy, time_ms=time_ms), timeout_s=FLUSH_S)
+        spec = msgspec.structs.replace(plan.spec, count=replicas or plan.spec.count)
+        if plan.warning:
+            warn(plan.warning)
         submission = call_apply(api, Submit(specs=(spec,)))
         if submission.refusals:
             raise CommandError(Situation.REJECTED, submission.refusals[0].reason)
@@ -77,7 +76,7 @@ def restore(
         warn(sentence)
     short = spec.name.removeprefix(f"{spec.application}.")
     if options.as_json:
-        warning = ". ".join(filter(None, (plan["warning"], " ".join(skipped))))
+        warning = ". ".join(filter(None, (plan.warning, " ".join(skipped))))
         print(json.dumps({"name": spec.name, "source": name, "time_ms": time_ms or None, "warning": warning}))
     elif not options.detach:
         print(f"\nLook at it with `loggos db psql {spec.name}`. To use it, rename the database in the fleet file")
@@ -136,11 +135,11 @@ def base_backup(
     Example: loggos db base-backup shop.db
     """
     with fleet_client(cluster) as api:
-        asked_ms = api.call_through_election("db.base_backup", name=name)
-        read = lambda: api.call_through_election("db.archive", name=name)
-        archive = poll(read, timeout_s or float("inf"), 1, until=lambda found: found["base_backup_ms"] > asked_ms)
-    if (ended_ms := archive["base_backup_ms"]) <= asked_ms:
-        why = archive["failure"] or f"see `loggos db show {name}`"
+        asked_ms = api.send_through_election(DB_BASE_BACKUP(name=name))
+        read = lambda: api.send_through_election(DB_ARCHIVE(name=name))
+        archive = poll(read, timeout_s or float("inf"), 1, until=lambda found: found.base_backup_ms > asked_ms)
+    if (ended_ms := archive.base_backup_ms) <= asked_ms:
+        why = archive.failure or f"see `loggos db show {name}`"
         raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is still at its base backup after --timeout: {why}")
     text = f"{name} has a base backup from {utc_text(ended_ms)}."
     print(json.dumps({"name": name, "base_backup_ms": ended_ms}) if as_json else text)
@@ -167,5 +166,5 @@ def delete_archive(
             found = [f"  {each}" for each in data_of(api, name) if each.kind == "archive"]
     confirm(f"This deletes the cluster's last copy of the data of {name}.", *found, "Backups keep their copies.", yes=yes)
     with fleet_client(cluster) as api:
-        api.call("db.delete_archive", name=name)
+        api.send(DB_DELETE_ARCHIVE(name=name))
     print(json.dumps({"name": name}) if as_json else f"Deleted the archive of {name}.")

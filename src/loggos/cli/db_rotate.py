@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import Annotated, Final
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.cli.connection import fleet_client
@@ -13,11 +12,13 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.client.fleet.api import FleetClient
+from loggos.databases.api.endpoints import DB_ROTATE, DB_ROTATION
 from loggos.fleet.managed.views import RotationView
 
 POLL_S: Final = 0.3
-NAMED_MAX: Final = 5  # of the tasks that it waits for
-PATIENCE_S: Final = 3.0  # for which the instances may take a step without an explanation
+NAMED_MAX: Final = 5  # of the tasks that a step waits for, in one line
+PATIENCE_S: Final = 3.0  # after which a step of the instances is shown with what it waits for
 _STEPS: Final = {
     "adding": "adding the next credentials",
     "restarting": "restarting the workloads that use it",
@@ -40,21 +41,10 @@ def rotate(
     Example: loggos db rotate notes.db
     """
     deadline_s = time.monotonic() + (options.timeout_s or float("inf"))
-    shown = ""
-    step, step_s = "", 0.0
     with fleet_client(options.cluster) as api:
-        number = api.call_through_election("db.rotate", name=name, now=now)
-        while True:
-            view = msgspec.convert(api.call("db.rotation", retry_s=OUTAGE_S, name=name), RotationView)
-            is_done = view.round > number or (view.round, view.step) == (number, "done")
-            if is_done or options.detach or time.monotonic() >= deadline_s:
-                break
-            if view.step != step:
-                step, step_s = view.step, time.monotonic()
-            line = _progress(view, is_explained=step == "restarting" or time.monotonic() - step_s > PATIENCE_S)
-            if not shown.startswith(line) and view.round == number and not options.as_json:
-                print(shown := line, flush=True)
-            time.sleep(POLL_S)
+        round_number = api.send_through_election(DB_ROTATE(name=name, now=now))
+        view = _follow(api, name, round_number, options, deadline_s)
+    is_done = _has_ended(view, round_number)
     if options.as_json:
         text.print_json(view)
     elif is_done:
@@ -68,7 +58,37 @@ def rotate(
         raise CommandError(Situation.NEGATIVE_RESULT, f"{_progress(view, is_explained=True)}. {advice}")
 
 
+def _has_ended(view: RotationView, round_number: int) -> bool:
+    """Return whether the rotation with this number is over. A later one may already have begun."""
+    return view.round > round_number or (view.round == round_number and view.step == "done")
+
+
+def _follow(api: FleetClient, name: str, round_number: int, options: ChangeOptions, deadline_s: float) -> RotationView:
+    """Print each step of a rotation, and return its state once it has ended, at the deadline, or with --detach at once."""
+    shown = ""
+    step = ""
+    step_began_s = 0.0
+    while True:
+        view = api.send(DB_ROTATION(name=name), retry_s=OUTAGE_S)
+        if _has_ended(view, round_number) or options.detach or time.monotonic() >= deadline_s:
+            return view
+        if view.step != step:
+            step = view.step
+            step_began_s = time.monotonic()
+        is_slow = time.monotonic() - step_began_s > PATIENCE_S
+        line = _progress(view, is_explained=step == "restarting" or is_slow)
+        is_news = not shown.startswith(line)  # The same step with less detail is not printed again.
+        if is_news and view.round == round_number and not options.as_json:
+            print(line, flush=True)
+            shown = line
+        time.sleep(POLL_S)
+
+
 def _progress(view: RotationView, *, is_explained: bool) -> str:
-    named = ", ".join(view.waits_for[:NAMED_MAX]) if is_explained else ""
-    more = f" and {len(view.waits_for) - NAMED_MAX} more" * (len(view.waits_for) > NAMED_MAX)
-    return f"{view.name}: {_STEPS.get(view.step, view.step)}" + f"; waiting for {named}{more}" * bool(named)
+    """Return the line for a rotation's present step. If it `is_explained`, it says what the step waits for."""
+    line = f"{view.name}: {_STEPS.get(view.step, view.step)}"
+    if is_explained and view.waits_for:
+        line += f"; waiting for {', '.join(view.waits_for[:NAMED_MAX])}"
+        if len(view.waits_for) > NAMED_MAX:
+            line += f" and {len(view.waits_for) - NAMED_MAX} more"
+    return line

@@ -1,4 +1,8 @@
-"""`loggos db upgrade`."""
+"""`loggos db upgrade`: begins, confirms or reverts the move of a database to another major version, and follows it.
+
+The database's instances do the work. This command reads their progress from the `Upgrade` record that each endpoint returns. The
+record's `way_back` is the data of the earlier version, which is kept until the upgrade is confirmed.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,6 @@ import time
 from collections.abc import Iterator
 from typing import Annotated, Final
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import InputError
@@ -19,8 +22,10 @@ from loggos.cli.framework import YesOption
 from loggos.cli.options import confirm
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
+from loggos.databases.api.endpoints import DB_CONFIRM_UPGRADE, DB_REVERT_UPGRADE, DB_UPGRADE, DB_UPGRADE_STATUS
 from loggos.databases.postgres.upgrade_record import DONE, FAILED, Upgrade
 from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
+from loggos.protocols.api.error_codes import ErrorCode
 
 POLL_S: Final = 1.0
 
@@ -40,19 +45,17 @@ def upgrade(
 
     Example: loggos db upgrade shop.db --to 17
     """
-    if (version is not None) + confirms + reverts > 1:
+    if [version is not None, confirms, reverts].count(True) > 1:
         raise InputError("give only one of --to, --confirm and --revert")
     with fleet_client(options.cluster) as api:
         if version is not None:
-            record = _record(api.call("db.upgrade", timeout_s=FLUSH_S, name=name, version=version))
+            record = api.send(DB_UPGRADE(name=name, version=version), timeout_s=FLUSH_S)
+        elif confirms:
+            record = api.send(DB_CONFIRM_UPGRADE(name=name))
+        elif reverts:
+            record = _revert(api, name, yes=yes)
         else:
-            record = _record(api.call("db.confirm_upgrade" if confirms else "db.upgrade_status", name=name))
-        if reverts:
-            if (way_back := record.way_back) and not record.is_active:
-                until = utc_text(way_back.until_ms // 1000 * 1000)
-                loss = "It loses every commit since then. `loggos db restore` can put those that were archived into a copy."
-                confirm(f"{name} goes back to PostgreSQL {way_back.version}, as it was at {until}.", loss, yes=yes)
-            record = _record(api.call("db.revert_upgrade", name=name))
+            record = api.send(DB_UPGRADE_STATUS(name=name))
         if not (options.detach or confirms):
             record = _follow(api, name, record, options)
     if options.as_json:
@@ -67,40 +70,63 @@ def upgrade(
         raise CommandError(Situation.NEGATIVE_RESULT, f"{failure}. {state}")
 
 
-def _record(reply: object) -> Upgrade:
-    return msgspec.convert(reply, Upgrade, str_keys=True)
+def _revert(api: FleetClient, name: str, *, yes: bool) -> Upgrade:
+    """Request a revert, after the user has accepted its loss. If no revert can begin, the agent says why."""
+    record = api.send(DB_UPGRADE_STATUS(name=name))
+    if record.way_back and not record.is_active:
+        until = utc_text(record.way_back.until_ms // 1000 * 1000)  # in whole seconds
+        loss = "It loses every commit since then. `loggos db restore` can put those that were archived into a copy."
+        confirm(f"{name} goes back to PostgreSQL {record.way_back.version}, as it was at {until}.", loss, yes=yes)
+    return api.send(DB_REVERT_UPGRADE(name=name))
 
 
 def _follow(api: FleetClient, name: str, record: Upgrade, options: ChangeOptions) -> Upgrade:
-    """Print each step, and return the record once its outcome is decided and the database commits."""
+    """Print each step, and return the record once its outcome is decided and the database commits again."""
     deadline_s = time.monotonic() + (options.timeout_s or float("inf"))
     shown = ""
-    while record.is_active or (record.paused_ms and not record.resumed_ms):
-        starting = f"starting PostgreSQL {record.target if record.phase == DONE else record.source}"
-        step = record.step or starting + " and a standby" * (record.replicas > 1)
+    while record.is_active or _is_paused(record):
+        step = _step(record)
         if step != shown and not options.as_json:
             print(f"{name}: {step}", flush=True)
         shown = step
         if time.monotonic() >= deadline_s:
-            failure = f" after a failure ({record.failure})" * (record.phase == FAILED)
+            failure = f" after a failure ({record.failure})" if record.phase == FAILED else ""
             advice = f"it continues, and `loggos db upgrade {name}` follows it"
             raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is still {step}{failure}: {advice}")
         time.sleep(POLL_S)
         try:
-            record = _record(api.call("db.upgrade_status", retry_s=OUTAGE_S, name=name))
+            record = api.send(DB_UPGRADE_STATUS(name=name), retry_s=OUTAGE_S)
         except AdminError as error:
-            if error.status < 500:  # The znodes are not available while a node restarts.
+            if error.code is not ErrorCode.UNAVAILABLE:  # The record is in a znode, which cannot be read while a node restarts.
                 raise
     return record
 
 
+def _is_paused(record: Upgrade) -> bool:
+    """Return whether the database has stopped committing for the upgrade, and has not resumed yet."""
+    return bool(record.paused_ms) and not record.resumed_ms
+
+
+def _step(record: Upgrade) -> str:
+    """Return what the database is doing. After the last step of the record, it starts with the version that has resulted."""
+    if record.step:
+        return record.step
+    version = record.target if record.phase == DONE else record.source
+    standby = " and a standby" if record.replicas > 1 else ""
+    return f"starting PostgreSQL {version}{standby}"
+
+
 def _pause(record: Upgrade) -> str:
+    """Return a sentence about the pause of the commits, with a space before it, or "" if that is unknown."""
     if record.paused_ms and record.resumed_ms:
         return f" Commits paused for {(record.resumed_ms - record.paused_ms) / 1000:.0f} s."
-    return " It was not stopped." if record.phase == FAILED and not (record.paused_ms or record.resumed_ms) else ""
+    if record.phase == FAILED and not record.paused_ms and not record.resumed_ms:
+        return " It was not stopped."
+    return ""
 
 
 def _summary(name: str, record: Upgrade) -> Iterator[str]:
+    """Yield the sentences about an upgrade that has not failed."""
     if not record.phase:
         yield f"{name} has not been upgraded. Begin with `loggos db upgrade {name} --to VERSION`."
     if record.phase == DONE:

@@ -13,10 +13,12 @@ from loggos.cli.connection import admin_addresses, fleet_client
 from loggos.cli.exit_codes import Situation
 from loggos.cli.fleet import text
 from loggos.client.admin_api import AdminClient
+from loggos.databases.api.endpoints import DB_STATEMENTS
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, Statements
 
 FIRST_COMMIT_S: Final = 5.0  # for which a command waits for the test commit of a primary that has just started
-STATEMENTS_S: Final = 8.0
+POLL_S: Final = 0.25
+STATEMENTS_S: Final = 8.0  # for which a command waits for the slowest statements
 
 
 def status_client(cluster: ClusterChoice) -> AdminClient:
@@ -26,12 +28,14 @@ def status_client(cluster: ClusterChoice) -> AdminClient:
 
 
 def _is_settled(listed: DatabaseList) -> bool:
+    """Return whether no database has a primary that has yet to make its first test commit."""
     return not any(each.primary and each.state == "starting" for each in listed.databases)
 
 
 def list_databases(admin: AdminClient) -> DatabaseList:
     """Return the databases that the user may view, and warn if the list is not current."""
-    listed = poll(lambda: msgspec.convert(admin.read_page(PAGE), DatabaseList), FIRST_COMMIT_S, 0.25, until=_is_settled)
+    read = lambda: msgspec.convert(admin.read_page(PAGE), DatabaseList)
+    listed = poll(read, FIRST_COMMIT_S, POLL_S, until=_is_settled)
     text.warn_if_stale(listed.is_current)
     return listed
 
@@ -46,10 +50,10 @@ def find_database(admin: AdminClient, name: str) -> DatabaseView:
 
 def slowest_statements(cluster: ClusterChoice, view: DatabaseView) -> Statements:
     """Return a database's slowest statements, or why they are not available."""
-    if view.activity is None:
+    if view.activity is None:  # No primary has measured anything.
         return Statements()
     try:
         with fleet_client(cluster) as api:
-            return msgspec.convert(api.call("db.statements", timeout_s=STATEMENTS_S, name=view.name), Statements)
+            return api.send(DB_STATEMENTS(name=view.name), timeout_s=STATEMENTS_S)
     except LoggosError as error:
         return Statements(unavailable=f"The slowest statements cannot be read: {error}")

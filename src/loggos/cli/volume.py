@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated
 
-import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
@@ -17,7 +16,8 @@ from loggos.cli.fleet.destroy import data_of, inventory_lines, should_ask
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.fleet.removal.views import Inventory
-from loggos.fleet.volumes.views import VolumeListing, VolumeView
+from loggos.fleet.volumes.endpoints import VOLUME_LIST, VOLUME_REMOVE, VOLUME_RESTORE
+from loggos.fleet.volumes.views import VolumeView
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -46,7 +46,7 @@ def _require_selection(name: str, node: int | None) -> None:
 
 
 def _selected(api: FleetClient, name: str, node: int | None) -> list[VolumeView]:
-    listing = msgspec.convert(api.call_through_election("volume.list", target=name, node=node or 0), VolumeListing)
+    listing = api.send_through_election(VOLUME_LIST(target=name, node=node or 0))
     volumes = [each for each in listing.volumes if each.state != "deleting"]
     if not volumes:
         which = (f" of {name[:160]!r}" if name else "") + (f" on node {node}" if node else "")
@@ -69,7 +69,7 @@ def ls(
     Example: loggos volume ls notes
     """
     with fleet_client(cluster) as api:
-        listing = msgspec.convert(api.call("volume.list", target=name, node=node or 0), VolumeListing)
+        listing = api.send(VOLUME_LIST(target=name, node=node or 0))
     text.warn_if_stale(listing.is_current)
     if as_json:
         text.print_json(listing)
@@ -98,15 +98,17 @@ def rm(
     _require_selection(name, node)
     with fleet_client(cluster) as api:
         volumes = _selected(api, name, node)
-        ids = [each.id for each in volumes]
-        api.call_through_election("volume.remove", ids=ids, starts_empty=start_empty, is_dry_run=True)
+        ids = tuple(each.id for each in volumes)
+        api.send_through_election(VOLUME_REMOVE(ids=ids, starts_empty=start_empty, is_dry_run=True))
         loss = f"The data of {text.counted(len(ids), 'volume')} will be deleted permanently."
         confirm(*_table(volumes), loss, *(_what_stays(api, volumes) if should_ask(yes) else ()), yes=yes)
-        api.call_through_election("volume.remove", ids=ids, starts_empty=start_empty)
+        api.send_through_election(VOLUME_REMOVE(ids=ids, starts_empty=start_empty))
     if as_json:
         text.print_json({"removed": volumes})
-    for volume in () if as_json else volumes:
-        print(f"Deleted {volume.label}.{' Its replica starts with an empty volume.' * volume.is_wanted}")
+    else:
+        for volume in volumes:
+            consequence = " Its replica starts with an empty volume." if volume.is_wanted else ""
+            print(f"Deleted {volume.label}.{consequence}")
     for silent in sorted({each.node for each in volumes if each.state == "unreachable"}):
         warn(f"node {silent} does not respond: its replicas may still run, and its files stay, until it returns")
 
@@ -127,11 +129,11 @@ def restore(
     """
     _require_selection(name, node)
     with fleet_client(cluster) as api:
-        ids = [each.id for each in _selected(api, name, node)]
-        copied_ms = api.call_through_election("volume.restore", ids=ids, is_dry_run=True)
+        ids = tuple(each.id for each in _selected(api, name, node))
+        copied_ms = api.send_through_election(VOLUME_RESTORE(ids=ids, is_dry_run=True))
         lines = [f"{label} returns to its copy of {text.moment(ms, with_zone=True)}." for label, ms in copied_ms.items()]
         confirm(*lines, "All later changes will be deleted permanently.", yes=yes)
-        api.call_through_election("volume.restore", ids=ids)
+        api.send_through_election(VOLUME_RESTORE(ids=ids))
     if as_json:
         text.print_json({"restored": [{"label": label, "copied_wall_ms": ms} for label, ms in copied_ms.items()]})
     else:

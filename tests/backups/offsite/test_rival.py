@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.offsite import steps
 from loggos.backups.offsite.duty import merged
+from loggos.backups.offsite.endpoints import Survey
 from loggos.backups.offsite.job import Job
 from loggos.backups.offsite.status import Progress, Task, problems
-from loggos.backups.offsite.endpoints import Survey
 from loggos.backups.records.schedule import Access, Failure, Schedule
 from loggos.backups.repository.repository import Repository
 from loggos.backups.stores.store import StoreError

@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, NamedTuple, cast
 
-from loggos.databases.api.endpoints import DB_FLUSH
-from loggos.fleet.volumes.endpoints import VOLUME_COPY
 from loggos.base.errors import LoggosError
+from loggos.databases.api.endpoints import DB_FLUSH
 from loggos.fleet.machine.volume_copies import COPY_S, backup_settings
 from loggos.fleet.managed.archive_status import FLUSH_S
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state.commands import FLEET
+from loggos.fleet.volumes.endpoints import VOLUME_COPY
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

@@ -7,17 +7,30 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
 
+from loggos.backups.capture.endpoints import (
+    BACKUP_BEGIN,
+    BACKUP_BEGIN_INTERIM,
+    BACKUP_DATA,
+    BACKUP_END,
+    BACKUP_KEYS,
+    BACKUP_NODE,
+    BACKUP_PREPARE,
+    BACKUP_RENEW,
+    BACKUP_STATE,
+)
 from loggos.backups.capture.state_machine import LEASE_MS
 from loggos.backups.messages import AnyDataRequest, BackupError, Begun, ReadCuts
 from loggos.backups.repository.manifest import ALL_WORKLOADS
 from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.protocols.api.endpoint import Request
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.rights import Right
 from loggos.streams.backup import PartitionCut
 
 PREPARE_S: Final = 3_600.0  # each step has a shorter limit of its own
@@ -68,7 +81,7 @@ class BackupSession:
         errors = []
         for address in self._api.consoles:
             try:
-                self._given.setdefault(self._api.at([address]).call("backup/node"), address)
+                self._given.setdefault(self._api.at([address]).send(BACKUP_NODE()), address)
             except (ConnectError, OutcomeUnknown) as error:
                 errors.append(str(error))
         if not self._given:
@@ -80,11 +93,12 @@ class BackupSession:
         if self.is_interim:  # Only a release that does not know interim backups shows this.
             self.unsaved = {ALL_WORKLOADS: "the backup is an interim one, which has the volumes of the backup before it"}
             return
-        call = partial(self._api.call, "backup/prepare", timeout_s=PREPARE_S)
+        call = lambda: self._api.send(BACKUP_PREPARE(), timeout_s=PREPARE_S)
         try:
             self.unsaved = retry(call, (ConnectError, OutcomeUnknown), PREPARE_RETRY_S, 1)
         except (AdminError, ConnectError, OutcomeUnknown) as error:
-            is_older_node = isinstance(error, AdminError) and error.status == 404  # whose cluster can have no volumes
+            # The cluster of an older node can have no volumes.
+            is_older_node = isinstance(error, AdminError) and error.code is ErrorCode.UNKNOWN_ENDPOINT
             warning = f"the backup may lack the latest data of databases and volumes: {error}"
             self.unsaved = {} if is_older_node else {ALL_WORKLOADS: warning}
 
@@ -106,11 +120,9 @@ class BackupSession:
 
     def _begin_once(self, location: str, after: str, client: str, attempt: int) -> None:
         self._renewed_s = time.monotonic()
-        route = "backup/begin-interim" if self.is_interim else "backup/begin"
-        response = self._api.call(
-            route, timeout_s=LEASE_MS / 1000, location=location, after=after, client=client, attempt=attempt
-        )
-        begun = self.begun = msgspec.convert(response, Begun, strict=False)
+        endpoint = BACKUP_BEGIN_INTERIM if self.is_interim else BACKUP_BEGIN
+        request = endpoint(location=location, after=after, client=client, attempt=attempt)
+        begun = self.begun = self._api.send(request, timeout_s=LEASE_MS / 1000)
         self._add_nodes(begun.consoles)
         try:
             if begun.offline:
@@ -146,8 +158,8 @@ class BackupSession:
     def _renew(self) -> None:
         self._renewed_s = time.monotonic()
         with suppress(ConnectError, OutcomeUnknown):  # the lease outlasts an election, and `confirm` has the last word
-            consoles = self._api.call("backup/renew", name=self.begun.name)  # release 0.7 returns none
-            self._add_nodes(msgspec.convert(consoles or {}, dict[int, str], strict=False))
+            consoles = self._api.send(BACKUP_RENEW(name=self.begun.name))  # release 0.7 returns none
+            self._add_nodes(consoles or {})
 
     def confirm(self) -> None:
         """Check that the backup has not expired, which proves that no node deleted data while it was being copied.
@@ -156,7 +168,7 @@ class BackupSession:
         """
         for delay_s in (*RETRY_DELAYS_S, None):
             try:
-                self._api.call("backup/renew", name=self.begun.name)
+                self._api.send(BACKUP_RENEW(name=self.begun.name))
                 return
             except (ConnectError, OutcomeUnknown) as error:
                 if delay_s is None:
@@ -166,13 +178,13 @@ class BackupSession:
     def end(self, *, is_complete: bool, is_empty: bool = False) -> None:
         """End the backup, so that nodes resume deleting and compacting. If the cluster is unreachable, it expires by itself."""
         with suppress(ConnectError, OutcomeUnknown, AdminError):
-            self._api.call("backup/end", name=self.begun.name, is_complete=is_complete, is_empty=is_empty)
+            self._api.send(BACKUP_END(name=self.begun.name, is_complete=is_complete, is_empty=is_empty))
 
     # --- reading ----------------------------------------------------------------------------------------------------------------
 
     def read_state(self, number: int) -> bytes:
         """Return part `number` of the snapshot of the cluster's metadata that was saved for this backup. Raises BackupError."""
-        read = lambda node: self._call(node, "backup/state", name=self.begun.name, number=number)
+        read = lambda node: self._send(node, BACKUP_STATE(name=self.begun.name, number=number))
         try:
             return self._first_result(lambda: [self.begun.node], read, RETRY_DELAYS_S)
         except SourceError as error:
@@ -182,20 +194,20 @@ class BackupSession:
         """Return the keys of the fleet's secrets, or none if the cluster does not offer them to this user. Raises BackupError."""
         if not self.begun.offers_keys:
             return []
-        read = lambda node: self._call(node, "backup/keys", name=self.begun.name)
+        read = lambda node: self._send(node, BACKUP_KEYS(name=self.begun.name))
         data = self.from_any([self.begun.node], read, "the key of the secrets", "run the backup again")
         return msgspec.msgpack.decode(data, type=list[bytes])
 
     def read(self, node: int, request: AnyDataRequest) -> bytes:
         """Send `node` a request for partition or block data, and return the response. Raises SourceError if that node fails."""
-        return self._call(node, "backup/data", request=request)
+        return self._send(node, BACKUP_DATA(request))
 
-    def _call(self, node: int, route: str, **arguments: object) -> bytes:
+    def _send(self, node: int, request: Request[Right, bytes]) -> bytes:
         self.renew_if_due()
         if node not in self._nodes:
             raise SourceError("it is down, or its admin API is off")
         try:
-            return bytes(self._nodes[node].call(route, timeout_s=30.0, **arguments))
+            return self._nodes[node].send(request, timeout_s=30.0)
         except (ConnectError, OutcomeUnknown) as error:
             raise SourceError(str(error)) from None
 

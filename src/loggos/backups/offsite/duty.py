@@ -1,9 +1,9 @@
 """The monitor's duty that keeps each schedule's store up to date. It runs on every node, beside the schedule's own steps.
 
-On each tick, the duty takes a `Survey` of the cluster, and compares it with each schedule's `Progress`, a setting that records what
-the store has (status.py). It then starts the tasks that are due as child processes: one ships archived WAL, and the other takes
-an interim backup. It also notes when each primary was at which position in its WAL. These *samples* give the time up to which a
-shipped segment has all commits.
+On each tick, the duty takes a `Survey` of the cluster, and compares it with each schedule's `Progress`, a setting that records
+what the store has (status.py). It then starts the tasks that are due as child processes: one ships archived WAL, and the other
+takes an interim backup. It also notes when each primary was at which position in its WAL. These *samples* give the time up to
+which a shipped segment has all commits.
 
 A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that
 has stopped changing. The claim only saves work, for two nodes would write the same files.
@@ -133,7 +133,9 @@ def _merged_database(present: Shipped, task: Task, reported: Shipped) -> Shipped
     # If the segment stays the same, shipping may have found a gap after it. An interim backup leaves a known gap as it is.
     is_current = reported.segment > present.segment or (task is Task.SHIP and reported.segment == present.segment)
     if is_current:
-        present = replace(present, segment=reported.segment, gap_at=reported.gap_at, safe_ms=max(reported.safe_ms, present.safe_ms))
+        present = replace(
+            present, segment=reported.segment, gap_at=reported.gap_at, safe_ms=max(reported.safe_ms, present.safe_ms)
+        )
     if task is Task.INTERIM:
         return replace(present, revision=reported.revision, chance=reported.chance)
     return replace(present, judged=reported.judged, obstacle=reported.obstacle)
@@ -142,8 +144,8 @@ def _merged_database(present: Shipped, task: Task, reported: Shipped) -> Shipped
 class StoreChecks:
     """Decides when shipping also lists the store's backups, to notice any that have vanished or that another cluster has taken.
 
-    That happens the first time, after trouble, and `interval_s` after a check if files were shipped since. `key_id` identifies the
-    repository's key, and is None until shipping has succeeded.
+    That happens the first time, after trouble, and `interval_s` after a check if files were shipped since. `key_id` identifies
+    the repository's key, and is None until shipping has succeeded.
     """
 
     def __init__(self, interval_s: float) -> None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from loggos.databases.api.endpoints import DB_POSITION
 from loggos.backups.capture.preparation import node_fleet_client
 from loggos.backups.offsite.survey import all_losses, take_survey
 from loggos.base.errors import LoggosError
+from loggos.databases.api.endpoints import DB_POSITION
 from loggos.fleet.managed.archive_status import POSITION_S
 
 if TYPE_CHECKING:

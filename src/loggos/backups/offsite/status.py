@@ -16,13 +16,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.backups.offsite.endpoints import BACKUP_LOSSES, Loss, Source, Survey
-from loggos.protocols.api.error_codes import ErrorCode
-from loggos.backups.capture.state_machine import BackupRow
 from loggos.backups.records.schedule import HOUR_MS, Failure
-from loggos.base.durations import duration
 from loggos.databases.postgres.wal import covers
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
+from loggos.protocols.api.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient

@@ -1,8 +1,8 @@
 """The child process that ships WAL to a schedule's store, or takes an interim backup. job.py starts it.
 
-Each database has an archive in Loggos files, with one folder for each generation. A *key* is the path of a file below that folder.
-Shipping copies the archived WAL that no backup has yet to the store, where it forms the *tail* of the newest backup. A `Survey`
-and its `Source`s describe what the cluster has. A `Progress` and its `Shipped`s describe what the store has.
+Each database has an archive in Loggos files, with one folder for each generation. A *key* is the path of a file below that
+folder. Shipping copies the archived WAL that no backup has yet to the store, where it forms the *tail* of the newest backup. A
+`Survey` and its `Source`s describe what the cluster has. A `Progress` and its `Shipped`s describe what the store has.
 """
 
 from __future__ import annotations
@@ -19,14 +19,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.backups.offsite.endpoints import BACKUP_SURVEY
 from loggos.backups.capture.endpoints import BACKUP_END
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import STAMP
-from loggos.backups.offsite.endpoints import Source, Survey
+from loggos.backups.offsite.endpoints import BACKUP_SURVEY, Source, Survey
 from loggos.backups.offsite.job import Job, TaskReport
 from loggos.backups.offsite.status import Progress, Shipped, Task, has_wal_to_ship, needs_judging, safe_ms
 from loggos.backups.records.schedule import REASON_CHARS_MAX

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from loggos.backups.capture.endpoints import RESTORE_CHECK, RESTORE_PUBLISH_TOPIC
 from loggos.backups.messages import BackupError
 from loggos.backups.partial_restore.batches import committed_batches, repack
 from loggos.backups.partial_restore.source import BackupReader, staging_prefix, target_exists
@@ -86,11 +87,11 @@ def restore_topic(backup: BackupReader, kafka: Kafka, admin: AdminClient, name: 
         raise backup.missing(f"topic {name}")
     if topic.holds_logs:
         raise BackupError(f"topic {name} cannot be restored, because backups hold no logs of applications")
-    admin.call("restore/check")
+    admin.send(RESTORE_CHECK())
     staging = _StagingTopic(kafka, target)
     try:
         restored = _fill(staging, backup, streams, topic)
-        admin.call("restore/publish-topic", topic=staging.id, name=target)
+        admin.send(RESTORE_PUBLISH_TOPIC(topic=staging.id, name=target))
     except BaseException:
         with suppress(KafkaFailure):  # the next run deletes it
             kafka.refresh()

@@ -7,14 +7,15 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from http import HTTPStatus
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
+from loggos.backups.capture.endpoints import BACKUP_LIST, BACKUP_NODE
 from loggos.backups.messages import BackupError
 from loggos.backups.records.drills import Drill, DrillRecord, requested
+from loggos.backups.records.endpoints import BACKUP_DESTINATIONS
 from loggos.backups.records.schedule import (
     CHECK_S,
     LEASE_S,
@@ -34,6 +35,9 @@ from loggos.backups.stores.store import without_credentials
 from loggos.base.errors import ConfigError
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.protocols.api.error_codes import ErrorCode
+from loggos.protocols.api.members import MEMBERS_LIST
+from loggos.protocols.api.settings import SETTINGS_LIST, SETTINGS_PUT, SETTINGS_REMOVE
 
 _POLL_S_MAX: Final = 2.0  # each call is a sign-in
 _ATTEMPTS: Final = 10  # of a compare-and-set
@@ -49,19 +53,19 @@ def location_of(url: str) -> str:
 
 
 class ScheduleClient:
-    """An administrator's client. Its methods raise BackupError, and the errors of `AdminClient.call`."""
+    """An administrator's client. Its methods raise BackupError, and the errors of `AdminClient.send`."""
 
     def __init__(self, api: AdminClient) -> None:
         self._api = api
 
     def destinations(self) -> list[Destination]:
         """Return what the cluster knows of each location."""
-        return msgspec.convert(self._api.call("backup/destinations"), list[Destination], str_keys=True)
+        return self._api.send(BACKUP_DESTINATIONS())
 
     def try_out(self, schedule: Schedule, access: Access) -> Status:
         """Let every running node check the store, and return their results. Raises BackupError unless one can use it."""
-        self._api.call("backup/node")  # which a rehearsal refuses
-        nodes = {each["node"] for each in self._api.call("members/list") if each["is_connected"]}
+        self._api.send(BACKUP_NODE())  # which a rehearsal refuses
+        nodes = {each.node for each in self._api.send(MEMBERS_LIST()) if each.is_connected}
         name = f"trial-{secrets.token_hex(8)}"
         status = Status(location=schedule.location)
         try:
@@ -72,7 +76,7 @@ class ScheduleClient:
         finally:
             for kind in (SCHEDULE, STATUS):
                 with suppress(AdminError, ConnectError, OutcomeUnknown):  # the monitors remove what is left
-                    self._api.call("settings/remove", kind=kind, name=name)
+                    self._api.send(SETTINGS_REMOVE(kind=kind, name=name))
         if all(each.error for each in status.checks.values()):
             reasons = failed_checks(status) or "none has reported on it; see `loggos status`"
             raise BackupError(f"the schedule was not set, because no node can use {schedule.location}: {reasons}")
@@ -81,7 +85,7 @@ class ScheduleClient:
     def set(self, schedule: Schedule, access: Access, trial: Status, *, is_full: bool = False) -> int:
         """Create or replace the schedule of a location, and request a backup. Return the number of that request."""
         name = row_name(schedule.location)
-        exists = any(row["name"] == name for row in self._api.call("settings/list", kind=SCHEDULE))
+        exists = any(row["name"] == name for row in self._api.send(SETTINGS_LIST(kind=SCHEDULE)))
         if exists:  # or the former schedule could serve the request
             self._put(name, schedule, access)
         change = lambda status: _requested(replace(status, checks=trial.checks, failures=_kept(status, schedule)), is_full)
@@ -92,7 +96,7 @@ class ScheduleClient:
 
     def request(self, location: str, *, is_full: bool = False) -> int:
         """Request a backup, and return the number of the request. Nodes that could not use the store check it again."""
-        self._api.call("backup/node")
+        self._api.send(BACKUP_NODE())
 
         def change(status: Status) -> Status:
             passed = {node: check for node, check in status.checks.items() if not check.error}
@@ -148,19 +152,19 @@ class ScheduleClient:
 
     def remove(self, location: str) -> None:
         """Remove a schedule with its credentials, and end its problems."""
-        self._api.call("settings/remove", kind=SCHEDULE, name=row_name(location))
+        self._api.send(SETTINGS_REMOVE(kind=SCHEDULE, name=row_name(location)))
         self.dismiss(location)
 
     def dismiss(self, location: str) -> None:
         """End the problems and the metrics of a location, until it is used again."""
-        began_ms = [row["began_wall_ms"] for row in self._api.call("backup/list") if row["location"] == location]
+        began_ms = [row.began_wall_ms for row in self._api.send(BACKUP_LIST()) if row.location == location]
         self._change(location, lambda _: Status(location=location, dismissed_ms=max(began_ms, default=0)))
 
     def _put(self, name: str, schedule: Schedule, access: Access) -> None:
-        self._api.call("settings/put", kind=SCHEDULE, name=name, value=schedule, secret=msgspec.json.encode(access).decode())
+        self._api.send(SETTINGS_PUT(kind=SCHEDULE, name=name, value=schedule, secret=msgspec.json.encode(access).decode()))
 
     def _status(self, name: str, location: str) -> tuple[Status, int]:
-        for row in self._api.call("settings/list", kind=STATUS):
+        for row in self._api.send(SETTINGS_LIST(kind=STATUS)):
             if row["name"] == name:
                 return msgspec.convert(row["value"], Status, str_keys=True), row["version"]
         return Status(location=location), 0
@@ -169,9 +173,9 @@ class ScheduleClient:
         status, version = self._status(row_name(location), location)
         status = change(status)
         try:
-            self._api.call("settings/put", kind=STATUS, name=row_name(location), value=status, expected=version)
+            self._api.send(SETTINGS_PUT(kind=STATUS, name=row_name(location), value=status, expected=version))
         except AdminError as error:
-            if error.status != HTTPStatus.CONFLICT or attempts == 1:
+            if error.code is not ErrorCode.CONFLICT or attempts == 1:
                 raise
             return self._change(location, change, attempts - 1)
         return status

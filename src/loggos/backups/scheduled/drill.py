@@ -17,18 +17,14 @@ from base64 import b64decode
 from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from loggos.databases.api.endpoints import DB_DRILL
-from loggos.fleet.api.endpoints.sessions import EXEC_CLOSE, EXEC_READ, EXEC_WRITE, SessionNews
-from loggos.fleet.api.endpoints.workloads import FLEET_LIST, FLEET_SHOW
-from loggos.protocols.api.released_errors import has_found_no_node
-from loggos.backups.offsite.endpoints import TIMELINE_DIGITS
 from loggos.backups.messages import BackupError
 from loggos.backups.offsite.archives import StoredArchive, stored_archives
+from loggos.backups.offsite.endpoints import TIMELINE_DIGITS
 from loggos.backups.partial_restore.source import BackupReader
 from loggos.backups.records.drills import Drill, drilled_databases
 from loggos.backups.repository.tail import is_interim
@@ -37,13 +33,17 @@ from loggos.backups.stores.store import StoreError
 from loggos.base.errors import LoggosError
 from loggos.base.sizes import format_size
 from loggos.client.fleet.api import FleetClient
+from loggos.databases.api.endpoints import DB_DRILL
 from loggos.databases.postgres.archive import FETCH_AHEAD, BaseBackup, Contents
 from loggos.databases.postgres.wal import SEGMENT_BYTES, wal_keys
+from loggos.fleet.api.endpoints.sessions import EXEC_CLOSE, EXEC_READ, EXEC_WRITE, SessionNews
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST, FLEET_SHOW
 from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.postgres.drill_task import READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import archive_bucket
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
 from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.protocols.api.released_errors import has_found_no_node
 
 if TYPE_CHECKING:
     from loggos.backups.repository.manifest import Manifest

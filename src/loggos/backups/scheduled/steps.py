@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.backups.capture.endpoints import BACKUP_LIST
 from loggos.backups.capture.session import BackupSession
 from loggos.backups.capture.take_backup import take_backup
 from loggos.backups.child import describe_crash, end_with_monitor
@@ -139,7 +140,7 @@ class _Steps:
 
     def _is_own_repository(self) -> bool:
         """A full backup does not check that, and only a user may decide to continue another cluster's backups."""
-        return set(self._repository.names()[-1:]) <= {row["name"] for row in self._api.call("backup/list")}
+        return set(self._repository.names()[-1:]) <= {row.name for row in self._api.send(BACKUP_LIST())}
 
     def _verify(self) -> Result:
         assert self._job.status.last is not None

@@ -1,7 +1,7 @@
 """Reports on the activity of databases.
 
-`StatementsApi` serves a database's slowest statements and its locks. `ActivityReader` collects measurements, such as the number of
-connections and the lengths of job queues, for the history of metrics that the agent records.
+`StatementsApi` serves a database's slowest statements and its locks. `ActivityReader` collects measurements, such as the number
+of connections and the lengths of job queues, for the history of metrics that the agent records.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos 
 
 
 class StatementsApi:
-    """Serves `db.statements`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
+    """Serves `db.statements`. A user who may only view the database gets a reason, since a refusal would be audited."""
 
     def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
         self._agent = agent

@@ -1,8 +1,8 @@
 """Serves the endpoints that start a restore drill and that ask for a base backup.
 
-A drill tests a backup by recovering a scratch copy of a database. It runs as a temporary task, which reads the backup from a bucket
-of its own in Loggos files. The caller fills that bucket and deletes it (backups/scheduled/drill.py). If the caller is killed first,
-the scheduling agent deletes the bucket.
+A drill tests a backup by recovering a scratch copy of a database. It runs as a temporary task, which reads the backup from a
+bucket of its own in Loggos files. The caller fills that bucket and deletes it (backups/scheduled/drill.py). If the caller is
+killed first, the scheduling agent deletes the bucket.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Changes the credentials of databases for `loggos db rotate`, and keeps each instance in step with its credentials.
 
 A rotation has three stages (fleet/machine/handlers/rotations.py). In OFFERED, the instances learn to accept the next credentials
-too. In SWITCHED, the tasks that have the former ones are replaced. In RETIRING, the instances stop accepting the former ones. Then
-it is SETTLED. The scheduling agent takes each step, so a rotation ends without the command that began it.
+too. In SWITCHED, the tasks that have the former ones are replaced. In RETIRING, the instances stop accepting the former ones.
+Then it is SETTLED. The scheduling agent takes each step, so a rotation ends without the command that began it.
 
 To *enforce* is to make one instance accept exactly the credentials of the present stage. The instance's own agent does that
 periodically, and whenever the scheduling agent asks for it.

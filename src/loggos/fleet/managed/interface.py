@@ -2,8 +2,8 @@
 
 The rest of the fleet asks these traits instead of testing for a kind of service (docs/decisions/fleet.md). Each kind has a
 `service.py` with a subclass of `Managed`, which must be pure, because the fleet's state machine uses it. The code of a kind that
-needs that state machine is in a higher layer, in modules that are called its *parts*. A process loads only the parts that it needs.
-Each part fits a protocol in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
+needs that state machine is in a higher layer, in modules that are called its *parts*. A process loads only the parts that it
+needs. Each part fits a protocol in the `managed_parts.py` of agent/, export/, fleet_file/, relay/ or rules/.
 """
 
 from __future__ import annotations

@@ -7,16 +7,14 @@ import socket
 import time
 from contextlib import closing, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
-
-import msgspec
+from typing import TYPE_CHECKING, Final
 
 from loggos.base.addresses import split_address
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.client.fleet.api import FleetClient
 from loggos.operations.acme.orders import Orders
-from loggos.operations.certificates.state import OrderError
 from loggos.operations.certificates.endpoints import CERTIFICATE_READINESS, Challenge
+from loggos.operations.certificates.state import OrderError
 from loggos.operations.dns.zone import ZoneError
 from loggos.operations.dns_plan import DNS, DnsPlan, dns_state, is_being_published
 from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -24,7 +23,9 @@ from loggos.operations.alerts.settings import HEARTBEAT, LOG, RECEIVER, SILENCE,
 from loggos.operations.alerts.turns import turn_of
 from loggos.operations.monitor.context import DutyContext, Setting
 from loggos.operations.problems import kinds
+from loggos.operations.problems.endpoints import PROBLEMS_LIST
 from loggos.operations.problems.model import Problem, ProblemList
+from loggos.protocols.api.error_codes import ErrorCode
 from loggos.security.private_files import write_private
 
 POLL_S: Final = 10
@@ -99,7 +100,7 @@ class AlertDuty:
         try:
             yield
         except (LoggosError, OSError, msgspec.DecodeError) as error:
-            is_lost_race = isinstance(error, AdminError) and error.status == HTTPStatus.CONFLICT
+            is_lost_race = isinstance(error, AdminError) and error.code is ErrorCode.CONFLICT
             if not is_lost_race and step not in self._failing_steps:
                 self._failing_steps.add(step)
                 log.warning("alert_step_failed", {"step": step, "reason": str(error)})
@@ -136,7 +137,7 @@ class AlertDuty:
         """Return the node's list of problems. If the node does not provide it, that is the problem."""
         node = self._context.node
         try:
-            view = msgspec.convert(self._context.admin.call("problems/list", timeout_s=_CHECK_TIMEOUT_S), ProblemList)
+            view = self._context.admin.send(PROBLEMS_LIST(), timeout_s=_CHECK_TIMEOUT_S)
         except (LoggosError, OSError) as error:
             problem = kinds.problem(
                 kind="check_failed",

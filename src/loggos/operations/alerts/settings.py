@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from loggos.operations.problems.model import Problem
+from loggos.protocols.api.settings import SETTINGS_LIST, Setting
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
@@ -60,7 +61,7 @@ def matches(pattern: str, problem: Problem) -> bool:
 
 def read_alert_settings(admin: AdminClient, wall_ms: float) -> dict[str, Any]:
     """Return the receivers, the heartbeat and the silences that have not expired, without any URL."""
-    rows = {kind: admin.call("settings/list", kind=kind) for kind in (RECEIVER, HEARTBEAT, SILENCE, LOG)}
+    rows = {kind: admin.send(SETTINGS_LIST(kind=kind)) for kind in (RECEIVER, HEARTBEAT, SILENCE, LOG)}
     sent_s = {row["name"]: max((each["wall_s"] for each in row["value"].values()), default=0) for row in rows[LOG]}
     receivers = [
         {
@@ -76,7 +77,7 @@ def read_alert_settings(admin: AdminClient, wall_ms: float) -> dict[str, Any]:
     return {"receivers": receivers, "heartbeat": heartbeat, "silences": silences}
 
 
-def describe_silence(row: dict[str, Any]) -> dict[str, Any]:
+def describe_silence(row: Setting) -> dict[str, Any]:
     """Return what is shown of a silence, given its row from the admin API."""
     until_wall_ms = row["wall_ms"] + row["value"]["duration_ms"]
     return {"pattern": row["name"], "until_wall_ms": until_wall_ms, "user": row["user"], "comment": row["value"]["comment"]}

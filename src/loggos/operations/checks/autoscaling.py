@@ -1,11 +1,13 @@
-"""Finds services that suffer while their autoscaler cannot help."""
+"""A periodic check of the monitor: it finds services that fall behind while their autoscaler cannot help.
+
+The autoscaler explains itself in the findings of each service's status. This check turns those into the cluster's problems.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
+from loggos.fleet.api.endpoints.workloads import FLEET_LIST
 from loggos.fleet.api.status import CANNOT_SCALE, NOT_SCALING
 from loggos.fleet.api.views import Listing
 from loggos.operations.checks.target import Target
@@ -16,19 +18,22 @@ from loggos.operations.problems.wording import named_link
 
 def check_autoscaling(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return the problems that the scheduling agent's autoscaler reports."""
-    return autoscaling_problems(msgspec.convert(target.fleet.call("fleet.list"), Listing), former)
+    return autoscaling_problems(target.fleet.send(FLEET_LIST()), former)
 
 
 def autoscaling_problems(listing: Listing, former: Sequence[Problem]) -> list[Problem]:
-    """Return a problem for each such service. None ends while the autoscaler cannot tell, as during a rollout."""
-    known = {each.subject: each for each in former}
-    found = []
+    """Return a problem for each service that its autoscaler cannot help.
+
+    `former` has the result of the previous check. Such a problem stays while the autoscaler is not judging, as during a rollout.
+    """
+    former_by_service = {each.subject: each for each in former}
+    problems = []
     for status in listing.workloads:
         for finding in status.findings:
             if finding.kind == CANNOT_SCALE and finding.is_problem:
                 what = f"Service {status.name} falls behind, and its autoscaler cannot help"
                 link = named_link("services", status.name)
-                found.append(problem("autoscaler_limited", status.name, what, finding.what, finding.advice, link))
-            elif finding.kind == NOT_SCALING and status.name in known:
-                found.append(known[status.name])
-    return found
+                problems.append(problem("autoscaler_limited", status.name, what, finding.what, finding.advice, link))
+            elif finding.kind == NOT_SCALING and status.name in former_by_service:
+                problems.append(former_by_service[status.name])
+    return problems

@@ -29,6 +29,7 @@ from loggos.operations.monitor.context import DutyContext
 from loggos.operations.monitor.duties import SLOW_CHECKS
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
+from loggos.protocols.api.security import SECURITY_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
@@ -200,7 +201,7 @@ def _store_findings(context: DutyContext, check: SlowCheck) -> None:
 
 
 def _target(context: DutyContext) -> Target:
-    nodes = context.admin.call("security/directory", timeout_s=CALL_TIMEOUT_S)["nodes"]
+    nodes = context.admin.send(SECURITY_DIRECTORY(), timeout_s=CALL_TIMEOUT_S)["nodes"]
     own: dict[str, str] = next((node["addresses"] for node in nodes if node["id"] == context.node), {})
     others = [node["addresses"] for node in nodes if node["is_connected"] and node["id"] != context.node]
     local = {protocol: context.config.seen_locally(address) for protocol, address in own.items() if address}

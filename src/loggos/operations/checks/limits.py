@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-import msgspec
-
-from loggos.capacity.api.endpoints import PlanInputs
+from loggos.capacity.api.endpoints import PLAN_INPUTS
 from loggos.capacity.planning.leaks import Leak
 from loggos.capacity.planning.sizing import leak_of
 from loggos.capacity.planning.sizing_history import read_history
-from loggos.fleet.history.endpoints import CurrentUse
+from loggos.fleet.history.endpoints import HISTORY_CURRENT, CurrentUse
 from loggos.fleet.history.series import NearLimit
 from loggos.fleet.specs.workloads import Kind
 from loggos.operations.checks.target import Target
@@ -30,7 +28,7 @@ _EFFECTS: Final = {
 
 def check_limits(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return the problems in the nodes' latest samples."""
-    use = msgspec.convert(target.fleet.call("history.current"), CurrentUse, str_keys=True)
+    use = target.fleet.send(HISTORY_CURRENT())
     return limit_problems(use, former)
 
 
@@ -48,8 +46,8 @@ def check_leaks(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each service whose leak will soon kill a replica. None ends while a node's history is missing."""
     known = {each.subject: each for each in former}
     found = []
-    use = msgspec.convert(target.fleet.call("history.current"), CurrentUse, str_keys=True)
-    for spec in msgspec.convert(target.fleet.call("plan.inputs"), PlanInputs).specs:
+    use = target.fleet.send(HISTORY_CURRENT())
+    for spec in target.fleet.send(PLAN_INPUTS()).specs:
         used = use.values["service"].get(spec.name, {}).get("replica_memory", 0)
         if spec.kind is Kind.SERVICE and (spec.name in known or used >= LEAK_SHARE * (spec.resources.memory_mib << 20)):
             history = read_history(target.fleet, spec)

@@ -1,4 +1,9 @@
-"""Finds the services that miss their objectives."""
+"""A periodic check of the monitor: it finds the services that miss their objectives, and chooses a remedy for each.
+
+An objective says which share of a service's requests must succeed in time. The other requests are its error budget. A `Standing`
+says whether a service meets its objective at present, and its `burn` whether it uses up that budget slowly or fast. A resource,
+such as a node's CPU or a database's connections, is *scarce* while work waits for it.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +12,12 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.capacity.planning.resources_client import ask_resources
 from loggos.fleet.objectives.burn import HOUR_S
+from loggos.fleet.objectives.endpoints import OBJECTIVES_STANDING
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.resources.kinds import KINDS
 from loggos.fleet.resources.records import Resource, Resources
@@ -31,7 +36,7 @@ _MORE_REPLICAS: Final = (
 
 def fetch_standings(target: Target) -> Standings:
     """Return the standing of every routed service."""
-    return msgspec.convert(target.fleet.call("objectives.standing"), Standings, str_keys=True)
+    return target.fleet.send(OBJECTIVES_STANDING())
 
 
 def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]:
@@ -39,48 +44,76 @@ def check_objectives(target: Target, former: Sequence[Problem]) -> list[Problem]
     standings = fetch_standings(target)
     resources = None
     if any(each.burn or each.state == "missed" for each in standings.services):
-        with suppress(LoggosError, OSError):
-            resources = ask_resources(target.fleet)  # without them, only the remedy is less exact
+        with suppress(LoggosError, OSError):  # without the resources, only the remedy is less exact
+            resources = ask_resources(target.fleet)
     return objective_problems(standings, former, resources)
 
 
 def objective_problems(standings: Standings, former: Sequence[Problem], resources: Resources | None = None) -> list[Problem]:
-    """Return the problems that follow `former`. One keeps its first sentence, since the history forgets when it began."""
-    known = {each.subject: each for each in former}
-    found = []
+    """Return the present problems. `former` has the result of the previous check."""
+    former_by_service = {each.subject: each for each in former}
+    problems = []
     for standing in standings.services:
-        before = known.get(standing.service)
-        scarce = resources.waited_for([standing.service]) if resources else []
-        has_lasting_cause = any(each.is_lasting and not KINDS[each.kind].must_grow for each in scarce)  # so it will burn
-        if standing.burn or (standing.state == "missed" and (before or has_lasting_cause)):
+        before = former_by_service.get(standing.service)
+        scarce = _scarce_resources(standing.service, resources)
+        will_burn = any(resource.is_lasting for resource in scarce)
+        is_missed = standing.state == "missed"
+        if standing.burn or (is_missed and (before or will_burn)):
             obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
-            awaited = next((each for each in scarce if not each.is_of_node and not KINDS[each.kind].must_grow), None)
-            now = _problem(standing, obstacle, awaited)
-            found.append(replace(now, what=before.what) if before else now)
-            if standing.burn != "fast":
-                severity = before.severity if before and not standing.is_recovering else Severity.WARNING
-                found[-1] = replace(found[-1], severity=severity)
+            awaited = next((resource for resource in scarce if not resource.is_of_node), None)
+            problems.append(_continued(_problem(standing, obstacle, awaited), before, standing))
         elif before and not _has_ended(standing, standings):
-            found.append(before)
-    return found
+            problems.append(before)
+    return problems
+
+
+def _scarce_resources(service: str, resources: Resources | None) -> list[Resource]:
+    """Return the resources that a service's requests wait for. Buffers, such as job queues, are left out."""
+    if not resources:
+        return []
+    return [resource for resource in resources.waited_for([service]) if not KINDS[resource.kind].must_grow]
+
+
+def _continued(present: Problem, before: Problem | None, standing: Standing) -> Problem:
+    """Return a problem with its severity, and with the first sentence that it had before, since the history forgets its start.
+
+    A fast burn has the full severity. After that, a problem keeps it until the service is recovering.
+    """
+    if before:
+        present = replace(present, what=before.what)
+    if standing.burn == "fast":
+        return present
+    if before and not standing.is_recovering:
+        return replace(present, severity=before.severity)
+    return replace(present, severity=Severity.WARNING)
 
 
 def _has_ended(standing: Standing, standings: Standings) -> bool:
-    if standing.recovered_s >= standings.time_s - HOUR_S:
+    """Return whether there is evidence that a service no longer misses its objective."""
+    has_just_recovered = standing.recovered_s >= standings.time_s - HOUR_S
+    if has_just_recovered:
         return True
-    return not standings.missing and (standing.state == "met" or standing.is_clean)  # the misses may be on a missing node
+    if standings.missing:  # The misses may be on a node that has not responded.
+        return False
+    return standing.state == "met" or standing.is_clean
 
 
 def _problem(standing: Standing, obstacle: Resource | None, awaited: Resource | None) -> Problem:
-    """`awaited` is what its requests wait for at present, which shows before they fail."""
+    """Return the problem of a service that misses its objective, with the remedy for the most likely cause.
+
+    `obstacle` is a scarce resource that more replicas would not relieve. `awaited` is a scarce resource of the service or of one
+    that it uses, which shows before requests fail.
+    """
     name = standing.service
     began = datetime.fromtimestamp(standing.since_s, UTC)
     what = f"Service {name} has missed its objective since {began:%Y-%m-%d %H:%M} UTC"
     cause = f"{standing.summary}. The objective is {standing.goal}"
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
+    has_only_probe_failed = bool(standing.failing_nodes) and not standing.last_5m.missed  # visitors had no misses
+    are_most_misses_slow = 2 * standing.last_5m.slow > standing.last_5m.missed
     if standing.is_recovering and awaited is None:
         remedy = RECOVERING
-    elif standing.failing_nodes and not standing.last_5m.missed:
+    elif has_only_probe_failed:
         remedy = f"check the proxy of {named_nodes(standing.failing_nodes)} with `loggos fleet why proxy`. Then {remedy}"
     elif obstacle is not None:
         cause = f"{headline(obstacle)}. {cause}"
@@ -90,7 +123,8 @@ def _problem(standing: Standing, obstacle: Resource | None, awaited: Resource | 
         remedy = _MORE_REPLICAS.format(name=name)
     elif standing.is_overloaded:
         remedy = _MORE_REPLICAS.format(name=name)
-    elif 2 * standing.last_5m.slow > standing.last_5m.missed:
+    elif are_most_misses_slow:
         remedy = f"see with `loggos top` whether it needs more replicas or CPU. Otherwise {remedy}"
-    release = standing.release and f" ({standing.release})"
-    return problem("objective_missed", name, what + release, cause, remedy, named_link("services", name))
+    if standing.release:
+        what += f" ({standing.release})"
+    return problem("objective_missed", name, what, cause, remedy, named_link("services", name))

@@ -15,8 +15,10 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.client.admin_api import AdminClient
 from loggos.operations.monitor.duties import DIRECTORY, Assignment
+from loggos.operations.problems.endpoints import PROBLEMS_REPORT
 from loggos.operations.problems.model import Problem
 from loggos.operations.settings import SettingRow, unseal_setting
+from loggos.protocols.api.settings import SETTINGS_PUT, SETTINGS_REMOVE
 from loggos.security.access import MONITOR_SECRET_PURPOSE
 from loggos.security.profile import node_profile
 from loggos.security.secrets_directory import SecretsDirectory
@@ -107,7 +109,7 @@ def _secret_parts(secret: object) -> Iterator[str]:
 class DutyContext:
     """A duty's view of its node. `stop` is set when the duty must return. `directory` may be missing, or on a full disk.
 
-    The methods that call the node raise the errors of `AdminClient.call`.
+    The methods that call the node raise the errors of `AdminClient.send`.
     """
 
     def __init__(self, name: str, view: NodeView) -> None:
@@ -145,18 +147,18 @@ class DutyContext:
 
     def put(self, kind: str, name: str, value: object, expected: int | None = None, secret: str | None = None) -> int:
         """Store a setting's value, and return its version. `settings` shows the change shortly afterwards."""
-        row = self.admin.call(
-            "settings/put", timeout_s=CALL_TIMEOUT_S, kind=kind, name=name, value=value, expected=expected, secret=secret
+        row = self.admin.send(
+            SETTINGS_PUT(kind=kind, name=name, value=value, expected=expected, secret=secret), timeout_s=CALL_TIMEOUT_S
         )
-        return int(row["version"])
+        return row["version"]
 
     def remove(self, kind: str, name: str, expected: int | None = None) -> None:
         """Remove a setting."""
-        self.admin.call("settings/remove", timeout_s=CALL_TIMEOUT_S, kind=kind, name=name, expected=expected)
+        self.admin.send(SETTINGS_REMOVE(kind=kind, name=name, expected=expected), timeout_s=CALL_TIMEOUT_S)
 
     def report(self, problems: Sequence[Problem], valid_s: float) -> None:
         """Replace this duty's findings in the cluster's list of problems. They expire after `valid_s`."""
-        self.admin.call("problems/report", timeout_s=CALL_TIMEOUT_S, source=self.name, problems=problems, valid_s=valid_s)
+        self.admin.send(PROBLEMS_REPORT(source=self.name, problems=tuple(problems), valid_s=valid_s), timeout_s=CALL_TIMEOUT_S)
 
     def scaled(self, seconds: float) -> float:
         """Return an interval, divided by LOGGOS_MONITOR_SPEED."""
