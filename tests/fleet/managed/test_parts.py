@@ -7,11 +7,12 @@ from typing import get_type_hints
 
 import pytest
 
+from loggos import fleet
 from loggos.databases import conformance
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.managed.registry import MANAGED, WITH_TABLES
 
-CALLERS = [path.parent.name for path in Path(conformance.__file__).parent.glob("*/managed_parts.py")]
+CALLERS = [path.parent.name for path in Path(fleet.__file__).parent.glob("*/managed_parts.py")]
 LOADERS = {
     name: function
     for package in CALLERS
