@@ -78,8 +78,11 @@ def close_all_to_node() -> None:
 
 def keep_owner(folder: Path) -> None:
     """Give what root has written into a schedule's folder to the folder's owner, or the node could not read it."""
-    if os.geteuid() == 0 and os.path.exists(folder / ID_FILE) and (found := folder.stat()).st_uid != 0:
-        _change_owner(folder.resolve(), found.st_uid, found.st_gid)
+    if os.geteuid() != 0 or not os.path.exists(folder / ID_FILE):
+        return
+    status = folder.stat()
+    if status.st_uid != 0:
+        _change_owner(folder.resolve(), status.st_uid, status.st_gid)
 
 
 def _change_owner(folder: Path, user: int, group: int) -> None:

@@ -55,7 +55,8 @@ def check_installable(config_file: Path, data: Path, directory: Path | None, *, 
     if not config_file.exists() and (data / "agent").exists() and not (data / "journal").exists():
         raise ConfigError(f"the node would take over {data / 'agent'}, which is not its own: move it, or use an empty --data")
     unit = (directory or SYSTEM_UNITS) / NODE
-    if (existing := _read(unit)) and config_file_of(existing) != config_file:
+    existing = _read(unit)
+    if existing and config_file_of(existing) != config_file:
         raise ConfigError(f"{unit} runs another node: disable and delete it, or omit --install")
     if starts:
         _check_access([Path(sys.executable), Path(__file__)], "install Loggos in /opt with the system's Python and umask 022")
@@ -226,7 +227,8 @@ def configure_for_systemd(files: NodeFiles, config: NodeConfig, *, is_system_wid
     """Adapt a node's configuration file to its units, and return the resulting configuration."""
     check_ports_distinct(config)
     table = read(files.config)
-    if "fleet" in table and (fleet := fleet_section(config)).runner != "external":
+    fleet = fleet_section(config) if "fleet" in table else None
+    if fleet is not None and fleet.runner != "external":
         shut_down_runner(fleet.directory)  # that of a node that ran in the foreground
         has_volumes = bool(Layout(Path(fleet.directory)).volume_keys())  # which another directory would leave behind
         directory = RUNNER_DIRECTORY if is_system_wide and not has_volumes else fleet.directory

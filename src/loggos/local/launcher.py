@@ -371,7 +371,8 @@ class ClusterSupervisor:
             is_exiting = any(child.pid and child.pipe < 0 for child in self.children)
             self.poll_children(POLL_INTERVAL_S if is_exiting else IDLE_INTERVAL_S)
             for child in self.children:
-                if child.pid and (status := self.reap(child)) is not None and not self.stopping:
+                status = self.reap(child) if child.pid else None
+                if status is not None and not self.stopping:
                     self._on_child_died(child, status)
             if not any(child.pid for child in self.children):
                 self.notify("no node is left")

@@ -50,7 +50,8 @@ def main() -> None:
     paths = parser.parse_args()
     try:
         if is_removed(paths.record):
-            systemctl("stop", "--no-block", NODE, *[RUNNER] * bool(paths.runner))
+            units = [NODE, RUNNER] if paths.runner else [NODE]
+            systemctl("stop", "--no-block", *units)
             systemctl("disable", NODE)
             sys.stderr.write("this node was removed from its cluster, and stays stopped: run `loggos uninstall --purge`\n")
             return

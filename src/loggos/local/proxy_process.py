@@ -213,7 +213,8 @@ async def _open_port(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext | N
 
 def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
     """Return the TLS context for these files or else for the task's secrets, or None if there are none. Raises ConfigError."""
-    if certificate is None and key is None and (secrets := os.environ.get("LOGGOS_SECRETS")):
+    secrets = os.environ.get("LOGGOS_SECRETS")
+    if certificate is None and key is None and secrets:
         names = (os.environ.get(CERTIFICATE_VARIABLE), os.environ.get(KEY_VARIABLE))
         certificate, key = (Path(secrets, name) if name else None for name in names)
     if certificate is None:

@@ -77,7 +77,8 @@ def locate(config: NodeConfig) -> NodeConfig:
     if not _may_move(config) or not _is_absent(host):
         return config
     location = read_location(config.security.secrets)
-    if location.configured == config.address and (successor := _successor(config, location)):
+    successor = _successor(config, location) if location.configured == config.address else None
+    if successor:
         return replace(config, address=join_address(successor, port), host=successor)
     raise AddressLostError(
         f"this machine does not have the node's address {host}: check its network, or move the node with "
@@ -129,7 +130,8 @@ class AddressWatch:
         while not await self._has_moved(bound):
             self._save(self._location)
             is_cut_off = self._member.roster.is_cut_off()
-            if is_cut_off and (seed := read_seed(self._config.security.secrets)):
+            seed = read_seed(self._config.security.secrets) if is_cut_off else None
+            if seed:
                 await self._member.roster.look_for_members(*seed)
             await asyncio.sleep(SEARCH_S if is_cut_off or self._member.replica is None else CHECK_S)
         self._on_moved()

@@ -50,7 +50,8 @@ def check_import(config: NodeConfig, on_unreadable: Callable[[str], None]) -> No
 def check_no_other_members(config: NodeConfig) -> None:
     """Raise ConfigError if the node's secrets directory lists other members. After `loggos join`, each would start alone."""
     records = record_store(config)
-    if records is None or (record := records.read()) is None:
+    record = None if records is None else records.read()
+    if record is None:
         return
     if any(member.node != config.id for member in record.members):
         then = "import on one node only, and let the others join it" if config.address else "import again"

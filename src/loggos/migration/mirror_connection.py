@@ -95,8 +95,9 @@ class Connection(asyncio.Protocol):
         self._silent_pings = 0
         self._incoming += data
         try:
-            while not self.failure and (length := codec.frame_length(self._incoming, 0, REPLY_BYTES_MAX)) is not None:
-                if len(self._incoming) < length:
+            while not self.failure:
+                length = codec.frame_length(self._incoming, 0, REPLY_BYTES_MAX)
+                if length is None or len(self._incoming) < length:
                     return
                 self._on_frame(Body(self._incoming[4:length]))
                 del self._incoming[:length]

@@ -109,10 +109,12 @@ class RemoteTree:
             if lost is not None:
                 self._warn(f"lost the connection to the {self.side}: {lost.failure}. Reconnecting")
             began = time.monotonic()
-            while isinstance(outcome := await self._try_servers(), str):
+            outcome = await self._try_servers()
+            while isinstance(outcome, str):
                 if lost is None or time.monotonic() - began > self.patience_s:
                     raise UnreachableError(f"cannot connect to the {self.side} at {outcome}. Check its address, TLS and leader")
                 await asyncio.sleep(RECONNECT_PAUSE_S)
+                outcome = await self._try_servers()
             if lost is not None and outcome.last_zxid < lost.last_zxid:
                 outcome.abort("it has lost writes")
                 raise MirrorError(f"the {self.side} has lost writes, as after a wipe or a restore. Check it, and start again")

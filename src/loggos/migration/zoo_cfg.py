@@ -251,7 +251,8 @@ class _Translation:
         tick = self._take("tickTime")
         section: Table = {"tick_ms": tick.integer(SESSION_TICK_MS_MIN, SESSION_TICK_MS_MAX) if tick else _DEFAULT_TICK_MS}
         for key, name in (("minSessionTimeout", "session_ms_min"), ("maxSessionTimeout", "session_ms_max")):
-            if (line := self._take(key)) and line.value != "-1":
+            line = self._take(key)
+            if line and line.value != "-1":
                 section[name] = line.integer(2 * SESSION_TICK_MS_MIN)
         if line := self._take("maxClientCnxns"):
             section["connections_per_address_max"] = line.integer(0)
@@ -265,7 +266,8 @@ class _Translation:
         words = {word.strip() for word in line.value.split(",")} - {""} if line else set()
         if "*" in words:
             return sorted(WORDS)
-        if line and (unknown := sorted(words - set(WORDS))):
+        unknown = sorted(words - set(WORDS))
+        if line and unknown:
             self._note(line.key, f"these words are not answered: {', '.join(unknown)}")
         if "conf" not in words:
             self._note("4lw.commands.whitelist", "conf is answered too, because Loggos's commands find the node's ports with it")

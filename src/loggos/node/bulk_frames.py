@@ -62,7 +62,10 @@ class BulkFrameReader:
             self._deliver(partial)
 
     def _split_frames(self, data: memoryview) -> None:
-        while len(data) >= HEAD.size and (size := self._size_of(data)) <= len(data):
+        while len(data) >= HEAD.size:
+            size = self._size_of(data)
+            if size > len(data):
+                break
             self._deliver(memoryview(bytes(data[:size])))
             data = data[size:]
         if data:

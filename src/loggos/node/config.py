@@ -396,7 +396,8 @@ def is_node_id(name: str) -> bool:
 def _check_addresses(config: NodeConfig, where: str) -> None:
     taken: dict[tuple[str, int], NodeId] = {}
     for node, address in config.peer_addresses().items():
-        if (ip := parse_ip(address[0])) is not None and ip.is_unspecified:
+        ip = parse_ip(address[0])
+        if ip is not None and ip.is_unspecified:
             raise ConfigError(f"{where}: node {node} has the address {address[0]}: give one that the other nodes can reach")
         other = taken.setdefault(address, node)
         if other != node:

@@ -189,7 +189,8 @@ class PeerLink:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, requests_hello=True)
             if hello.address:
                 hello = msgspec.structs.replace(hello, to=int(self.node))
-                if self._mesh.gate is not None and (connected := self._mesh.gate.connected_voters(self.node)):
+                connected = None if self._mesh.gate is None else self._mesh.gate.connected_voters(self.node)
+                if connected:
                     hello = msgspec.structs.replace(hello, connected=connected)
             self.write(self._mesh.posted.pop(self, []) + frame(FrameType.HELLO, encode_hello(hello)))
 

@@ -358,8 +358,10 @@ class Replica:
         if handler is None:
             return
         try:
-            if self.ticker.is_idle and (now := self.env.clock.monotonic()) >= self._clock_due_s:
-                self._advance_clock(now)
+            if self.ticker.is_idle:
+                now = self.env.clock.monotonic()
+                if now >= self._clock_due_s:
+                    self._advance_clock(now)
             handler(node, incarnation, body)
             if kind not in _SELF_SCHEDULING:
                 self.schedule()

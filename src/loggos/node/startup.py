@@ -470,9 +470,11 @@ class ClusterMember:
             has_leader = replica.status.leader != NO_NODE
             if has_leader:
                 logged = None
-            elif not had_leader and (reason := self._no_leader_fields(replica, self.mesh.senders)) != logged:
-                logged = reason
-                self.log("no leader", **reason)
+            elif not had_leader:
+                reason = self._no_leader_fields(replica, self.mesh.senders)
+                if reason != logged:
+                    logged = reason
+                    self.log("no leader", **reason)
 
     def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
         """Return log fields that explain why there is no leader: the voters that are missing, silent, or have lost their data.

@@ -114,7 +114,8 @@ class StoredArchives:
         digest = hashlib.sha256()
         with tempfile.NamedTemporaryFile(dir=downloads, suffix=".part") as file:
             for offset in range(0, status.st_size, 1 << 20):
-                digest.update(chunk := os.pread(source.fileno(), 1 << 20, offset))
+                chunk = os.pread(source.fileno(), 1 << 20, offset)
+                digest.update(chunk)
                 file.write(chunk)
             sha256, size_bytes = digest.hexdigest(), file.tell()
             file.seek(0)

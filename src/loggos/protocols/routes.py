@@ -35,7 +35,8 @@ class Route(NamedTuple):
 def split_route(text: str) -> Route:
     """Return the parts of a stored route. This checks nothing."""
     host, slash, path = text.partition("/")
-    if (tcp := _TCP.fullmatch(text.lower())) and 0 < int(tcp[1]) < 1 << 16:
+    tcp = _TCP.fullmatch(text.lower())
+    if tcp and 0 < int(tcp[1]) < 1 << 16:
         return Route(port=int(tcp[1]))
     return Route(host.lower().removesuffix("."), (slash + path).removesuffix("/"))
 

@@ -201,8 +201,10 @@ class Router:
         In "*.example.org", the star stands for one label, as in TLS.
         """
         host = host.rstrip(b".")
-        if self._buckets and (bucket := self._buckets.get((host, first_segment(target)))):
-            return bucket
+        if self._buckets:
+            bucket = self._buckets.get((host, first_segment(target)))
+            if bucket:
+                return bucket
         site = self._sites.get(host)
         if site is None:
             site = self._sites.get(b"*." + host.partition(b".")[2], self._fallback) if self._has_wildcards else self._fallback

@@ -139,7 +139,8 @@ class MonitorSupervisor:
 
     def _with_dns(self, assignment: Assignment) -> Assignment:
         fleet = self._node.placement.fleet
-        if (proxy := proxy_spec(fleet)) is None or proxy.dns is None:
+        proxy = proxy_spec(fleet)
+        if proxy is None or proxy.dns is None:
             return assignment
         if not self._follows_proxies:
             self._follows_proxies = True
@@ -164,10 +165,12 @@ class MonitorSupervisor:
         """Return the slow checks that have something to check, and for which the node has run long enough."""
         machines = self._replica.registry.machines
         tables = self._node.machine.tree.nodes.get(TABLES_ZNODE)
+        streams = machines.get(STREAMS)
+        fleet = machines.get(FLEET)
         has_subject = {
             "tables": tables is not None and bool(tables.children),
-            "groups": isinstance(streams := machines.get(STREAMS), StreamsMachine) and len(streams.groups.offsets) > 0,
-            "capacity": isinstance(fleet := machines.get(FLEET), FleetStateMachine) and len(fleet.nodes) > 0,
+            "groups": isinstance(streams, StreamsMachine) and len(streams.groups.offsets) > 0,
+            "capacity": isinstance(fleet, FleetStateMachine) and len(fleet.nodes) > 0,
             "resources": isinstance(fleet, FleetStateMachine) and len(fleet.nodes) > 0,
             "limits": isinstance(fleet, FleetStateMachine) and fleet.open_task_count() > 0,
             "leaks": isinstance(fleet, FleetStateMachine) and fleet.open_task_count() > 0,
@@ -184,7 +187,8 @@ class MonitorSupervisor:
             await self._child.stop()
             self._child = None
             self._node.log("monitor stopped", why="it has no duty")
-        if self._child is not None and (why := await self._child.check()):
+        why = None if self._child is None else await self._child.check()
+        if why:
             self._child = None
             self._restart_later(why)
         if self._child is None and assignment.duties and self._now() >= self._restart_at_s:

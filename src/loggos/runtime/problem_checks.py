@@ -104,7 +104,9 @@ class ProblemChecks:
         fleet = self._fleet
         views = []
         for workload in sorted(fleet.workloads, key=lambda each: each.name):
-            if may_view(workload.name) and (view := self._database(workload)):
+            if not may_view(workload.name):
+                continue
+            if view := self._database(workload):
                 connections = tuple(each for each in view.connections if may_view(each.service))
                 views.append(replace(view, used_by=tuple(filter(may_view, view.used_by)), connections=connections))
         return DatabaseList(tuple(views), is_current)

@@ -137,7 +137,12 @@ class SecurityReports(BaseLogListener):
     def _report(self, inquiry: Inquiry) -> ProcessReport:
         access = self._security.access
         tls = self._security.tls
-        mode = "enforced" if access.is_enforced else "mixed" if access.is_enabled else "off"
+        if access.is_enforced:
+            mode = "enforced"
+        elif access.is_enabled:
+            mode = "mixed"
+        else:
+            mode = "off"
         fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
         clients = self._clients() if inquiry.wants_clients else ()
         write_error = self._write_error() if inquiry.tests_write else ""

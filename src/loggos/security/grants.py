@@ -87,8 +87,12 @@ class Grant(Record, frozen=True, order=True):
 
     def __str__(self) -> str:
         """The entry in words, for the audit log: "allow user:alice read on topic prefix orders"."""
-        what = f"{self.operation.name} on {self.resource.name}{' prefix' * self.is_prefix}".lower()
-        return f"{'deny' if self.is_deny else 'allow'} {self.subject} {what} {self.name}{self.host and f' from {self.host}'}"
+        effect = "deny" if self.is_deny else "allow"
+        what = f"{self.operation.name} on {self.resource.name}".lower()
+        if self.is_prefix:
+            what += " prefix"
+        origin = f" from {self.host}" if self.host else ""
+        return f"{effect} {self.subject} {what} {self.name}{origin}"
 
     def covers(self, resource: ResourceType, name: str) -> bool:
         """Return whether this ACL entry matches the resource of type `resource` called `name`, exactly, by "*" or by prefix."""

@@ -146,7 +146,9 @@ class AdmissionCheck:
         """Return why one server refuses this client's TLS settings, "" if it accepts them, or None if it does not respond."""
         if self._profile is None and not self._client.use_ssl:
             reply = _plain_reply(address, None)
-            return NEEDS_PROFILE if reply == TLS_ALERT else "" if reply else None
+            if reply == TLS_ALERT:
+                return NEEDS_PROFILE
+            return "" if reply else None
         try:
             self._shake_hands(address)
         except SshError as error:

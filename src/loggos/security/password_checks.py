@@ -45,5 +45,8 @@ class PasswordChecks:
         """Take a token, because a wrong password for `user` came from the address `host`."""
         now_s = asyncio.get_running_loop().time()
         self._full_s[host, user] = max(self._full_s.pop((host, user), now_s), now_s) + CHECK_INTERVAL_S
-        while self._full_s[oldest := next(iter(self._full_s))] <= now_s:
+        while True:
+            oldest = next(iter(self._full_s))
+            if self._full_s[oldest] > now_s:
+                break
             del self._full_s[oldest]

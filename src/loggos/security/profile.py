@@ -124,7 +124,8 @@ def load_profile(path: Path | str) -> Profile:
     A profile in a node's configuration directory gets the addresses at which this machine reaches the nodes at present.
     The path of that directory itself stands for the node's built-in administrator, whose secret is in no file.
     """
-    if os.path.isfile(os.path.join(path, CONFIG_FILE)) and (node := read_node(Path(path))).secrets:
+    node = read_node(Path(path)) if os.path.isfile(os.path.join(path, CONFIG_FILE)) else None
+    if node is not None and node.secrets:
         from loggos.security.secrets_directory import SecretsDirectory
 
         return node_profile(SecretsDirectory(node.secrets), [node.address], [node.admin_address] if node.admin_address else [])

@@ -45,7 +45,9 @@ def key_tag(sealed: bytes) -> bytes:
 def protection_of(sealed: bytes, keys: Sequence[bytes]) -> Protection:
     """Return what protects a sealed value. `keys` are the node's."""
     key = _key_of(sealed, keys)
-    return Protection.KEY_MISSING if key is None else Protection.NONE if key == PUBLIC_KEY else Protection.ENCRYPTED
+    if key is None:
+        return Protection.KEY_MISSING
+    return Protection.NONE if key == PUBLIC_KEY else Protection.ENCRYPTED
 
 
 def has_former_key(sealed: bytes, keys: Sequence[bytes]) -> bool:

@@ -338,7 +338,10 @@ class SnapshotStore:
             self._verified.pop(slot, None)
             self.damaged.pop(slot, None)
             await file_io.remove(self.disk, snapshot_path(slot))
-        while self._received and oldest is not None and (slot := min(self._received)) < oldest:
+        while self._received and oldest is not None:
+            slot = min(self._received)
+            if slot >= oldest:
+                break
             self._received.remove(slot)
             await file_io.remove(self.disk, _mark_path(slot))
         await self._sync_directory()

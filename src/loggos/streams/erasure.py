@@ -157,7 +157,8 @@ class KeyEraser:
         left: list[int] = []
         for _ in range(int(WAIT_S / (10 * POLL_S))):
             names = [name.removeprefix(prefix) for name in await self._disk.list(DIRECTORY) if name.startswith(prefix)]
-            numbers = {int(number) for name in names if (number := name.partition(".")[0]).isdecimal()}
+            stems = [name.partition(".")[0] for name in names]
+            numbers = {int(stem) for stem in stems if stem.isdecimal()}
             left = sorted([number for number in numbers if (topic, number) not in self._broker.partitions])
             if not left:
                 break

@@ -16,7 +16,8 @@ class WordCount:
 
     def map(self: Any, line: bytes) -> Iterator[tuple[bytes, int]]:
         """Emit each word with the count 1."""
-        self.count("words", len(words := line.split()))
+        words = line.split()
+        self.count("words", len(words))
         for word in words:
             yield word, 1
 

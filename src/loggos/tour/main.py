@@ -213,7 +213,8 @@ def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes)
     def run_chapter(directory: Path) -> ChapterOutput:
         history = JobChapter(directory, text, screen).run()
         screen.line()
-        for check in (checks := job_checks.run_checks(history)):
+        checks = job_checks.run_checks(history)
+        for check in checks:
             screen.verdict(check.holds, check.title, check.evidence)
         return checks, job_checks.job_body(history, checks)
 
@@ -242,7 +243,8 @@ def fleet_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSize
             screen.line()
             screen.table(fleet_checks.PREDICTION_COLUMNS, rows)
         screen.line()
-        for check in (checks := fleet_checks.run_checks(history)):
+        checks = fleet_checks.run_checks(history)
+        for check in checks:
             screen.verdict(check.holds, check.title, check.evidence)
         return checks, fleet_checks.fleet_body(history, checks)
 
@@ -260,7 +262,8 @@ def scarcity_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
     def run_chapter(directory: Path) -> ChapterOutput:
         history = ScarcityChapter(directory, screen).run()
         screen.line()
-        for check in (checks := scarcity_checks.run_checks(history)):
+        checks = scarcity_checks.run_checks(history)
+        for check in checks:
             screen.verdict(check.holds, check.title, check.evidence)
         return checks, scarcity_checks.scarcity_body(history, checks)
 

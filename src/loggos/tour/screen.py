@@ -88,7 +88,8 @@ class TourScreen:
     def verdict(self, holds: bool, title: str, evidence: str) -> None:
         """Print the result of one check."""
         mark, style = ("✓", "green") if holds else ("✗", "bold red")
-        mark = mark if can_encode(self.out, mark) else ("ok" if holds else "FAILED")
+        if not can_encode(self.out, mark):
+            mark = "ok" if holds else "FAILED"
         if self.rich is not None:
             grid = Table.grid(padding=(0, 1, 0, 0))  # A grid wraps a long line with a hanging indent.
             grid.add_row(Text("  " + mark, style), Text.assemble((title, "bold"), ": ", evidence))

@@ -134,7 +134,8 @@ class Sessions:
         if not self.has_users:
             return self._anonymous()
         try:
-            return self._verified(session) if (session := self._holder(token)) else None
+            session = self._holder(token)
+            return self._verified(session) if session else None
         except EXPECTED_ERRORS:
             return None
 

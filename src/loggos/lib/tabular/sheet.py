@@ -93,7 +93,8 @@ class Sheet:
         self._lines = lines
         begin = _read_sample(lines)
         self.sampled_bytes = sum(map(len, begin))
-        if begin and (named := declared_delimiter(begin[0])):
+        named = declared_delimiter(begin[0]) if begin else None
+        if named:
             begin[0] = "\n"
             self.delimiter = self._hints.delimiter or named
         else:

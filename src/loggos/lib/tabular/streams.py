@@ -33,7 +33,8 @@ def compression_of(head: bytes) -> str:
 def decompressed(file: IO[bytes], path: str, head_bytes: int) -> Iterator[tuple[IO[bytes], bytes]]:
     """Provide a file's decompressed content, and its first `head_bytes`, which have already been read. Raises InputError."""
     with ExitStack() as stack:
-        compression = compression_of(head := file.read(head_bytes))
+        head = file.read(head_bytes)
+        compression = compression_of(head)
         try:
             if compression:
                 file.seek(0)
@@ -41,9 +42,7 @@ def decompressed(file: IO[bytes], path: str, head_bytes: int) -> Iterator[tuple[
                 head = file.read(head_bytes)
             yield file, head
         except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile) as error:
-            raise InputError(
-                f"{path} is a {compression} file that is damaged or cut off ({error}): get it again"
-            ) from None
+            raise InputError(f"{path} is a {compression} file that is damaged or cut off ({error}): get it again") from None
 
 
 def _decompress(file: IO[bytes], compression: str, path: str) -> IO[bytes]:

@@ -60,7 +60,10 @@ def run_and_release(
     signals = signal_pipe(*forwarded_signals())
     with closing(supervisor):
         supervisor.send(Start(command, variables, held.safe_until_s(), kill_after_s, children_s))
-        while supervisor.connection not in (ready := wait([supervisor.connection, signals], POLL_S)):
+        while True:
+            ready = wait([supervisor.connection, signals], POLL_S)
+            if supervisor.connection in ready:
+                break
             received = os.read(signals, SIGNALS_PER_READ) if ready else b""
             from_keyboard = list(filter(_is_from_keyboard, received))
             others = [number for number in received if number not in from_keyboard]

@@ -171,7 +171,10 @@ class _Run:
         """Return the outcome, once no process needs the lock."""
         try:
             os.setsid()
-            while self._pid not in (exited := reap()[0]):
+            while True:
+                exited, _ = reap()
+                if self._pid in exited:
+                    break
                 self._wait()
             self._is_running = False
             if self._start.children_s is not None and reap()[1]:
@@ -249,7 +252,9 @@ class _Run:
 
 
 def _show_wait(timeout_s: float, warn: Callable[[str], None]) -> None:
-    if os.isatty(2) and (names := _names(descendants(os.getpid()))):
+    if not os.isatty(2):
+        return
+    if names := _names(descendants(os.getpid())):
         warn(f"the command has exited; the lock is kept for {name_list(list(names.values()))}, for up to {timeout_s:g} s")
 
 
@@ -318,7 +323,8 @@ def _stop_descendants(kill_at_s: float, warn: Callable[[str], None], excluded: C
             break
         if now_s() >= kill_at_s:
             stopped |= _signal_all(remaining, signal.SIGKILL)
-            if not has_warned and (survivors := [each.pid for each in remaining if _is_of_other_user(each.pid)]):
+            survivors = [] if has_warned else [each.pid for each in remaining if _is_of_other_user(each.pid)]
+            if survivors:
                 warn(_cannot_signal(survivors[0], signal.SIGKILL))
                 has_warned = True
         time.sleep(_STOP_POLL_S)

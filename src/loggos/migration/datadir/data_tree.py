@@ -101,7 +101,8 @@ class DataTree:
         if txn.opcode == codec.OP_CREATE_CONTAINER:
             node.owner = CONTAINER
         elif txn.opcode == codec.OP_CREATE_TTL:
-            if not 0 < (ttl_ms := body.int64()) <= TTL_MS_MAX:
+            ttl_ms = body.int64()
+            if not 0 < ttl_ms <= TTL_MS_MAX:
                 raise FrameError(f"its TTL of {ttl_ms} ms is out of range")
             node.owner = ttl_owner(ttl_ms)
         parent = self._parent(path)

@@ -215,6 +215,9 @@ def _report_skipped_snapshots(confirmed_zxid: int, listing: Listing, warn: Calla
 
 def _report_old_logs(snapshot: DataFile, listing: Listing, warn: Callable[[str], None]) -> None:
     """Warn if the logs end before the snapshot. That is right only if nothing was written since an election or a resync."""
-    if listing.logs and (logged := last_zxid(Listing([], listing.logs))) < snapshot.zxid:
+    if not listing.logs:
+        return
+    logged = last_zxid(Listing([], listing.logs))
+    if logged < snapshot.zxid:
         what = f"the logs in {listing.logs[-1].path.parent} end at zxid {logged:#x}, before {snapshot.path.name}"
         warn(f"{what}, so later writes may be missing: check that this is the current dataLogDir, with all its files")

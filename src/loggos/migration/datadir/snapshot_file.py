@@ -46,7 +46,10 @@ class _SnappyStream(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        while not (count := self._block.readinto(buffer)) and (head := self._file.read(INT32.size)):
+        while not (count := self._block.readinto(buffer)):
+            head = self._file.read(INT32.size)
+            if not head:
+                break
             block = self._file.read(min(int.from_bytes(head), _FIELD_BYTES_MAX))
             try:
                 self._block = io.BytesIO(decompress(memoryview(block), CODECS.index("snappy"), _FIELD_BYTES_MAX))

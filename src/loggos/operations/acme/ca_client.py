@@ -175,7 +175,8 @@ class CaClient:
         names = [messages.Identifier(typ=messages.IDENTIFIER_FQDN, value=host)]
         with self._translated():
             url = self._directory["newOrder"]
-            if former is not None and (identifier := self._renewal_id(former)):
+            identifier = None if former is None else self._renewal_id(former)
+            if identifier:
                 try:
                     return self._post(url, _Replacement(identifiers=names, replaces=identifier)).headers["Location"]
                 except errors.Error:  # alreadyReplaced by an abandoned order, unknown to the CA, or from another account

@@ -163,7 +163,8 @@ def _send(service: str, url: str, message: Message) -> str:
         return ""
     reason = _send_with_plugin(plugin, message)
     machine = ssl.get_default_verify_paths()
-    if reason == _UNTRUSTED and (authorities := machine.cafile or machine.capath):
+    authorities = machine.cafile or machine.capath
+    if reason == _UNTRUSTED and authorities:
         os.environ.setdefault("REQUESTS_CA_BUNDLE", authorities)  # Apprise's HTTP client knows only public CAs by itself
         return _send_with_plugin(plugin, message)
     return reason

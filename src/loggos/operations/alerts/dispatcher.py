@@ -227,7 +227,8 @@ class Dispatcher:
                 flaps = last.flaps + 1
         is_open = alert.state is not State.RESOLVED
         what = alert.problem.what[:_WHAT_CHARS_MAX] if is_open else ""
-        outages = _outages(alert.problem, last.outages if last else ()) if is_open else ()
+        former_outages = last.outages if last else ()
+        outages = _outages(alert.problem, former_outages) if is_open else ()
         return Notice(wall_s, self._node, is_open, alert.problem.severity, what, flaps, outages)
 
     def _time_episodes(self, view: ProblemList, now_s: float, wall_s: float) -> None:

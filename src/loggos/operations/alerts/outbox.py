@@ -99,7 +99,9 @@ class Outbox:
         now_s = time.monotonic()
         self._merge()
         self.dispatcher.observe(view, lambda each: each.key == own_key or is_silenced(each), now_s, time.time())
-        if self._sending is None and (alerts := self.dispatcher.due(now_s)):
+        if self._sending is not None:
+            return
+        if alerts := self.dispatcher.due(now_s):
             self._accepted = []
             result = start_delivery(self._context, self._receiver.service, self.setting, alerts, self._accepted.append)
             self._sending = alerts, result

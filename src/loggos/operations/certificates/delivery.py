@@ -89,7 +89,8 @@ class CertificateDelivery(BaseLogListener):
         done: asyncio.Future[Outcome | None] = self._agent.env.loop.create_future()
         (await self.follow()).propose(SETTINGS, command.encoded(), done.set_result)
         await asyncio.wait([done], timeout=OUTCOME_TIMEOUT_S)
-        if not done.done() or (outcome := done.result()) is None:
+        outcome = done.result() if done.done() else None
+        if outcome is None:
             raise ApiError("the leader changed or did not respond: try again", 504)
         if not outcome.is_done:
             raise CommandRejectedError(outcome.reason)

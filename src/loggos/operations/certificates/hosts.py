@@ -132,8 +132,9 @@ def order_plan(
 ) -> OrderPlan | None:
     """Return what is to be ordered, or None without [proxy.acme] and in a rehearsal. `proxy` replaces the current one."""
     proxy = proxy or proxy_spec(fleet)
-    if proxy is None or proxy.tls is None or (acme := proxy.tls.acme) is None or fleet.is_rehearsal:
+    if proxy is None or proxy.tls is None or proxy.tls.acme is None or fleet.is_rehearsal:
         return None
+    acme = proxy.tls.acme
     own = own_certificates(fleet, proxy, keys)
     uncovered = [host for host in (*routed_hosts(fleet), *wildcards(proxy)) if not covering(own, host)]
     hosts = sorted({certificate_name(host, proxy, certified) for host in uncovered if not why_not_ordered(host, proxy)})

@@ -63,9 +63,10 @@ def ordered_view(host: str, states: Mapping[str, HostState], plan: OrderPlan, no
     state = states.get(host, HostState()).under(plan)
     due_ms = state.due_ms(plan)
     view = CertificateView(host, "valid", "acme", state.issued.expires_ms if state.issued else 0, due_ms)
+    window = state.renewal.window
     if state.renewal.error:
         view = replace(view, detail=f"its renewal information cannot be read: {state.renewal.error}")
-    elif (window := state.renewal.window) and window.explanation:
+    elif window and window.explanation:
         view = replace(view, detail=f"the CA explains the time of its renewal at {window.explanation}")
     if state.failure is not None:
         view = replace(view, state="failed", failures=state.failure.count, detail=state.failure.reason)

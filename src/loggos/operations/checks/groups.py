@@ -85,11 +85,11 @@ def _lag_problem(name: str, earlier: Sample | None, now: Sample, known: Problem 
     if earlier is None or not (earlier.is_complete and now.is_complete):
         has_caught_up = now.is_complete and all(each.lag <= HARMLESS_LAG for each in now.positions.values())
         return None if has_caught_up else known
-    growths = {
-        key: position.lag - before.lag
-        for key, position in now.positions.items()
-        if (before := earlier.positions.get(key)) and before.end - position.offset > HARMLESS_LAG
-    }
+    growths = {}
+    for key, position in now.positions.items():
+        before = earlier.positions.get(key)
+        if before and before.end - position.offset > HARMLESS_LAG:
+            growths[key] = position.lag - before.lag
     if not growths:
         return None
     worst = max(growths, key=lambda key: (growths[key], now.positions[key].lag))

@@ -89,7 +89,8 @@ class MaintenanceOperations:
             return
         ended = [task for task in fleet.tasks_in(TaskState.ENDED) if task.node == node and task.term > agent.changed_index]
         lost = [task for task in ended if task.exit is not None and task.exit.cause is Cause.LOST]
-        if not agent.sees_tasks and (unseen := len(fleet.tasks_on(node)) + len(lost)):
+        unseen = 0 if agent.sees_tasks else len(fleet.tasks_on(node)) + len(lost)
+        if unseen:
             yield f"{counted(unseen, 'task')} may still run on node {node}, whose agent or runner does not respond"
         for name in sorted({task.workload for task in ended if not task.run}):
             workload = fleet.workloads[name]

@@ -68,7 +68,8 @@ class SpareCheck:
         if 2 * len(others) <= len(voters):
             self._add(f"the cluster is unavailable, because it has only {counted(len(voters), 'voter')}", is_curable=False)
         elif 2 * (len(others) - len(unfit)) <= len(voters):
-            cause = f"node{'s' * (len(unfit) > 1)} {', '.join(unfit)} must be running and caught up first"
+            noun = "nodes" if len(unfit) > 1 else "node"
+            cause = f"{noun} {', '.join(unfit)} must be running and caught up first"
             self._add(f"no majority of the voters remains: {cause}", is_curable=True)
 
     def add_failed_runners(self, nodes: Collection[int]) -> None:

@@ -47,7 +47,8 @@ def _counts(problems: Iterable[Problem]) -> dict[str, int]:
 
 def _of_databases(name: str, meaning: str, read: Callable[[DatabaseView], float | None]) -> MetricSpec[Survey]:
     def values(survey: Survey) -> dict[str, float]:
-        return {each.name: value for each in survey.workloads if each.database and (value := read(each.database)) is not None}
+        readings = ((each.name, read(each.database)) for each in survey.workloads if each.database)
+        return {workload: value for workload, value in readings if value is not None}
 
     return MetricSpec("gauge", name, meaning, values, ("workload",))
 

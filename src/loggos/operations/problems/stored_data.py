@@ -35,7 +35,9 @@ async def partition_problems(machine: StreamsMachine) -> list[Found]:
     affected: dict[tuple[str, str], list[PartitionRow]] = {}
     async for row in paced(topics.partitions.walk()):
         topic = topics.topics.get(row.topic)
-        if topic is not None and (kind := _kind_of(topics, topic, row)):
+        if topic is None:
+            continue
+        if kind := _kind_of(topics, topic, row):
             affected.setdefault((kind, topic.name), []).append(row)
     return [_of_topic(machine, kind, name, rows) async for (kind, name), rows in paced(affected.items(), TOPICS_PER_TURN)]
 

@@ -184,7 +184,12 @@ def _explained(kind: str, what: str, rows: WorkloadRows, wall_ms: int) -> Proble
     best = min(
         findings, key=lambda each: (not each.is_problem, each.kind == "failed_rollout", each.kind != "restarts"), default=None
     )
-    cause = best.what if best else "Its replicas are not ready yet." if rows.is_service else "Its tasks are no longer listed."
+    if best:
+        cause = best.what
+    elif rows.is_service:
+        cause = "Its replicas are not ready yet."
+    else:
+        cause = "Its tasks are no longer listed."
     remedy = best.advice if best and best.advice else f"See `loggos fleet why {rows.name}`."
     return problem(kind, rows.name, what, cause, remedy, named_link("services" if rows.is_service else "tasks", rows.name))
 
@@ -209,7 +214,8 @@ def with_release_problems(fleet: FleetTables, of_workloads: Iterable[Found]) -> 
 def maintenance_problems(fleet: FleetTables) -> Iterator[Found]:
     """Yield a problem for each application in maintenance, so that the mode is not forgotten."""
     for application in fleet.applications:
-        if (mode := application.maintenance) is not None and not application.is_removed:
+        mode = application.maintenance
+        if mode is not None and not application.is_removed:
             name = application.name
             cause = f"{f'User {mode.user}' if mode.user else 'An operator'} has turned it on"
             remedy = f"End it with `loggos fleet maintenance {name} off`. `loggos fleet show {name}` tries each proxy"

@@ -77,7 +77,9 @@ class ZoneRisks:
 
     def of_blocks(self, census: BlockCensus) -> Iterator[Found]:
         """Yield a problem if some blocks have all their replicas in one zone."""
-        confined = {key: zone for key in census if self._zones and (zone := self._only_zone(key[0]))}
+        if not self._zones:
+            return
+        confined = {key: zone for key in census if (zone := self._only_zone(key[0]))}
         if not confined:
             return
         what = f"{counted(sum(census[key] for key in confined), 'block')} would not survive the loss of a zone"

@@ -156,7 +156,8 @@ class ColumnDetector:
         """
         clocks = [index for index in range(len(self._names)) if self._are_clocks(index)]
         if time in clocks:
-            dates = (index for index in range(len(self._names)) if (cells := self._cells(index)) and _are_dates(cells))
+            columns = map(self._cells, range(len(self._names)))
+            dates = (index for index, cells in enumerate(columns) if cells and _are_dates(cells))
             date = next((index for index in dates if index not in clocks), None)
             if date is None:
                 raise InputError(f"{where}: {self._names[time]} holds times of day without a date: add a column with the dates")

@@ -234,7 +234,8 @@ class _CsvReader:
             texts.append(layout.clock)
         numbers = layout.values
         if isinstance(block, PlainRows):
-            if sheet.is_plain and (found := parse_plain_columns(block.text, sheet.delimiter, texts, numbers)) is not None:
+            found = parse_plain_columns(block.text, sheet.delimiter, texts, numbers) if sheet.is_plain else None
+            if found is not None:
                 self.cells += len(block.lines) * len(numbers)
                 return ParsedRows(block.lines, *found)
             lines = block.lines

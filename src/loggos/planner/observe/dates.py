@@ -72,7 +72,10 @@ def parse_timestamp(text: str, order: DateOrder | None) -> Timestamp | None:
 
 def _year(text: str) -> int:
     year = int(text)
-    return year if len(text) == 4 else year + (1900 if year >= _CENTURY_FROM else 2000)
+    if len(text) == 4:
+        return year
+    century = 1900 if year >= _CENTURY_FROM else 2000
+    return century + year
 
 
 def _month(name: str) -> int:

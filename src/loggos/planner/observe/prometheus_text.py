@@ -236,6 +236,7 @@ class _ScrapeParser:
         if name in self.types:
             return self.types[name]
         for suffix in _FAMILY_SUFFIXES:
-            if name.endswith(suffix) and (family := name.removesuffix(suffix)) in self.types:
+            family = name.removesuffix(suffix)
+            if name.endswith(suffix) and family in self.types:
                 return self.types[family]
         return "counter" if name.endswith("_total") else "unknown"

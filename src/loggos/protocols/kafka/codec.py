@@ -211,10 +211,15 @@ def _field_reader(field: Field, version: int, is_flexible: bool) -> Read:
     if field.kind == "{}":
         read = _record_reader(field.fields, version, is_flexible)
         if not field.is_array:
-            return (lambda source: read(source) if source.take(1)[0] < 0x80 else None) if may_be_null else read
+            return _nullable_record_reader(read) if may_be_null else read
     else:
         read = _plain_reader(field.kind, is_flexible, may_be_null and not field.is_array)
     return _array_reader(read, is_flexible, may_be_null) if field.is_array else read
+
+
+def _nullable_record_reader(read: Read) -> Read:
+    """Return a reader for a record that follows a signed byte, which is negative if the record is null."""
+    return lambda source: read(source) if source.take(1)[0] < 0x80 else None
 
 
 def _plain_reader(kind: str, is_flexible: bool, may_be_null: bool) -> Read:

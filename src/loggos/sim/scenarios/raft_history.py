@@ -44,8 +44,10 @@ class EntryTree:
 
     def position_in(self, term: int, slot: int) -> Position:
         """Return the position at `slot` in the log of the leader of `term`."""
-        while (branch := self.branches.get(term)) is not None and slot <= branch.slot and branch.term < term:
+        branch = self.branches.get(term)
+        while branch is not None and slot <= branch.slot and branch.term < term:
             term = branch.term
+            branch = self.branches.get(term)
         return Position(slot, term)
 
     def contains(self, end: Position, position: Position) -> bool:

@@ -94,7 +94,10 @@ class RaftChecker:
         if ready.entries or ready.hard_state or ready.messages_after:
             self._server(engine).pending[ready.number] = ready
         self._sent(engine, ready.messages)
-        if ready.committed and not self._tree.contains(self._committed, last := position_of(ready.committed[-1])):
+        if not ready.committed:
+            return
+        last = position_of(ready.committed[-1])
+        if not self._tree.contains(self._committed, last):
             self._report("agreement", engine, f"applied {last}, which no leader has committed")
 
     def persisted(self, engine: Raft, number: int) -> None:

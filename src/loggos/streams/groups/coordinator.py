@@ -321,7 +321,8 @@ class GroupCoordinator(BaseLogListener):
     def rows(self) -> list[Group]:
         """Return the records of all groups that this broker coordinates."""
         names = dict.fromkeys([*[row.name for row in self.tables.groups], *self.groups])
-        return [row for name in names if self.is_ours(name) and (row := self.row(name)) is not None]
+        rows = (self.row(name) for name in names if self.is_ours(name))
+        return [row for row in rows if row is not None]
 
     def forget(self, name: str) -> None:
         """Drop a deleted group from memory, with the member ids that it has issued, unless a member has joined meanwhile."""

@@ -53,10 +53,17 @@ def _inner_addresses(broker: Broker, connection: KafkaConnection, registrations:
     if connection.host == connection.local_address[0] == broker.context.config.inner_host:
         own = [each for each in registrations if each.node == broker.node]
     elif connection.is_on_node or (connection.caller is not None and connection.caller.principal.credential < 0):
-        own = [each for each in registrations if (at := _address_of(each, OUTER)) and split_address(at)[0] == connection.host]
+        own = [each for each in registrations if _has_outer_host(each, connection.host)]
     else:
         return {}
     return {own[0].node: _address_of(own[0], INNER)} if len(own) == 1 else {}
+
+
+def _has_outer_host(registration: Registration, host: str) -> bool:
+    address = _address_of(registration, OUTER)
+    if not address:
+        return False
+    return split_address(address)[0] == host
 
 
 def broker_endpoints(broker: Broker, connection: KafkaConnection, *, fenced: bool = False) -> list[BrokerEndpoint]:

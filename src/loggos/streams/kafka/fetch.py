@@ -220,9 +220,11 @@ async def _read_partition(
         return answer | {"error_code": Code.NOT_LEADER_OR_FOLLOWER}  # another broker may lead and have that offset
     if not log.start <= one.fetch_offset <= log.end:
         return answer | {"error_code": Code.OFFSET_OUT_OF_RANGE}
-    if selector is not None and leading is not None and (nearer := selector.select(partition, one.fetch_offset)):
-        size.has_redirect = True
-        return answer | {"preferred_read_replica": nearer}
+    if selector is not None and leading is not None:
+        nearer = selector.select(partition, one.fetch_offset)
+        if nearer:
+            size.has_redirect = True
+            return answer | {"preferred_read_replica": nearer}
     try:
         found = await size.read(partition, one.fetch_offset, one.partition_max_bytes, stable if is_committed else watermark)
     except CorruptRecordsError as error:

@@ -86,7 +86,7 @@ class PendingProduce(DeferredResponse):
             on_done(AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="this internal topic is read-only: commit offsets instead"))
         elif data.records is None:
             on_done(AppendResult(Code.CORRUPT_MESSAGE, reason="there are no records"))
-        elif batch is not None and (rejection := self._rejection(broker, topic, partition, data, batch)):
+        elif rejection := self._rejection(broker, topic, partition, data, batch):
             on_done(rejection)
         elif is_transactional(data.records):
             name = message.transactional_id or ""
@@ -102,13 +102,15 @@ class PendingProduce(DeferredResponse):
         return topic is not None and topic.holds_logs and not self._request.is_from_shipper
 
     def _rejection(
-        self, broker: Broker, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
+        self, broker: Broker, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader | None
     ) -> AppendResult | None:
         """Return the error with which a produced batch is rejected before it is appended, or None if it may proceed.
 
         This checks that this broker leads the partition, that the request's version allows the compression codec, that the
         records can be decoded (for a sample of batches), and that no earlier batch of an unknown producer may be missing.
         """
+        if batch is None:
+            return None
         if partition.leader_state is None:
             return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
         if partition.log.settings.loggos_schema == LOG_SCHEMA and self._writes_logs_as_user(broker, partition):

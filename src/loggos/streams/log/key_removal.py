@@ -76,7 +76,10 @@ async def _stored(log: PartitionLog) -> AsyncIterator[tuple[Segment | None, Buff
     unfiled = [(segments[-1] if each.end <= log.submitted else None, each.records) for each in log.recent if each.base >= filed]
     for segment in segments:
         offset = segment.base
-        while (found := await log.reader.read(segment, offset, STREAMS_READ_BYTES, filed)).chunks:
+        while True:
+            found = await log.reader.read(segment, offset, STREAMS_READ_BYTES, filed)
+            if not found.chunks:
+                break
             yield segment, found.chunks[0]
             offset = found.end
     for each in unfiled:

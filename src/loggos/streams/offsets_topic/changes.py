@@ -83,12 +83,14 @@ class GroupChanges:
     def _record(self, key: RecordKey, clock_offset_ms: int, *, is_commit: bool) -> KeyValue | None:
         if key.topic:
             value = self._offset_value(key, clock_offset_ms)
-        elif (group := self._tables.groups.get(key.group)) is None or group.kind is not GroupType.CLASSIC:
-            value = None
-        elif group.leader and not group.is_assigned:
-            return None  # as in Kafka, a generation is published with its assignment
         else:
-            value = encode_group(group, self._tables.members_in(key.group))
+            group = self._tables.groups.get(key.group)
+            if group is None or group.kind is not GroupType.CLASSIC:
+                value = None
+            elif group.leader and not group.is_assigned:
+                return None  # as in Kafka, a generation is published with its assignment
+            else:
+                value = encode_group(group, self._tables.members_in(key.group))
         has_changed = self._remember(key, value)
         # A commit of the same offset is published too: it shows a monitor that the consumer is alive.
         return (encode_key(key), value) if has_changed or (is_commit and value is not None) else None

@@ -49,8 +49,9 @@ def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic:
         raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
     if topics.named(name) is not None:
         raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} already exists")
-    if not is_from_shipper and (reason := reserved_name_error(name)):
-        raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
+    why_reserved = None if is_from_shipper else reserved_name_error(name)
+    if why_reserved:
+        raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, why_reserved)
     if assignment:
         _check_assignment(topics, assignment, racks)
     else:

@@ -69,9 +69,8 @@ def show_znode(request: Request) -> View:
         return View("coordination/granted.html", title, {**place, "paths": paths, "user": user.name})
     data, stat, acl = request.read("Znode", _load_znode, path)
     is_long = stat.numChildren > MANY_CHILDREN
-    names = (
-        request.read("Children", _load_children, path, age_s=LONG_LIST_AGE_S if is_long else AGE_S) if stat.numChildren else []
-    )
+    age_s = LONG_LIST_AGE_S if is_long else AGE_S
+    names = request.read("Children", _load_children, path, age_s=age_s) if stat.numChildren else []
     children = request.paged([name for name in names if search in name])
     readable = tuple(name for name in children.rows if _may_read(user, posixpath.join(path, name)))
     candidates = (path, *(posixpath.join(path, name) for name in children.rows))

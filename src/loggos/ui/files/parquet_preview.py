@@ -52,7 +52,10 @@ def _serve(decoder: subprocess.Popen[bytes], file: IO[bytes]) -> Preview | None:
     """Send the decoder the bytes that it asks for. Return its result, or None if it has exited without one."""
     assert decoder.stdin is not None and decoder.stdout is not None
     read_bytes = 0
-    while (line := decoder.stdout.readline()).endswith(b"\n"):
+    while True:
+        line = decoder.stdout.readline()
+        if not line.endswith(b"\n"):
+            return None
         match msgspec.json.decode(line, type=Message):
             case Read(offset, length):
                 read_bytes += length
@@ -66,7 +69,6 @@ def _serve(decoder: subprocess.Popen[bytes], file: IO[bytes]) -> Preview | None:
                 raise _failure(reason)
             case Decoded(preview):
                 return preview
-    return None
 
 
 def _failure(reason: str) -> InputError:

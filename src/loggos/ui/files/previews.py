@@ -59,8 +59,10 @@ def preview_head(name: str, data: bytes, *, is_whole: bool) -> Preview:
         return preview_hex(data, *notes, "binary")
     notes.append(encoding.upper())
     name = name.lower().removesuffix(".gz")
-    if name.endswith((".csv", ".tsv", ".psv", ".tab")) and (table := _preview_csv(text, notes, is_whole=is_whole)):
-        return table
+    if name.endswith((".csv", ".tsv", ".psv", ".tab")):
+        table = _preview_csv(text, notes, is_whole=is_whole)
+        if table:
+            return table
     if name.endswith(".json") and is_whole:
         try:
             indented = msgspec.json.format(text)  # unlike parsing, this keeps every digit and repeated key

@@ -157,7 +157,12 @@ def _state_tiles(nodes: Sequence[Node], services: Sequence[Status], standings: d
     if wanted := [each for each in services if each.wanted]:
         ready = sum(each.ready >= each.wanted for each in wanted)
         note = f"ready, {counted(sum(each.ready for each in wanted), 'replica')}"
-        tone = "bad" if not all(each.ready or each.state == "unknown" for each in wanted) else "warn" * (ready < len(wanted))
+        if not all(each.ready or each.state == "unknown" for each in wanted):
+            tone = "bad"
+        elif ready < len(wanted):
+            tone = "warn"
+        else:
+            tone = ""
         if missed := sum(is_missed(standings, each.name) for each in wanted):
             note, tone = f"ready; {missed} with a missed objective", "bad"
         yield Tile("Services", f"{ready} of {len(wanted)}", note, tone, "/services")

@@ -92,7 +92,10 @@ class Scan:
                 self._step(reader)
         self._budget_bytes = budget_bytes  # the first fetches of many partitions would leave nothing for the page
         records: list[Record] = []
-        while len(records) < PAGE_ROWS and (active := [each for each in readers if each.matches or each.unread]):
+        while len(records) < PAGE_ROWS:
+            active = [each for each in readers if each.matches or each.unread]
+            if not active:
+                break
             reader = min(active, key=self._rank)
             if reader.matches:
                 records.append(reader.matches.popleft())
@@ -148,8 +151,10 @@ class Scan:
     def _fetch_backward(self, reader: _Reader) -> None:
         stop = reader.unread.stop
         start = max(stop - reader.distance, reader.unread.start)
-        while (batches := self._fetch_at(reader, start)) and batches[-1].header.end < stop:
+        batches = self._fetch_at(reader, start)
+        while batches and batches[-1].header.end < stop:
             start = max(batches[-1].header.end, (start + stop) // 2)
+            batches = self._fetch_at(reader, start)
         reader.distance = 2 * (stop - start)
         reader.fetched.extendleft(each for each in batches if each.header.base < stop)
         if not reader.fetched:
