@@ -1,6 +1,7 @@
-"""The clock on which a task's deadlines run: real time, without the time for which the task was starved (starvation.py).
+"""The clock on which a task's deadlines run: real time, minus the time for which the task was starved.
 
-Measuring has a cost, so it is done only while the clock is *watched*, which begins once an answer of the task is late.
+A task is *starved* while it is ready to run and gets no CPU (starvation.py). Such time does not count against its deadlines.
+Measuring has a cost, so it is done only while the clock is *watched*, which begins once a response of the task is late.
 """
 
 from __future__ import annotations

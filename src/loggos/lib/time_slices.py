@@ -25,6 +25,7 @@ def request_time_slice(slice_ns: int) -> None:
     call = _SCHED_SETATTR.get(os.uname().machine) if sys.platform == "linux" else None
     if call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
         nice = os.getpriority(os.PRIO_PROCESS, 0)
-        wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, slice_ns, 0, 0, 0, 0)
+        flags = priority = 0
+        attributes = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, flags, nice, priority, slice_ns, 0, 0, 0, 0)
         with suppress(OSError, AttributeError):  # a C library without `syscall`
-            ctypes.CDLL(None).syscall(call, 0, wanted, 0)
+            ctypes.CDLL(None).syscall(call, 0, attributes, 0)  # for this thread, and without flags

@@ -17,7 +17,7 @@ def public_hosts(hosts: Iterable[str]) -> list[str]:
 
 def _addresses(host: str) -> list[str]:
     with suppress(OSError, UnicodeError):
-        return [str(found[4][0]) for found in socket.getaddrinfo(host, 0)]
+        return [str(socket_address[0]) for *_, socket_address in socket.getaddrinfo(host, 0)]
     return []
 
 
@@ -39,7 +39,8 @@ def describe_exposure(config: NodeConfig, interfaces: Mapping[str, Sequence[str]
     if not _addresses(host):
         yield f"It is unknown whether the node's address is public, because {host} does not resolve on this machine."
         return
-    where = host + next((f" ({name})" for name, addresses in interfaces.items() if host in addresses), "")
+    interface = next((name for name, addresses in interfaces.items() if host in addresses), None)
+    where = host if interface is None else f"{host} ({interface})"
     if public_hosts([host]):
         yield f"The node uses the public address {where}, so only a firewall protects its ports and those of its tasks."
         if "fleet" in config.services:
@@ -51,17 +52,20 @@ def describe_exposure(config: NodeConfig, interfaces: Mapping[str, Sequence[str]
     public = [each for addresses in interfaces.values() for each in addresses if is_public(each)]
     if public:
         yield _beside_private(config, ", ".join(public))
-    outer = next((each for each in public if ":" not in each), "")
-    if not outer:
+    public_ipv4 = next((address for address in public if ":" not in address), "")
+    if not public_ipv4:
         yield "If a router or your provider forwards a public address to it, only a firewall protects its ports."
     yield (
         "Commands, clients and the console need a route to the private network. On a laptop outside it, use a VPN, or add "
-        f'`ssh = ["USER@{outer or "THIS-MACHINE"}"]` to the profile, which serves commands and the console.'
+        f'`ssh = ["USER@{public_ipv4 or "THIS-MACHINE"}"]` to the profile, which serves commands and the console.'
     )
 
 
 def _beside_private(config: NodeConfig, public: str) -> str:
-    if getattr(parse_ip(config.host), "is_unspecified", False) or public_hosts([config.host]):
+    """Return what is reachable at the `public` addresses of a machine whose node advertises a private one."""
+    bound = parse_ip(config.host)
+    listens_everywhere = bound is not None and bound.is_unspecified
+    if listens_everywhere or public_hosts([config.host]):
         return f"It listens on {config.host}, so its ports and those of its tasks need a firewall at {public}."
     if config.services.get("fleet", {}).get("proxy_all_interfaces"):
         return f"At {public}, the node does not listen, but the proxy serves your routes unless `all_interfaces = false`."

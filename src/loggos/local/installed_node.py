@@ -1,4 +1,8 @@
-"""The procedures that install, restart and purge this machine's node, made of the steps in installation.py and firewall/."""
+"""The procedures that install, restart and purge this machine's node, made of the steps in installation.py and firewall/.
+
+The *units* are the node's systemd units, and `directory` is where they are written. A node has its *turn* to restart once the
+cluster can spare it (restart_turn.py). After a start, a *trial task* shows that the node can run tasks.
+"""
 
 from __future__ import annotations
 
@@ -83,8 +87,10 @@ def restart_in_turn(files: NodeFiles, units: Units, directory: Path, warn: Calla
 def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_firewall: bool = False) -> None:
     """Apply the owner's choice. Without one, only a first installation gets the firewall: clients may rely on an open port."""
     settings = read_settings(files.directory) or Settings(is_on=None)
-    if no_firewall or (settings.is_on is None and not (directory / NODE).exists()):
-        settings = replace(settings, is_on=not no_firewall)
+    if no_firewall:
+        settings = replace(settings, is_on=False)
+    elif settings.is_on is None and not (directory / NODE).exists():
+        settings = replace(settings, is_on=True)
     if directory == installation.SYSTEM_UNITS and settings.is_on is not None:
         apply_settings(files, settings, starts=starts)
 
@@ -128,8 +134,9 @@ def purge(files: NodeFiles, units: Units, warn: Callable[[str], None]) -> None:
     directories = [files.data, files.directory]
     if units.fleet:
         shut_down_runner(units.fleet.directory)
-        directories.append(Path(units.fleet.directory))
-        installation.delete(runner_entries(directories[-1]))
+        runner_directory = Path(units.fleet.directory)
+        directories.append(runner_directory)
+        installation.delete(runner_entries(runner_directory))
     close_all_to_node()
     installation.delete(
         [*data_entries(files.data), started_config(files.config), files.directory / SETTINGS_FILE, *files.entries()]

@@ -1,4 +1,7 @@
-"""Sets up a cluster's first node with the contents of a backup, for `loggos init --restore`."""
+"""Sets up a cluster's first node, its *founder*, with the contents of a backup, for `loggos init --restore`.
+
+The file RESTORE_DONE records which backup was restored, and whether as a rehearsal. So repeating the command restores nothing.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +30,14 @@ def already_restored(files: NodeFiles, backup: str, *, is_rehearsal: bool) -> st
     """
     has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
     if files.is_configured and has_node:
-        restored, rehearsal, _ = (files.read(RESTORE_DONE) or "").partition(_AS_REHEARSAL)
-        if not restored or backup not in ("", restored) or is_rehearsal != bool(rehearsal):
-            what = "a rehearsal" if rehearsal else "the data of a node"
+        restored, rehearsal_suffix, _ = (files.read(RESTORE_DONE) or "").partition(_AS_REHEARSAL)
+        was_rehearsal = bool(rehearsal_suffix)
+        is_wanted_backup = bool(restored) and backup in ("", restored)
+        if not is_wanted_backup or is_rehearsal != was_rehearsal:
+            contents = "a rehearsal" if was_rehearsal else "the data of a node"
             hint = "omit --restore to start that node, or name an empty --data and --config-dir"
-            raise ConfigError(f"the backup is not restored, because {files.data} holds {what}: {hint}")
-        return restored + rehearsal
+            raise ConfigError(f"the backup is not restored, because {files.data} holds {contents}: {hint}")
+        return restored + rehearsal_suffix
     if files.is_configured and files.read(INIT_PENDING) is None:
         hint = f"omit --restore to let the node rejoin it, or delete {files.config} to start another from the backup"
         raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
@@ -72,6 +77,6 @@ def restore_founder(
         write_founder(files, table)
 
     restore.load()
-    done = manifest.name + _AS_REHEARSAL * is_rehearsal
+    done = manifest.name + _AS_REHEARSAL if is_rehearsal else manifest.name
     restore.write(validated(table, files), lambda: files.write(RESTORE_DONE, done), set_up=set_up)
     return restore

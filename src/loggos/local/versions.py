@@ -20,6 +20,7 @@ CURRENT: Final = Path("/opt/loggos")
 VERSIONS: Final = Path("/opt/loggos-versions")
 FORMER: Final = VERSIONS / "former"
 READY_SERVICES: Final = VERSIONS / "ready"
+# Arguments of renameat2(2), which Python does not wrap.
 _AT_FDCWD: Final = -100
 _RENAME_EXCHANGE: Final = 2
 
@@ -45,6 +46,7 @@ def activate(version: Path) -> None:
 
 
 def _link(path: Path, target: Path) -> None:
+    """Make `path` a symbolic link to `target`, atomically and durably."""
     temporary = VERSIONS / "link"
     temporary.unlink(missing_ok=True)
     temporary.symlink_to(target)
@@ -60,7 +62,7 @@ def _move_behind_link() -> None:
     """Exchange a hand-made environment with a link to its next place, so that neither its node nor a crash finds it missing."""
     kept = VERSIONS / f"by-hand-{CURRENT.stat().st_ino}"
     kept.unlink(missing_ok=True)
-    kept.symlink_to(kept)
+    kept.symlink_to(kept)  # After the exchange, this link is at CURRENT and the environment is at `kept`.
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.renameat2(_AT_FDCWD, bytes(CURRENT), _AT_FDCWD, bytes(kept), _RENAME_EXCHANGE):
         number = ctypes.get_errno()

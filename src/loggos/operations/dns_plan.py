@@ -41,7 +41,7 @@ class DnsPlan(msgspec.Struct, frozen=True):
     machines: tuple[Machine, ...] = ()
 
     def __repr__(self) -> str:
-        return f"DnsPlan({self.settings}, {self.machines})"
+        return f"DnsPlan({self.settings}, {self.machines})"  # without the credentials
 
     def digest(self, addresses: Iterable[str]) -> str:
         """Identify the records that result from these settings and addresses."""
@@ -99,7 +99,9 @@ def is_being_published(host: str, plan: DnsPlan, state: DnsState, now_ms: int) -
         return False
     if state.verified != plan.digest(state.published):
         return True
-    return plan.settings.provider != RFC_2136 and 0 <= now_ms - state.checked_ms < 1000 * SETTLE_S
+    is_at_provider = plan.settings.provider != RFC_2136
+    is_settling = 0 <= now_ms - state.checked_ms < 1000 * SETTLE_S
+    return is_at_provider and is_settling
 
 
 def dns_state(rows: Iterable[SettingRow]) -> DnsState:

@@ -15,15 +15,17 @@ from loggos.local.doctor.finding import Finding
 from loggos.local.doctor.subject import RESPONSE_S, Subject
 
 _UNSYNCHRONISED_US: Final = 16_000_000  # the kernel's highest maximum error, which timedatectl also compares with
+_TIMEX_LONGS: Final = 64  # the size of the buffer for adjtimex(2), which is more than `struct timex` needs
+_MAXERROR_INDEX: Final = 3  # in that buffer, the maximum error follows the fields `modes`, `offset` and `freq`
 _SYNCHRONISE: Final = "Install chrony or systemd-timesyncd, and run `sudo timedatectl set-ntp true`"
 
 
 def read_error_us() -> int | None:
     """Return the clock's maximum error according to adjtimex(2), or None if the system does not provide it."""
     if sys.platform == "linux":
-        timex = (ctypes.c_long * 64)()  # more than `struct timex` needs. With `modes` at 0, the call only reads
+        timex = (ctypes.c_long * _TIMEX_LONGS)()  # With the field `modes` at 0, the call changes nothing.
         if ctypes.CDLL(None).adjtimex(timex) >= 0:
-            return int(timex[3])  # after `modes`, `offset` and `freq`
+            return int(timex[_MAXERROR_INDEX])
     return None
 
 
@@ -37,7 +39,11 @@ def judge_synchronisation(error_us: int | None) -> Finding:
 
 
 def judge_offset(node: int, sent_s: float, wall_ms: int | None, received_s: float) -> Finding:
-    """Compare a member's time with the times of the request and the response, so that a slow response is no offset."""
+    """Return whether a member's clock agrees with this machine's.
+
+    The member read `wall_ms` at some moment between `sent_s` and `received_s`. Only a time outside that interval counts as an
+    offset, so that a slow response is not mistaken for one.
+    """
     if wall_ms is None:
         remedy = "Check that it runs this release, and that its admin port is open"
         return Finding("clock", "unknown", f"Node {node} did not report its time", remedy)
@@ -45,8 +51,10 @@ def judge_offset(node: int, sent_s: float, wall_ms: int | None, received_s: floa
     behind_s = sent_s - wall_ms / 1000
     offset_s = max(ahead_s, behind_s)
     if offset_s <= CLOCK_STEP_MS / 1000:
-        return Finding("clock", "ok", f"The clock of node {node} is within {-min(ahead_s, behind_s):.3f} s of this one")
-    evidence = f"The clock of node {node} is {offset_s:,.1f} s {'ahead of' if ahead_s > 0 else 'behind'} this one"
+        possible_offset_s = -min(ahead_s, behind_s)
+        return Finding("clock", "ok", f"The clock of node {node} is within {possible_offset_s:.3f} s of this one")
+    direction = "ahead of" if ahead_s > 0 else "behind"
+    evidence = f"The clock of node {node} is {offset_s:,.1f} s {direction} this one"
     return Finding("clock", "failed" if offset_s > CLOCK_SKEW_S_MAX else "warning", evidence, f"{_SYNCHRONISE} on both")
 
 

@@ -1,9 +1,14 @@
-"""Lists the TCP ports that listen on a public address. Of all firewalls, only the rules of Loggos are known here."""
+"""The check of `loggos doctor` that lists the TCP ports which listen on a public address.
+
+Each listening socket is sorted into a `_Kind`, and each kind that occurs becomes one finding. Of all firewalls, only the rules of
+Loggos are known here.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 import psutil
@@ -20,6 +25,18 @@ _MEANT_FOR_ALL: Final = (22, 80, 443)  # SSH and the web
 _CLOSE: Final = "Unless that is intended or another firewall closes it, stop the program or bind it to a private address"
 
 
+class _Kind(Enum):
+    """What a listening port means for the machine's owner."""
+
+    INTENDED = auto()  # It is meant for visitors, clients or SSH, or the owner has opened it.
+    CLOSED = auto()  # The firewall of Loggos protects it.
+    PRIVATE = auto()  # It listens on a private IPv4 address, to which a provider might forward a public one.
+    INSECURE = auto()  # It belongs to a node that requires no sign-in.
+    INTERNAL = auto()  # Only members need it, and the firewall of Loggos does not protect it.
+    UNIDENTIFIED = auto()  # It may be the node's, whose configuration cannot be read.
+    OTHER = auto()  # It belongs to another program.
+
+
 class Listener(NamedTuple):
     """A listening socket. `program` is "" if this user may not see it."""
 
@@ -29,17 +46,24 @@ class Listener(NamedTuple):
 
     def faces(self, addresses: Collection[str]) -> bool:
         """Return whether it may accept connections to one of these addresses. By default, "::" also accepts IPv4."""
-        return any(self.host in (each, "::") or (self.host == "0.0.0.0" and ":" not in each) for each in addresses)
+        return any(self._accepts_at(address) for address in addresses)
+
+    def _accepts_at(self, address: str) -> bool:
+        return self.host in (address, "::") or (self.host == "0.0.0.0" and _is_ipv4(address))
+
+
+def _is_ipv4(address: str) -> bool:
+    return ":" not in address
 
 
 def read_listeners() -> Iterator[Listener]:
     """Yield the machine's listening sockets. Raises psutil.Error, as macOS does for all but root, or OSError."""
-    for each in psutil.net_connections("tcp"):
-        if each.status == psutil.CONN_LISTEN and each.laddr:
+    for connection in psutil.net_connections("tcp"):
+        if connection.status == psutil.CONN_LISTEN and connection.laddr:
             program = ""
             with suppress(psutil.Error):
-                program = psutil.Process(each.pid).name() if each.pid else ""
-            yield Listener(each.laddr.ip.removeprefix("::ffff:"), each.laddr.port, program)
+                program = psutil.Process(connection.pid).name() if connection.pid else ""
+            yield Listener(connection.laddr.ip.removeprefix("::ffff:"), connection.laddr.port, program)
 
 
 def check_exposure(subject: Subject) -> Iterator[Finding]:
@@ -57,62 +81,73 @@ def judge_exposure(
     subject: Subject, listeners: Sequence[Listener], addresses: Sequence[str], firewall: FirewallState
 ) -> Iterator[Finding]:
     """Yield a finding for each kind of listener on a machine that has these `addresses` besides loopback."""
-    config = subject.config
-    advertised = config.own_address[0]
-    is_behind_nat = parse_ip(advertised) is not None and is_public(advertised) and advertised not in addresses
-    public = [each for each in addresses if is_behind_nat or is_public(each)]
-    may_be_forwarded = [] if any(":" not in each for each in public) else [each for each in addresses if ":" not in each]
-    kinds: dict[str, list[Listener]] = {}
-    for listener in listeners:
-        kind = _kind(listener.port, subject, firewall)
-        if listener.faces(public):
-            kinds.setdefault(kind, []).append(listener)
-        elif listener.faces(may_be_forwarded) and kind not in ("intended", "closed"):
-            kinds.setdefault("private", []).append(listener)
+    kinds = _exposed_by_kind(subject, listeners, addresses, firewall)
     if firewall.state == "failed" or firewall.state == "unknown":
         evidence = f"The firewall's rules may not be in force: {firewall.reason}"
         yield Finding("public", firewall.state, evidence, f"To repair that, {firewall.remedy}")
-    yield from (_judge_kind(kind, found, firewall) for kind, found in kinds.items())
+    for kind, exposed in kinds.items():
+        yield _judge_kind(kind, exposed, firewall)
     if not kinds:
         yield Finding("public", "ok", "No TCP port listens on a public address")
 
 
-def _kind(port: int, subject: Subject, firewall: FirewallState) -> str:
-    own = node_ports(subject.config) | browser_ports(subject.config) if subject.exists else set()
+def _exposed_by_kind(
+    subject: Subject, listeners: Sequence[Listener], addresses: Sequence[str], firewall: FirewallState
+) -> dict[_Kind, list[Listener]]:
+    """Group the listeners that strangers may reach by their kind, and leave out the others."""
+    advertised, _ = subject.config.own_address
+    is_behind_nat = parse_ip(advertised) is not None and is_public(advertised) and advertised not in addresses
+    public = [address for address in addresses if is_behind_nat or is_public(address)]
+    has_public_ipv4 = any(map(_is_ipv4, public))
+    may_be_forwarded = [] if has_public_ipv4 else list(filter(_is_ipv4, addresses))
+    kinds: dict[_Kind, list[Listener]] = {}
+    for listener in listeners:
+        kind = _kind(listener.port, subject, firewall)
+        if listener.faces(public):
+            kinds.setdefault(kind, []).append(listener)
+        elif listener.faces(may_be_forwarded) and kind not in (_Kind.INTENDED, _Kind.CLOSED):
+            kinds.setdefault(_Kind.PRIVATE, []).append(listener)
+    return kinds
+
+
+def _kind(port: int, subject: Subject, firewall: FirewallState) -> _Kind:
+    config = subject.config
+    is_of_node = subject.exists and port in node_ports(config) | browser_ports(config)
     if port in firewall.open_ports:
-        return "intended"
+        return _Kind.INTENDED
     if firewall.is_protected and port in firewall.closed_ports:
-        return "closed"
+        return _Kind.CLOSED
     if port in _MEANT_FOR_ALL:
-        return "intended"
+        return _Kind.INTENDED
     if subject.obstacle:
-        return "unidentified"
-    if subject.exists and is_for_members(port, subject.config):
-        return "other" if firewall.is_protected and port not in own else "internal"
-    if port in node_ports(subject.config) and port in own and subject.config.security.mode != "enforced":
-        return "insecure"
-    return "intended" if port in own else "other"
+        return _Kind.UNIDENTIFIED
+    if subject.exists and is_for_members(port, config):
+        # A working firewall closes every task's port, so an open one in their range is another program's.
+        return _Kind.OTHER if firewall.is_protected and not is_of_node else _Kind.INTERNAL
+    if port in node_ports(config) and is_of_node and config.security.mode != "enforced":
+        return _Kind.INSECURE
+    return _Kind.INTENDED if is_of_node else _Kind.OTHER
 
 
-def _judge_kind(kind: str, listeners: Sequence[Listener], firewall: FirewallState) -> Finding:
+def _judge_kind(kind: _Kind, listeners: Sequence[Listener], firewall: FirewallState) -> Finding:
     names = _named(listeners)
-    if kind == "intended":
+    if kind is _Kind.INTENDED:
         return Finding("public", "ok", f"Ports for visitors, clients or SSH listen in public: {names}")
-    if kind == "closed" and (everyone := [each for each in firewall.admitted if each.endswith("/0")]):
-        remedy = f"Unless another firewall closes them, run `sudo loggos firewall revoke {everyone[0]}`"
-        return Finding("public", "warning", f"The firewall of Loggos admits every machine to {names}", remedy)
-    if kind == "closed":
+    if kind is _Kind.CLOSED:
+        if whole_internet := [network for network in firewall.admitted if network.endswith("/0")]:
+            remedy = f"Unless another firewall closes them, run `sudo loggos firewall revoke {whole_internet[0]}`"
+            return Finding("public", "warning", f"The firewall of Loggos admits every machine to {names}", remedy)
         return Finding("public", "ok", f"The firewall of Loggos admits no strangers to {names}")
-    if kind == "private":
+    if kind is _Kind.PRIVATE:
         evidence = f"The machine has no public IPv4 address, but a provider can forward one to {names}"
         return Finding("public", "unknown", evidence, "If yours does, close those ports in its firewall")
-    if kind == "insecure":
+    if kind is _Kind.INSECURE:
         return Finding("public", "failed", f"The node requires no sign-in in public: {names}", "See `loggos secure --help`")
-    if kind == "internal":
+    if kind is _Kind.INTERNAL:
         evidence = f"Ports for members listen in public, and {firewall.reason or 'the firewall omits them'}: {names}"
         remedy = f"Close them in your own firewall, or on an installed node {firewall.remedy or TURN_ON}"
         return Finding("public", "warning" if firewall.state in ("off", "unknown") else "failed", evidence, remedy)
-    if kind == "unidentified":
+    if kind is _Kind.UNIDENTIFIED:
         return Finding("public", "unknown", f"Ports that may be the node's listen in public: {names}", AS_OWNER)
     return Finding("public", "warning", f"Other ports listen in public: {names}", _CLOSE)
 

@@ -1,4 +1,4 @@
-"""Connects to the ports of other machines, and before installation binds this machine's.
+"""The check of `loggos doctor` that connects to the ports of other machines. Before installation, it also binds this machine's.
 
 A refusal shows that no firewall drops the packets. It does not show that the port is open, since a firewall can refuse too.
 """
@@ -30,7 +30,10 @@ _ADMIT: Final = "Admit this machine in that one's ufw or firewalld, and in the p
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Another machine. `node` is its id, or 0 if it is not known as a member. A member must listen on `served`."""
+    """Another machine. `node` is its id, or 0 if it is not known as a member. A member must listen on `served`.
+
+    The ports in `others` are tried too, but nothing has to listen on them.
+    """
 
     host: str
     node: int
@@ -51,7 +54,9 @@ def browser_ports(config: NodeConfig) -> set[int]:
 
 def task_ports(config: NodeConfig) -> range:
     """Return the ports that a node gives to tasks."""
-    first, last = fleet_section(config).task_ports if "fleet" in config.services else (1, 0)
+    if "fleet" not in config.services:
+        return range(0)
+    first, last = fleet_section(config).task_ports
     return range(first, last + 1)
 
 
@@ -65,12 +70,14 @@ def is_for_members(port: int, config: NodeConfig) -> bool:
 def targets(subject: Subject, hosts: Sequence[str]) -> Iterator[Target]:
     """Yield the other members with the ports that they have registered, and the named `hosts` with this node's ports."""
     tasks = task_ports(subject.config)
-    ends = frozenset([*tasks[:1], *tasks[-1:]])
+    outer_task_ports = frozenset([*tasks[:1], *tasks[-1:]])  # The first and the last stand for the whole range.
     for node, (host, peer_port) in subject.peers.items():
-        registered = {split_address(each)[1] for each in subject.addresses.get(node, {}).values() if each}
-        yield Target(host, node, frozenset({peer_port, *registered} - {0}), ends)
-    members = {host for host, _ in subject.peers.values()}
-    yield from (Target(host, 0, frozenset(), ends | node_ports(subject.config)) for host in hosts if host not in members)
+        registered = {split_address(address)[1] for address in subject.addresses.get(node, {}).values() if address}
+        yield Target(host, node, served=frozenset({peer_port, *registered} - {0}), others=outer_task_ports)
+    member_hosts = {host for host, _ in subject.peers.values()}
+    for host in hosts:
+        if host not in member_hosts:
+            yield Target(host, node=0, served=frozenset(), others=outer_task_ports | node_ports(subject.config))
 
 
 def try_port(host: str, port: int) -> str:
@@ -88,43 +95,61 @@ def try_port(host: str, port: int) -> str:
 
 def judge_ports(target: Target, results: Mapping[int, str], config: NodeConfig) -> Finding:
     """Return what the `results` of `try_port` show about the way to one machine."""
-    groups = [f"{listed(port for port in results if results[port] == each)} {each}" for each in sorted(set(results.values()))]
-    name = f"Node {target.node} at {target.host}" if target.node else target.host
-    evidence = f"{name}: {'; '.join(groups)}"
+    evidence = _describe_results(target, results)
     blocked = [port for port, result in results.items() if result not in (OPEN, REFUSED)]
     if len(blocked) == len(results):
         return Finding("ports", "failed", evidence, f"Check the address, and that the machine is up. {_ADMIT}")
-    may_guard_itself = not target.node and results.get(config.ports.console) == results.get(config.ports.zookeeper) == OPEN
-    if blocked and may_guard_itself and all(is_for_members(port, config) for port in blocked):
+    serves_clients = results.get(config.ports.console) == results.get(config.ports.zookeeper) == OPEN
+    may_be_unjoined_node = not target.node and serves_clients
+    if blocked and may_be_unjoined_node and all(is_for_members(port, config) for port in blocked):
         return Finding("ports", "unknown", evidence, "An installed node admits only members there. Check again after the join")
     if blocked:
         return Finding("ports", "failed", evidence, f"{_ADMIT}, on {listed(blocked)}")
     if refused := [port for port in target.served if results[port] == REFUSED]:
         remedy = f"Start that node. If it listens on {listed(refused)}, remove the firewall rule that rejects this machine"
         return Finding("ports", "failed", evidence, remedy)
-    if len(target.served) == 1:
+    knows_only_peer_port = len(target.served) == 1
+    if knows_only_peer_port:
         return Finding("ports", "unknown", evidence, "Its other ports are not known here. Check again when both nodes serve")
     if not target.node and any(results[port] == REFUSED for port in node_ports(config)):
         remedy = "No packet is dropped, but an unused port and a firewall refuse alike. Check again when a node runs there"
         return Finding("ports", "unknown", evidence, remedy)
-    return Finding("ports", "ok", evidence + ", as is usual where no task listens" * (REFUSED in results.values()))
+    if REFUSED in results.values():
+        evidence += ", as is usual where no task listens"
+    return Finding("ports", "ok", evidence)
+
+
+def _describe_results(target: Target, results: Mapping[int, str]) -> str:
+    """Return a text such as "Node 2 at 10.0.0.2: 2181, 2888 open; 20000 refused"."""
+    groups = []
+    for result in sorted(set(results.values())):
+        ports = [port for port in results if results[port] == result]
+        groups.append(f"{listed(ports)} {result}")
+    name = f"Node {target.node} at {target.host}" if target.node else target.host
+    return f"{name}: {'; '.join(groups)}"
 
 
 def check_ports(subject: Subject, hosts: Sequence[str]) -> Iterator[Finding]:
     """Yield a finding for each other machine, and before installation one for this machine."""
     if not subject.exists:
-        own = node_ports(subject.config) | browser_ports(subject.config)
-        if busy := [port for port in own if not is_free(subject.config.host, port)]:
-            remedy = "Stop what `sudo ss -ltnp` shows there, or choose other ports with --base-port"
-            yield Finding("ports", "failed", f"A node cannot listen on {listed(busy)} here", remedy)
-        else:
-            yield Finding("ports", "ok", f"A node can listen on {listed(own)} here")
+        yield _check_free(subject.config)
     machines = list(targets(subject, hosts))
     if subject.obstacle:
         yield Finding("ports", "unknown", "The list of members cannot be read", AS_OWNER)
     elif not machines:
         yield Finding("ports", "unknown", "No other machine was tried", "If there are others, run `loggos doctor HOST...`")
+    attempts = {}
     with ThreadPoolExecutor(_CONNECTIONS_MAX) as pool:
-        tries = {each: {port: pool.submit(try_port, each.host, port) for port in each.served | each.others} for each in machines}
-    for target, results in tries.items():
-        yield judge_ports(target, {port: result.result() for port, result in results.items()}, subject.config)
+        for target in machines:
+            attempts[target] = {port: pool.submit(try_port, target.host, port) for port in target.served | target.others}
+    for target, futures in attempts.items():
+        yield judge_ports(target, {port: future.result() for port, future in futures.items()}, subject.config)
+
+
+def _check_free(config: NodeConfig) -> Finding:
+    """Return whether a node with this configuration could listen on its ports."""
+    needed = node_ports(config) | browser_ports(config)
+    if busy := [port for port in needed if not is_free(config.host, port)]:
+        remedy = "Stop what `sudo ss -ltnp` shows there, or choose other ports with --base-port"
+        return Finding("ports", "failed", f"A node cannot listen on {listed(busy)} here", remedy)
+    return Finding("ports", "ok", f"A node can listen on {listed(needed)} here")

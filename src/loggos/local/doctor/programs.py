@@ -24,7 +24,7 @@ def check_python(release_level: str = sys.version_info.releaselevel) -> Finding:
 def check_postgres(root: Path = Path("/")) -> Iterator[Finding]:
     """Run the server of each supported version of PostgreSQL, and look for the program that restore drills need."""
     try:
-        find_programs(0, root)
+        find_programs(root=root)  # raises if no version is installed
         for _, folder in sorted(installed_versions(root).items()):
             evidence = f"{folder} has {_version(folder / 'postgres')}"
             if (folder / "pg_amcheck").exists():

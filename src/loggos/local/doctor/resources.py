@@ -1,4 +1,4 @@
-"""Checks what the system gives a node: its disk, open files and cgroups."""
+"""The checks of `loggos doctor` on what the system gives a node: its disk, open files and cgroups."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from loggos.node.replica import DISK_ANSWER_TIMEOUT_MS
 
 _SYNCS_MAX: Final = 100
 _SYNCING_MS_MAX: Final = 3_000  # a running node shares the disk
+_PEERS_MAX: Final = VOTERS_MAX - 1
 _USE_SSD: Final = "Every write waits for a sync. Keep the data on a local SSD that nothing else keeps busy"
 _START: Final = "Start the node, and run the command with sudo"
 
@@ -29,7 +30,7 @@ def check_disk(subject: Subject) -> Finding:
     if subject.obstacle:
         return Finding("disk", "unknown", "The node's data directory cannot be examined", AS_OWNER)
     data = Path(subject.config.data).absolute()
-    directory = next(each for each in (data, *data.parents) if os.path.exists(each))
+    directory = next(path for path in (data, *data.parents) if os.path.exists(path))
     try:
         if file_system(directory) in MEMORY_FILE_SYSTEMS:
             return Finding("disk", "failed", f"{directory} is in memory, so a reboot loses it", "Name a disk with --data")
@@ -42,15 +43,20 @@ def check_disk(subject: Subject) -> Finding:
 
 
 def judge_syncs(directory: Path, times_s: Iterable[float]) -> Finding:
-    """Compare sync times with a leader's heartbeat, and with the lag at which it steps down. A slow disk gets fewer syncs."""
+    """Return whether the disk syncs fast enough. `times_s` is measured as it is read, so a slow disk gets fewer syncs.
+
+    The disk fails if its median sync exceeds the lag at which a leader steps down. It gets a warning if one sync does, or if the
+    median exceeds the interval of a leader's heartbeats.
+    """
     times_ms: list[float] = []
-    for each in times_s:
-        times_ms.append(each * 1000)
+    for time_s in times_s:
+        times_ms.append(time_s * 1000)
         if sum(times_ms) > _SYNCING_MS_MAX:
             break
     median_ms = statistics.median(times_ms)
-    evidence = f"A sync in {directory} takes {median_ms:,.1f} ms, and the slowest of {len(times_ms)} took {max(times_ms):,.1f} ms"
-    if median_ms > HEARTBEAT_MS or max(times_ms) > DISK_ANSWER_TIMEOUT_MS:
+    slowest_ms = max(times_ms)
+    evidence = f"A sync in {directory} takes {median_ms:,.1f} ms, and the slowest of {len(times_ms)} took {slowest_ms:,.1f} ms"
+    if median_ms > HEARTBEAT_MS or slowest_ms > DISK_ANSWER_TIMEOUT_MS:
         return Finding("disk", "failed" if median_ms > DISK_ANSWER_TIMEOUT_MS else "warning", evidence, _USE_SSD)
     return Finding("disk", "ok", evidence)
 
@@ -62,22 +68,28 @@ def check_open_files(subject: Subject) -> Iterator[Finding]:
         return
     for name, pid in (subject.pids or {"the node": 0}).items():
         try:
-            limits = Path(f"/proc/{pid}/limits").read_text("ascii")  # unlike prlimit(2), this is open to all users
-            yield _judge_limit(name, int(limits.partition("Max open files")[2].split()[0]))
+            yield _judge_limit(name, _read_soft_limit(pid))
         except (OSError, IndexError):
             yield Finding("open files", "unknown", f"/proc shows no process of {name}", _START)
 
 
+def _read_soft_limit(pid: int) -> int:
+    """Return a process's limit on open files. Unlike prlimit(2), this works for all users. Raises OSError and IndexError."""
+    limits = Path(f"/proc/{pid}/limits").read_text("ascii")
+    _, _, columns = limits.partition("Max open files")
+    return int(columns.split()[0])
+
+
 def _judge_limit(name: str, limit: int) -> Finding:
     evidence = f"The limit of {name} is {limit:,}"
-    wanted = descriptors_for_all(VOTERS_MAX - 1)
+    wanted = descriptors_for_all(_PEERS_MAX)
     if limit >= wanted:
         return Finding("open files", "ok", evidence)
     remedy = f"Raise `ulimit -Hn` to {wanted}, or use --install, which sets a limit of its own"
     if name.endswith(".service"):
         remedy = f"Set LimitNOFILE to at least {wanted} with `sudo systemctl edit {name}`, and run `sudo loggos restart`"
     try:
-        connection_limits(limit, VOTERS_MAX - 1)
+        connection_limits(limit, _PEERS_MAX)
     except ConfigError:
         return Finding("open files", "failed", f"{evidence}, with which a node does not start", remedy)
     return Finding("open files", "warning", f"{evidence}, which reduces the number of clients", remedy)

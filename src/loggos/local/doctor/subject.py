@@ -29,7 +29,10 @@ AS_OWNER: Final = "Run the command with sudo, and name a configuration that you 
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A machine's node. If there is none, or an `obstacle` hides it, `config` is what `loggos init` would write."""
+    """The node that the doctor examines. `obstacle` is the error that kept the doctor from reading its files, or "".
+
+    If the machine has no node, or its configuration cannot be read, `config` is what `loggos init` would write.
+    """
 
     config: NodeConfig
     exists: bool = False
@@ -49,28 +52,38 @@ def find_subject(data: str | None, config_dir: str | None, config_file: Path | N
     if not (data or config_dir or config_file or base_port):
         config_dir = os.environ.get(DIRECTORY_VARIABLE) or None
     files = NodeFiles.locate(data, config_dir)
-    planned = validated(first_settings(files, "loggos", 1, MachineOptions("127.0.0.1", base_port, listen="0.0.0.0"), str), files)
+    options = MachineOptions(advertise="127.0.0.1", base_port=base_port, listen="0.0.0.0")
+    planned = validated(first_settings(files, cluster="loggos", node=1, options=options, detect=lambda: ""), files)
     if config_file or config_dir:
-        return _running(validated(read(config_file or files.config), files), {})
+        return _query_node(validated(read(config_file or files.config), files), pids={})
     pids: dict[str, int] = {}
     try:
         if data is None and is_systemd_running():
             pids = {unit: int(show(unit, "MainPID")) for unit in (NODE, RUNNER) if show(unit, "LoadState") == "loaded"}
-        if data is None and (installed := find_installed()):
-            return _running(validated(read(installed[1]), files), pids)
-        is_closed = os.path.isdir(files.directory) and not os.access(files.directory, os.X_OK)
-        return _running(validated(read(files.config), files), {}) if files.is_configured or is_closed else Subject(planned)
+        installed = find_installed() if data is None else None
+        if installed:
+            _, installed_config = installed
+            return _query_node(validated(read(installed_config), files), pids)
+        is_of_other_user = os.path.isdir(files.directory) and not os.access(files.directory, os.X_OK)
+        if files.is_configured or is_of_other_user:  # in the second case, the failure to read becomes the obstacle
+            return _query_node(validated(read(files.config), files), pids={})
+        return Subject(planned)
     except ConfigError as error:
         return Subject(planned, exists=True, obstacle=str(error), pids=pids)
 
 
-def _running(config: NodeConfig, pids: Mapping[str, int]) -> Subject:
-    subject = Subject(config, exists=True, pids=pids or {"the node": next(iter(lock_holders(config.data)), 0)})
+def _query_node(config: NodeConfig, pids: Mapping[str, int]) -> Subject:
+    """Return an existing node with what it reports. `pids` are its units' processes, and empty if systemd does not run it."""
+    if not pids:
+        holders = lock_holders(config.data)
+        pids = {"the node": holders[0] if holders else 0}
+    subject = Subject(config, exists=True, pids=pids)
     try:
         local = as_seen_locally(config)
         transport = Transport(OwnNode(local).api.profile if config.security.is_enabled else None)
         subject = replace(subject, peers=_peers(config), transport=transport)
-        status, directory = (transport.read_page(local.admin_address, page, RESPONSE_S) for page in ("/status", "/directory"))
+        status = transport.read_page(local.admin_address, "/status", RESPONSE_S)
+        directory = transport.read_page(local.admin_address, "/directory", RESPONSE_S)
     except (ConfigError, OSError) as error:
         return replace(subject, obstacle=str(error))
     addresses = {node["id"]: node["addresses"] for node in directory.get("nodes", ())}

@@ -1,4 +1,4 @@
-"""Reads what the rules are made of.
+"""Reads the inputs of the firewall's rules: the owner's settings, the node's ports, the members, and the listening sockets.
 
 Ports and networks come only from root's files and from the kernel. The unprivileged node supplies single addresses to admit.
 """
@@ -23,6 +23,10 @@ SETTINGS_FILE: Final = "firewall.json"  # in the configuration directory
 MEMBERS_FILE: Final = "member-addresses"  # in the secrets directory: one IP address on each line
 _MEMBERS_BYTES_MAX: Final = 1 << 20  # far above a few addresses for each node of the largest cluster
 _SSH_PORT: Final = 22
+# The columns of /proc/net/tcp, and the state of a listening socket there.
+_LOCAL_ADDRESS_COLUMN: Final = 1
+_STATE_COLUMN: Final = 3
+_USER_COLUMN: Final = 7
 _LISTENING: Final = "0A"
 
 
@@ -73,34 +77,45 @@ def read_node(config: Path) -> tuple[set[int], Path]:
 
 
 def has_other_ids(config: Path) -> bool:
-    """Return whether the runner has given out ids by which the rules would miss a task, or take the proxy for one."""
+    """Return whether the runner has given out user ids by which the rules would miss a task, or take the proxy for one."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):  # no runner has started, or it reports the damage
         layout = Layout(Path(tomllib.loads(config.read_text("utf-8"))["fleet"]["directory"]))
-        blocks = json.loads(layout.account_table.read_bytes())
-        return any((int(first) in TASK_USERS) == (name == PROXY_ACCOUNT) for name, first in blocks.items())
+        first_ids = json.loads(layout.account_table.read_bytes())
+        for account, first_id in first_ids.items():
+            counts_as_task = int(first_id) in TASK_USERS
+            is_task = account != PROXY_ACCOUNT
+            if counts_as_task != is_task:
+                return True
     return False
 
 
 def read_members(path: Path) -> set[Network]:
     """Return the addresses that the node has written. Any other content admits nobody, and the node replaces it."""
-    found = set()
-    with suppress(OSError), open(path, "rb", opener=lambda *how: os.open(how[0], how[1] | os.O_NOFOLLOW | os.O_NONBLOCK)) as file:
+    members = set()
+    with suppress(OSError), open(path, "rb", opener=_open_untrusted) as file:
         for line in (file.read(_MEMBERS_BYTES_MAX) or b"").splitlines():
             with suppress(ValueError):
                 address = ip_address(line.decode())
-                found.add(ip_network((getattr(address, "ipv4_mapped", None) or address).packed))
-    return found
+                unmapped = getattr(address, "ipv4_mapped", None) or address  # ::ffff:10.0.0.1 becomes 10.0.0.1
+                members.add(ip_network(unmapped.packed))
+    return members
+
+
+def _open_untrusted(path: str, flags: int) -> int:
+    """Open a file that the unprivileged node controls, without following a symbolic link or waiting on a named pipe."""
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def read_listeners() -> Iterator[tuple[int, int]]:
     """Yield the port and the user of each listening TCP socket."""
     for name in ("tcp", "tcp6"):
         with suppress(FileNotFoundError), open(f"/proc/net/{name}", encoding="ascii") as file:
-            file.readline()
+            file.readline()  # the header
             for fields in map(str.split, file):
-                if fields[3] != _LISTENING:
+                if fields[_STATE_COLUMN] != _LISTENING:
                     break  # the kernel lists the connections last
-                yield int(fields[1].rpartition(":")[2], 16), int(fields[7])
+                _, _, hex_port = fields[_LOCAL_ADDRESS_COLUMN].rpartition(":")
+                yield int(hex_port, 16), int(fields[_USER_COLUMN])
 
 
 def task_ports(listeners: Iterable[tuple[int, int]]) -> set[int]:
@@ -108,5 +123,8 @@ def task_ports(listeners: Iterable[tuple[int, int]]) -> set[int]:
     of_tasks: set[int] = set()
     of_others = {_SSH_PORT}
     for port, user in listeners:
-        (of_tasks if user in TASK_USERS else of_others).add(port)
+        if user in TASK_USERS:
+            of_tasks.add(port)
+        else:
+            of_others.add(port)
     return of_tasks - of_others

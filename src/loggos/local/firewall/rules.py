@@ -1,4 +1,7 @@
-"""The text of the table, and the calls of `nft`. The text is made only of numbers and parsed addresses.
+"""Writes the firewall's nftables table, loads it with `nft`, and reads it back.
+
+The table has three kinds of sets: `closed` ports accept connections only from `admitted` addresses, and `opened` ports are the
+owner's exceptions. Only numbers and parsed addresses are inserted into its text.
 
 A task is recognised by the user of its socket, so its port is closed from the moment that it listens, and no other program's port
 is. The kernel names that user only on the way out, so `outbound` drops the SYN-ACK. One with a SYN cookie has no socket, so
@@ -77,7 +80,8 @@ class Rules:
 
 def _set(name: str, kind: str, elements: Iterable[int | Network]) -> str:
     listed = ", ".join(map(str, elements))
-    return f"set {name} {{ type {kind}; {listed and f'elements = {{ {listed} }};'} }}\n"
+    contents = f"elements = {{ {listed} }};" if listed else ""
+    return f"set {name} {{ type {kind}; {contents} }}\n"
 
 
 def nft(script: str) -> str:
@@ -92,7 +96,8 @@ def nft(script: str) -> str:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise FirewallError(f"nft cannot be run ({error})", remedy) from None
     if done.returncode:
-        message = done.stderr.partition("\n")[0].rpartition("Error: ")[2]
+        first_line, _, _ = done.stderr.partition("\n")
+        _, _, message = first_line.rpartition("Error: ")
         raise FirewallError(f"nft has failed ({message})", remedy)
     return done.stdout
 
@@ -107,6 +112,7 @@ def read_table() -> str:
 
 def state_of(listing: str) -> FirewallState:
     """Return what a listing of the table protects. Raises FirewallError if it lacks rules."""
+    # The kernel's listing is spelled differently from the script, so only the words that decide a packet's fate are counted.
     if any(listing.count(word) != _CHAINS.count(word) for word in (" hook ", " jump ", " drop", "dormant")):
         raise FirewallError("the kernel does not list the rules that were loaded", "stop the program that removes them")
 

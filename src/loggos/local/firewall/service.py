@@ -47,7 +47,9 @@ class Reconciler:
         settings = inputs.read_settings(self._config.parent) or inputs.Settings()
         opened = frozenset(settings.ports)
         admitted = {*inputs.read_members(members), *map(inputs.parse_network, settings.networks)}
-        return Rules(frozenset(ports | (inputs.task_ports(inputs.read_listeners()) - opened)), opened, frozenset(admitted))
+        of_tasks = inputs.task_ports(inputs.read_listeners())
+        closed = ports | (of_tasks - opened)  # The owner cannot open the ports between nodes.
+        return Rules(closed=frozenset(closed), opened=opened, admitted=frozenset(admitted))
 
     def reconcile(self, *, may_have_changed: bool) -> FirewallState:
         """Bring the table up to date, and return its state. `may_have_changed` refers to the kernel's rules."""
@@ -93,6 +95,17 @@ def _await_change(events: socket.socket | None, timeout_s: float) -> bool:
         return True
 
 
+def _publish(state: FirewallState, former: FirewallState | None, state_file: Path, notifier: Notifier) -> None:
+    """Write a changed state to its file and report it to systemd. Log it too, unless only its ports have changed."""
+    draft = state_file.with_suffix(".tmp")
+    draft.write_text(json.dumps(asdict(state)), "utf-8")
+    draft.replace(state_file)
+    summary = f"Admits {', '.join(state.admitted) or 'only this machine'}" if state.is_protected else state.reason
+    if former is None or (state.admitted, state.reason) != (former.admitted, former.reason):
+        sys.stderr.write(f"{summary}\n")
+    notifier.send("READY=1", f"STATUS={summary}")  # also after a failure, which must not keep the node from starting
+
+
 def main() -> None:
     """Keep the rules of the node that the command line names, and publish their state."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -107,16 +120,11 @@ def main() -> None:
     while True:
         state = reconciler.reconcile(may_have_changed=may_have_changed)
         if state != published:
-            draft = paths.state.with_suffix(".tmp")
-            draft.write_text(json.dumps(asdict(state)), "utf-8")
-            draft.replace(paths.state)
-            summary = f"Admits {', '.join(state.admitted) or 'only this machine'}" if state.is_protected else state.reason
-            if published is None or (state.admitted, state.reason) != (published.admitted, published.reason):
-                sys.stderr.write(f"{summary}\n")
-            notifier.send("READY=1", f"STATUS={summary}")  # also after a failure, which must not keep the node from starting
+            _publish(state, published, paths.state, notifier)
             published = state
         notifier.send("WATCHDOG=1")
-        time.sleep(_PAUSE_S * may_have_changed)
+        if may_have_changed:
+            time.sleep(_PAUSE_S)
         may_have_changed = _await_change(events, _POLL_S if state.is_protected else _RETRY_S)
 
 

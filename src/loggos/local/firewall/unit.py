@@ -44,7 +44,8 @@ def apply_settings(files: NodeFiles, settings: Settings, *, starts: bool = True)
 
 def remove_firewall() -> None:
     """Stop the service, and delete its rules and its unit, if they exist. Raises ConfigError."""
-    if is_loaded := UNIT_FILE.exists() and is_systemd_running():
+    is_loaded = UNIT_FILE.exists() and is_systemd_running()
+    if is_loaded:
         stop(UNIT_FILE.name)
         if read_table():
             nft(DELETION)

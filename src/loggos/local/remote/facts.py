@@ -1,4 +1,7 @@
-"""What the step `inspect` has found on a machine, and what follows from that alone. This module does no I/O."""
+"""The facts that `loggos setup` and `loggos upgrade` know about a machine, and the checks on them. This module does no I/O.
+
+The step `inspect` of steps.sh runs on the machine, and prints each fact as a line "fact KEY VALUE". A key can occur repeatedly.
+"""
 
 from __future__ import annotations
 
@@ -116,13 +119,13 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
         if line.startswith("fact "):
             key, _, value = line.removeprefix("fact ").partition(" ")
             values[key].append(value)
-    single = defaultdict(str, {key: each[0] for key, each in values.items()})
+    single = defaultdict(str, {key: occurrences[0] for key, occurrences in values.items()})
     packages = dict(map(_name_and_version, values["package"]))
     requirements = [Requirement(text) for text in values["requires"]]
-    requested = {_name_and_version(each)[0] for each in values["requested"]}
-    unindexed = {_name_and_version(each)[0] for each in values["unindexed"]} - {"loggos"}
+    requested = _package_names(values["requested"])
+    unindexed = _package_names(values["unindexed"]) - {"loggos"}
     extras = frozenset(extra for extra in EXTRAS if _is_installed(extra, requirements, packages))
-    implied = {canonicalize_name(each.name) for each in requirements if any(_needs(each, extra) for extra in ("", *extras))}
+    dependencies = {name for extra in ("", *extras) for name in _required_names(extra, requirements)}
     return Facts(
         destination=destination,
         system=single["system"].strip(),
@@ -134,7 +137,7 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
         version=packages.get("loggos", ""),
         build=single["build"],
         extras=extras,
-        additions=frozenset(requested - implied - unindexed - _INSTALLERS - {"loggos"}),
+        additions=frozenset(requested - dependencies - unindexed - _INSTALLERS - {"loggos"}),
         unindexed=frozenset(unindexed),
         own_files=frozenset(values["entry"]) - _ENVIRONMENT_ENTRIES,
         is_running=bool(single["is_running"]),
@@ -146,7 +149,12 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
     )
 
 
+def _package_names(folders: Iterable[str]) -> set[str]:
+    return {name for name, _ in map(_name_and_version, folders)}
+
+
 def _name_and_version(folder: str) -> tuple[str, str]:
+    """Return the package that a folder such as "msgspec-0.19.0.dist-info" describes."""
     name, _, version = folder.removesuffix(".dist-info").rpartition("-")
     return canonicalize_name(name), version
 
@@ -157,9 +165,13 @@ def _needs(requirement: Requirement, extra: str) -> bool:
     return f'extra == "{extra}"' in marker if extra else "extra ==" not in marker
 
 
+def _required_names(extra: str, requirements: Sequence[Requirement]) -> list[str]:
+    return [canonicalize_name(requirement.name) for requirement in requirements if _needs(requirement, extra)]
+
+
 def _is_installed(extra: str, requirements: Sequence[Requirement], packages: dict[str, str]) -> bool:
     """pip does not record extras, so one counts as installed if all of its packages are."""
-    names = [canonicalize_name(each.name) for each in requirements if _needs(each, extra)]
+    names = _required_names(extra, requirements)
     return bool(names) and all(name in packages for name in names)
 
 

@@ -1,4 +1,8 @@
-"""Runs the steps of steps.sh on another machine, through the user's own `ssh` with its configuration and host keys."""
+"""Runs the steps of steps.sh on another machine, through the user's own `ssh` with its configuration and host keys.
+
+A *step* is a shell function. The whole script is sent as the input of `sh`, followed by one call. In the output, a *note* is a
+line of progress for the user, and a line of its own carries the step's exit code. Without that line, the step did not finish.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +26,13 @@ _Result = TypeVar("_Result")
 
 _STEPS: Final = files(__package__).joinpath("steps.sh").read_text("utf-8")
 _SSH_FAILED: Final = 255
-_NOTE: Final = "loggos: "
-_EXIT_CODE: Final = "loggos-exit-code "
+_NOTE: Final = "loggos: "  # begins a note
+_EXIT_CODE: Final = "loggos-exit-code "  # begins the line with a step's exit code
 _LINES_SHOWN: Final = 15  # of a step that has failed; the cause is near the end of apt's and pip's output
 _PERSIST_S: Final = 600  # a shared connection outlasts the steps on the other machines, so that the user signs in only once
 _CLOSE_S: Final = 5.0
 _ALIVE_S: Final = 30  # a small machine responds slowly while it installs packages
-_NO_SUDO: Final = 77
+_NO_SUDO: Final = 77  # the exit code of _AS_ROOT for a user who cannot become root
 _AS_ROOT: Final = f'test "$(id -u)" = 0 && exec "$@"; sudo -n true || exit {_NO_SUDO}; exec sudo -n "$@"'
 _SECRET_LINES: Final = ("{", "profile")  # the beginnings of a result, which may hold a token, and of a line of a profile
 
@@ -75,8 +79,9 @@ class RemoteMachine:
         lines = self.run(what, step, *arguments)
         for line in reversed(lines):
             with suppress(ValueError):
-                if isinstance(found := json.loads(line), dict):
-                    return found
+                value = json.loads(line)
+                if isinstance(value, dict):
+                    return value
         raise self._failed(what, lines)
 
     def upload(self, path: Path, content: bytes) -> None:
@@ -102,9 +107,10 @@ class RemoteMachine:
                 with suppress(BrokenPipeError), ssh.stdin:  # the output says why `ssh` has ended
                     ssh.stdin.write(content)
                 for data in ssh.stdout:
-                    lines.append(data.decode(errors="replace").rstrip())
-                    if lines[-1].startswith(_NOTE):
-                        self.note(lines[-1].removeprefix(_NOTE))
+                    line = data.decode(errors="replace").rstrip()
+                    lines.append(line)
+                    if line.startswith(_NOTE):
+                        self.note(line.removeprefix(_NOTE))
             except BaseException:
                 ssh.terminate()
                 raise
@@ -153,7 +159,7 @@ def on_all(machines: Sequence[RemoteMachine], action: Callable[[RemoteMachine], 
     try:
         futures = [pool.submit(action, machine) for machine in machines]
         for future in futures:
-            future.exception()
+            future.exception()  # waits without raising
         return [future.result() for future in futures]
     finally:
         pool.shutdown(wait=False)  # after Ctrl-C, the threads end with their connections

@@ -46,14 +46,16 @@ def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[MemberWithData]:
 
 
 def _obstacle(members: Sequence[MemberView], nodes: set[int]) -> str:
-    if not any(each.is_leader for each in members):
+    """Return why the `nodes` are not yet full members of a working cluster, or "" if they are."""
+    if not any(member.is_leader for member in members):
         return "the cluster has no leader"
-    own = [each for each in members if each.node in nodes]
-    for member in own:
+    awaited = [member for member in members if member.node in nodes]
+    for member in awaited:
         if not member.is_connected or member.is_caught_up is False:
             return f"node {member.node} is {describe_state(member)}"
-    voters = sum(each.role == "voter" for each in members)
-    learners = sum(each.role == "learner" and not each.is_draining for each in own)
+    voters = sum(member.role == "voter" for member in members)
+    learners = sum(member.role == "learner" and not member.is_draining for member in awaited)
+    # The cluster promotes learners only to reach an odd number of voters, so a single one may rightly stay a learner.
     completes_odd_number = learners >= 2 or (learners == 1 and voters % 2 == 0)
     if completes_odd_number and voters < VOTERS_MAX:
         return "the nodes that have joined do not vote yet"

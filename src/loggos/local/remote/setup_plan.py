@@ -56,7 +56,7 @@ class MachinePlan:
 def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -> list[MachinePlan]:
     """Return a plan for each machine, so that all end as nodes of one cluster with Loggos `version`. Raises ConfigError."""
     members = [each for each in machines if each.node is not None]
-    _check_request(request, members, len(machines) - len(members))
+    _check_request(request, members, fresh=len(machines) - len(members))
     for member in members:
         if member.version not in ("", version):
             advice = "run `loggos upgrade` first, or install that version on this computer"
@@ -84,6 +84,7 @@ def _role(machine: Facts, *, is_first: bool) -> Role:
 
 
 def _check_request(request: SetupRequest, members: Sequence[Facts], fresh: int) -> None:
+    """Raise ConfigError if the options do not suit the machines: `members` have a node, and `fresh` counts the others."""
     if request.accepts_loss and not request.replaces:
         raise ConfigError("--accept-loss applies only to --replace")
     if request.replaces and (request.restore or not members or fresh > 1):
@@ -112,7 +113,8 @@ def describe(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) 
 
 def _caveats(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) -> Iterator[str]:
     kept = [plan.facts for plan in plans if not plan.installs]
-    if request.restore and (restored := [each.restored for each in kept if each.restored]):
+    restored = [facts.restored for facts in kept if facts.restored]
+    if request.restore and restored:
         yield f"Nothing is restored again: the cluster has already started from the backup {restored[0]}."
     if len(kept) == len(plans):
         return

@@ -22,6 +22,7 @@ from loggos.local.remote.wheel import Wheel
 
 _OLDEST: Final = Version("0.15.0")  # going back needs the former version's `loggos restart`
 _TURN_S: Final = 30 * 60  # as `loggos restart`
+# The message for each outcome of the step `switch`, other than "switched".
 _FAILURES: Final = {
     "no_turn": "the cluster could not spare the node of {machine} for 30 minutes",
     "unchanged": "the switch failed on {machine} before it had stopped anything",
@@ -37,7 +38,10 @@ _FAILURES: Final = {
 
 
 def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
-    """Return the machines that have to switch, beginning with those for which the others would wait. Raises ConfigError."""
+    """Return the machines that have to switch to the wheel. Raises ConfigError if one cannot.
+
+    Machines with an interrupted switch come first, and then those whose node is down, because the others would wait for them.
+    """
     for machine in machines:
         if not machine.unit:
             raise ConfigError(f"{machine.destination} has no installed node: leave it out, or add it with `loggos setup`")
@@ -48,14 +52,14 @@ def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
             raise ConfigError(f"{has}, to which it could not go back: upgrade it by hand, as docs/upgrades.md says")
         if machine.build == wheel.build and machine.version != wheel.version:
             raise ConfigError(f"{has}, which was put into the folder of {wheel.version} with pip: upgrade it by hand")
-    found = [each for each in machines if each.is_switching or each.build != wheel.build]
-    for machine in found:
+    to_switch = [machine for machine in machines if machine.is_switching or machine.build != wheel.build]
+    for machine in to_switch:
         machine.check_installable()
         if machine.unindexed:
             has = f"{machine.destination} has packages beside Loggos that come from no index"
             advice = "uninstall them and install them again afterwards, or upgrade by hand"
             raise ConfigError(f"{has}, so the next version cannot get them: {', '.join(sorted(machine.unindexed))}: {advice}")
-    return sorted(found, key=lambda each: (not each.is_switching, each.is_running))
+    return sorted(to_switch, key=lambda machine: (not machine.is_switching, machine.is_running))
 
 
 def describe(machines: Sequence[Facts], wheel: Wheel) -> list[str]:
@@ -91,6 +95,7 @@ def upgrade(facts: Mapping[RemoteMachine, Facts], wheel: Wheel) -> None:
 
 
 def _switch(machine: RemoteMachine, wheel: Wheel) -> str:
+    """Switch one machine, and return the outcome. This retries for as long as the cluster cannot spare the node."""
     deadline = time.monotonic() + _TURN_S
     while True:
         try:

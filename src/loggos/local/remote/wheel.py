@@ -21,7 +21,7 @@ from loggos.base.errors import ConfigError
 
 _WHEEL: Final = b"Wheel-Version: 1.0\nGenerator: loggos\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 _BUILD_CHARS: Final = 12
-_FILE_MODE: Final = 0o100644
+_FILE_MODE: Final = 0o100644  # a regular file that all users may read
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ def own_wheel() -> Wheel:
     with zipfile.ZipFile(buffer, "w") as archive:
         for name, content in entries.items():
             entry = zipfile.ZipInfo(name)
-            entry.external_attr = _FILE_MODE << 16
+            entry.external_attr = _FILE_MODE << 16  # ZIP keeps the Unix mode in the upper half
             archive.writestr(entry, content, zipfile.ZIP_DEFLATED)
     return Wheel(version, buffer.getvalue())
 
@@ -94,6 +94,7 @@ def _described_files(distribution: metadata.Distribution, prefix: str) -> dict[s
 
 
 def _record(entries: dict[str, bytes], own_name: str) -> bytes:
+    """Return the wheel's RECORD file, which lists each file with its digest and size, and itself without them."""
     text = io.StringIO()
     rows = csv.writer(text, lineterminator="\n")
     for name, content in entries.items():

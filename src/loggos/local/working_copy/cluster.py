@@ -1,4 +1,8 @@
-"""The node that has one project's local databases and bucket. No other cluster is ever used, so none can be mistaken for it."""
+"""Starts and stops the node that has one project's local databases and bucket, for `loggos fleet local`.
+
+No other cluster is ever used, so none can be mistaken for it. Several commands can share the node. Each holds a shared lock on
+users.lock while it runs, so the one that can lock that file exclusively is the last, and stops the node.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +64,7 @@ def exclusively(directory: Path) -> Iterator[None]:
 
 
 def _is_only_user(users: int) -> bool:
+    """Give up this command's shared lock on the descriptor `users`, and return whether no other command holds one."""
     fcntl.flock(users, fcntl.LOCK_UN)
     try:
         fcntl.flock(users, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -73,6 +78,7 @@ def _choose_base_port(directory: Path) -> int:
     """Return free ports for the node, and remember them. It keeps its former ones if it can."""
     record = directory / "port"
     former = [int(record.read_text())] if record.exists() and record.read_text().isdecimal() else []
+    # Each project begins its search elsewhere, so that projects rarely want the same ports.
     start = int(hashlib.sha256(os.fsencode(directory)).hexdigest(), 16) % len(_BASE_PORTS)
     candidates: list[int] = [*former, *_BASE_PORTS[start:], *_BASE_PORTS[:start]]
     for base in candidates:

@@ -35,7 +35,8 @@ class Edits:
         if not self._folders or _times(self._folders) != self._folders:
             with suppress(InputError):  # A file was removed during the listing, so the next call lists again.
                 files = self._list()
-        before, self._files = self._files, _times(files)
+        before = self._files
+        self._files = _times(files)
         return sorted(path for path in before.keys() | self._files.keys() if before.get(path) != self._files.get(path))
 
     def _list(self) -> list[Path]:

@@ -11,13 +11,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from threading import Thread
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 from loggos.host.signals import describe_exit_code
 
 STOP_S: Final = 5.0  # from the stop signal until a process is killed; a developer does not wait for a long job
 POLL_S: Final = 0.05
 LINE_BYTES_MAX: Final = 64 << 10
+_CANNOT_RUN: Final = 127  # the exit code that a shell gives to a command which it does not find
+_LAST_OUTPUT_S: Final = 1  # the wait for an ended process's output; a daemon that has left the session may keep the pipe open
 
 Write = Callable[[str, str], None]  # gets a process's name, and one line
 
@@ -33,12 +35,18 @@ class Program:
     stop_signal: str = "SIGTERM"
 
 
+class _Running(NamedTuple):
+    program: Program
+    process: subprocess.Popen[bytes]
+    reader: Thread  # passes on the output
+
+
 class Processes:
     """The processes that run at present. Each has a session of its own, so that its children end with it."""
 
     def __init__(self, write: Write) -> None:
         self._write = write
-        self._running: dict[str, tuple[Program, subprocess.Popen[bytes], Thread]] = {}
+        self._running: dict[str, _Running] = {}
 
     def start(self, program: Program) -> None:
         """Start a program, or say why that is not possible."""
@@ -57,22 +65,24 @@ class Processes:
             return
         reader = Thread(target=self._pass_on, args=(program.name, process.stdout), daemon=True)
         reader.start()
-        self._running[program.name] = (program, process, reader)
+        self._running[program.name] = _Running(program, process, reader)
 
     def run(self, program: Program) -> int:
         """Run a program to its end, and return its exit code."""
         self.start(program)
         if program.name not in self._running:
-            return 127  # as a shell does
-        self._running[program.name][1].wait()
+            return _CANNOT_RUN
+        self._running[program.name].process.wait()
         return self._finish(program.name)
 
     def collect(self) -> list[int]:
         """Report the processes that have exited, and return their exit codes."""
         codes = []
-        for name in [name for name, (_, process, _) in self._running.items() if process.poll() is not None]:
-            codes.append(self._finish(name))
-            self._write(name, f"has ended: {describe_exit_code(codes[-1])}. The next edit starts it again.")
+        exited = [name for name, running in self._running.items() if running.process.poll() is not None]
+        for name in exited:
+            code = self._finish(name)
+            codes.append(code)
+            self._write(name, f"has ended: {describe_exit_code(code)}. The next edit starts it again.")
         return codes
 
     def stop(self) -> None:
@@ -91,7 +101,7 @@ class Processes:
         _, process, reader = self._running.pop(name)
         _signal_group(process, signal.SIGKILL)
         code = process.wait()
-        reader.join(1)  # A daemon that has left the session may keep the pipe open.
+        reader.join(_LAST_OUTPUT_S)
         return code
 
     def _pass_on(self, name: str, output: IO[bytes]) -> None:

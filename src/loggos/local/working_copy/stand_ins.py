@@ -1,4 +1,8 @@
-"""Turns a fleet file into what its local node runs: one instance of each database, the proxy, and a stand-in for the rest."""
+"""Turns a fleet file into what the local node of `loggos fleet local` runs: the databases, the proxy, and stand-ins.
+
+The user's own programs run in the terminal, not on the node. For each of them, the node runs a *stand-in*: an idle service with
+the same routes, volumes and bucket. The program in the terminal then takes over the stand-in's port and variables.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from loggos.fleet.specs.workloads import RELEASE, Kind, WorkloadSpec, scoped
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
 
-_IDLE: Final = ("sleep", str(2**31 - 1))
+_IDLE: Final = ("sleep", str(2**31 - 1))  # for ever, in practice
 _RELEASE_STAND_IN: Final = "local-release"  # A service cannot have the release command's name.
 
 
@@ -34,8 +38,10 @@ def local_specs(file: FleetFile, processes: list[WorkloadSpec], proxy_port: int)
     databases = [_one_instance(spec) for spec in file.specs if is_database(spec)]
     names = {spec.name for spec in (*databases, *processes)}
     stand_ins = [_stand_in(spec, names, proxy_port) for spec in processes]
-    needs_proxy = any(spec.proxied for spec in stand_ins)
-    return [*databases, *stand_ins, *([replace(default_proxy(), port=proxy_port)] if needs_proxy else [])]
+    specs = [*databases, *stand_ins]
+    if any(spec.proxied for spec in stand_ins):
+        specs.append(replace(default_proxy(), port=proxy_port))
+    return specs
 
 
 def _one_instance(database: WorkloadSpec) -> WorkloadSpec:

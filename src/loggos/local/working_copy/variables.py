@@ -1,4 +1,8 @@
-"""Puts together the variables of a process that runs in the terminal."""
+"""Puts together the environment variables of a process that `loggos fleet local` runs in the terminal.
+
+They have three sources: the terminal, the project's .env file, and the process's *stand-in*, an idle task on the local node
+(stand_ins.py). The stand-in has the fleet file's `env`, and what the node adds, such as the addresses and logins of databases.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from loggos.fleet.specs.uses import REFERENCE, expand
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.config import is_loopback
 
-# These of a stand-in describe its sandbox, or would make the process take itself for a task.
+# These variables of a stand-in describe its sandbox, or would make the process take itself for a task.
 _OF_SANDBOX: Final = ("PATH", "HOME", "TMPDIR", "LANG", "USER", "LOGNAME", "PWD", "LOGGOS_TASK", "LOGGOS_TOKEN", "LOGGOS_SECRETS")
 _OF_ANOTHER_CLUSTER: Final = ("LOGGOS_PROFILE", "LOGGOS_KAFKA")
 _HOST_VARIABLE: Final = re.compile(
@@ -29,22 +33,29 @@ def process_variables(
 
     .env replaces a plain value of `env`, but no address or login of the local node, since it may have those of production.
     """
-    written = dict(spec.environment)
-    given = {name: value for name, value in stand_in.items() if name in written or name not in _OF_SANDBOX}
-    of_node = {name: value for name, value in given.items() if value != written.get(name)}
-    variables = {**os.environ, **given, **dotenv}
-    for secret in spec.secrets:
-        own_name = secret.name.partition(".")[2]
-        if secret.variable and own_name in dotenv:
-            variables[secret.variable] = dotenv[own_name]
-    for name in (*_OF_ANOTHER_CLUSTER, *(_OF_ANOTHER_STORE if spec.bucket else ())):
+    declared = dict(spec.environment)
+    of_stand_in = {name: value for name, value in stand_in.items() if name in declared or name not in _OF_SANDBOX}
+    set_by_node = {name: value for name, value in of_stand_in.items() if value != declared.get(name)}
+    variables = {**os.environ, **of_stand_in, **dotenv, **_secret_variables(spec, dotenv)}
+    foreign = (*_OF_ANOTHER_CLUSTER, *_OF_ANOTHER_STORE) if spec.bucket else _OF_ANOTHER_CLUSTER
+    for name in foreign:
         variables.pop(name, None)
-    variables |= of_node
-    if spec.uses:
-        variables |= {name: expand(variables[name], dotenv) for name, value in written.items() if REFERENCE.search(value)}
+    variables |= set_by_node
+    if spec.uses:  # References that the node has left in a value, such as those to secrets, are filled in from .env.
+        variables |= {name: expand(variables[name], dotenv) for name, value in declared.items() if REFERENCE.search(value)}
     if "VIRTUAL_ENV" not in os.environ and (folder / ".venv/bin").is_dir():
         variables["PATH"] = os.pathsep.join([str(folder / ".venv/bin"), variables.get("PATH", os.defpath)])
     return variables | {"LOGGOS_CLUSTER": cluster}
+
+
+def _secret_variables(spec: WorkloadSpec, dotenv: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that hold a workload's secrets. .env has each secret under its name without the application's."""
+    variables = {}
+    for secret in spec.secrets:
+        _, _, short_name = secret.name.partition(".")
+        if secret.variable and short_name in dotenv:
+            variables[secret.variable] = dotenv[short_name]
+    return variables
 
 
 def remote_databases(variables: Mapping[str, str], intended: Mapping[str, str]) -> set[str]:
@@ -53,16 +64,21 @@ def remote_databases(variables: Mapping[str, str], intended: Mapping[str, str]) 
 
 
 def _host_in(name: str, value: str) -> str:
+    """Return the database host that a variable names, in a URL or by itself, or "" if it names none."""
     if DATABASE_URL.match(value):
-        return re.sub(r":\d*$", "", re.split("[/?]", value.partition("://")[2].rpartition("@")[2])[0]).strip("[]")
+        _, _, after_scheme = value.partition("://")
+        _, _, after_login = after_scheme.rpartition("@")
+        host_and_port = re.split("[/?]", after_login)[0]
+        return re.sub(r":\d*$", "", host_and_port).strip("[]")
     return value if _HOST_VARIABLE.fullmatch(name) else ""
 
 
 def _is_local(host: str) -> bool:
-    return not host or host.startswith(("/", "%2F")) or is_loopback(host)  # The first are folders of Unix sockets.
+    is_socket_folder = host.startswith(("/", "%2F"))
+    return not host or is_socket_folder or is_loopback(host)
 
 
 def overridden(spec: WorkloadSpec, stand_in: Mapping[str, str], dotenv: Mapping[str, str]) -> set[str]:
     """Return the variables of .env that the local node replaces."""
-    written = dict(spec.environment)
-    return {name for name in dotenv if name in stand_in and name not in _OF_SANDBOX and stand_in[name] != written.get(name)}
+    declared = dict(spec.environment)
+    return {name for name in dotenv if name in stand_in and name not in _OF_SANDBOX and stand_in[name] != declared.get(name)}

@@ -1,7 +1,10 @@
-"""Detects a *burst*: log entries in close succession that are not urgent for child processes.
+"""Detects bursts of log entries, during which a node saves work by passing entries to its child processes in batches.
 
-An entry is urgent if it changes a child's copy of a state machine, unless by a command of one that sets `MIRRORS_MAY_LAG`. In a
-burst, a node whose children propose nothing is a *bystander*: it asks for no commit notices, and sends them the entries together.
+A node's child processes keep copies of some state machines. An entry is *urgent* if it changes such a copy, unless its command
+belongs to a state machine that sets `MIRRORS_MAY_LAG`. A *burst* is a run of entries in close succession, none of them urgent.
+
+During a burst, a node whose children propose nothing is a *bystander*. Nobody there waits for an entry, so the node does not ask
+the leader for a notice of each commit, and it sends its children several entries together.
 """
 
 from typing import Final
@@ -26,10 +29,11 @@ class Burst:
 
     def record(self, now_s: float, is_urgent: bool, is_own: bool) -> None:
         """Count an applied entry. `is_own` means that a child of this node proposed one of its commands."""
-        continues = not is_urgent and now_s <= self._ends_s
-        self._entries = self._entries + 1 if continues else 0
-        self._foreign_entries = self._foreign_entries + 1 if continues and not is_own else 0
-        self._ends_s = now_s + BURST_GAP_MS_MAX / 1000
-        self.bystander_until_s = self._ends_s if self._foreign_entries >= BURST_ENTRIES_MIN else 0.0
+        continues_burst = not is_urgent and now_s <= self._ends_s
+        self._entries = self._entries + 1 if continues_burst else 0
+        self._foreign_entries = self._foreign_entries + 1 if continues_burst and not is_own else 0
+        self._ends_s = now_s + BURST_GAP_MS_MAX / 1000  # unless another entry follows
+        is_bystander = self._foreign_entries >= BURST_ENTRIES_MIN
+        self.bystander_until_s = self._ends_s if is_bystander else 0.0
         if self._entries >= BURST_ENTRIES_MIN:
             self.peers_lag_until_s = now_s + _RETURN_MS / 1000

@@ -1,6 +1,7 @@
-"""The cluster's account at a CA, and the change of its key (RFC 8555, section 7.3.5).
+"""The cluster's account at an ACME certificate authority (CA), and the change of its key (RFC 8555, section 7.3.5).
 
-The next key is on the log before the CA receives it. After a failure, the CA shows which key is in effect.
+The account is a setting on the replicated log, whose secret holds the key. During a change the secret holds the next key too,
+and that is stored before the CA receives it. So after a failure, asking the CA shows which of the two keys is in effect.
 """
 
 from __future__ import annotations
@@ -46,10 +47,12 @@ class Account:
             self._save()
         self._recover_url()
         with ExitStack() as stack:
-            ca = stack.enter_context(closing(CaClient(self._plan, self._next_key if self._has_changed() else self.key)))
-            if (url := ca.register()) != self.state.url:
+            key = self._next_key if self._ca_has_next_key() else self.key
+            ca = stack.enter_context(closing(CaClient(self._plan, key)))
+            url = ca.register()
+            if url != self.state.url:
                 self._save(url=url, lost_url=self.state.url or self.state.lost_url)
-            stack.pop_all()
+            stack.pop_all()  # From here on, the caller closes the session.
         return ca
 
     def change_key(self, now_ms: int) -> None:
@@ -71,7 +74,8 @@ class Account:
             return
         self.key = self._next_key
         self._next_key = ""
-        lost_url = self.state.lost_url if self.state.url in ("", url) else self.state.url
+        is_same_account = self.state.url in ("", url)
+        lost_url = self.state.lost_url if is_same_account else self.state.url
         self._save(is_changing=False, error="", url=url, lost_url=lost_url)
         logger.info("the ACME account's key is replaced")
 
@@ -88,11 +92,12 @@ class Account:
     def _has_certificates(self) -> bool:
         for row in self._cluster.settings(CERTIFICATE):
             with suppress(msgspec.MsgspecError):
-                if (issued := msgspec.convert(row.value, HostState).issued) and issued.directory == self.state.directory:
+                issued = msgspec.convert(row.value, HostState).issued
+                if issued and issued.directory == self.state.directory:
                     return True
         return False
 
-    def _has_changed(self) -> bool:
+    def _ca_has_next_key(self) -> bool:
         if not self._next_key:
             return False
         with closing(CaClient(self._plan, self._next_key)) as ca:
@@ -100,5 +105,5 @@ class Account:
 
     def _save(self, **changes: object) -> None:
         self.state = replace(self.state, **changes)
-        secret = self.key + (self._next_key and _SEPARATOR + self._next_key)
+        secret = self.key + _SEPARATOR + self._next_key if self._next_key else self.key
         self._version = self._cluster.put(ACCOUNT, self._name, self.state, secret, self._version)

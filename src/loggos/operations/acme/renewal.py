@@ -18,13 +18,16 @@ def informed(former: Renewal, window: Window | None, retry_after_ms: int, now_ms
     """Return the schedule after a response. `window` is None if the CA offers none, and `chance` is uniform between 0 and 1."""
     if window is None:
         return Renewal(check_ms=now_ms + PAUSE_MS_MAX)
-    # Drawing again from the same window would favour its start.
-    at_ms = former.at_ms if window == former.window else window.start_ms + int(chance * (window.end_ms - window.start_ms))
-    return Renewal(window, at_ms, now_ms + min(max(retry_after_ms or DEFAULT_PAUSE_MS, PAUSE_MS_MIN), PAUSE_MS_MAX))
+    at_ms = former.at_ms
+    if window != former.window:  # Drawing again from the same window would favour its start.
+        at_ms = window.start_ms + int(chance * (window.end_ms - window.start_ms))
+    pause_ms = max(retry_after_ms or DEFAULT_PAUSE_MS, PAUSE_MS_MIN)
+    return Renewal(window, at_ms, check_ms=now_ms + min(pause_ms, PAUSE_MS_MAX))
 
 
 def uninformed(former: Renewal, error: OrderError, now_ms: int) -> Renewal:
     """Return the schedule after a failed request, which leaves the time of the renewal as it is."""
     is_quick = error.is_temporary and former.failures < QUICK_RETRIES_MAX
-    pause_ms = max(PAUSE_MS_MIN << former.failures, error.retry_after_ms) if is_quick else DEFAULT_PAUSE_MS
+    backoff_ms = PAUSE_MS_MIN << former.failures  # It doubles with each failure.
+    pause_ms = max(backoff_ms, error.retry_after_ms) if is_quick else DEFAULT_PAUSE_MS
     return replace(former, check_ms=now_ms + min(pause_ms, PAUSE_MS_MAX), failures=former.failures + 1, error=error.reason)

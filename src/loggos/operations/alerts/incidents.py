@@ -1,4 +1,4 @@
-"""Sends each problem to an on-call service as one incident.
+"""Sends each problem to an on-call service, such as PagerDuty, as one incident, through that service's plugin of Apprise.
 
 An incident's key is derived from the cluster and the problem, so any node can repeat or resolve it without stored state.
 Apprise's own keys are random or derived from the text, so the key and the action of every event are set here. They replace
@@ -91,11 +91,13 @@ def _send_test(plugin: Any, message: Message, send: Send) -> bool:
         return _send_event(plugin, message, send, incident_key(message, _TEST_KEY), is_end=is_end)
 
     is_opened = send_paced(is_end=False)
-    is_resolved = any(send_paced(is_end=True) for _ in range(_TEST_RESOLVE_ATTEMPTS if is_opened else 1))
+    attempts = _TEST_RESOLVE_ATTEMPTS if is_opened else 1
+    is_resolved = any(send_paced(is_end=True) for _ in range(attempts))
     return is_opened and is_resolved
 
 
 def _send_event(plugin: Any, message: Message, send: Send, key: str, *, is_end: bool) -> bool:
+    """Trigger or resolve the incident `key`, through a copy of the plugin that is set up for this one event."""
     name = plugin_name(type(plugin))
     service = SERVICES[name]
     event = copy.copy(plugin)

@@ -1,8 +1,11 @@
-"""Decides when it is a node's turn to send what is due. It does no I/O, and time is an argument.
+"""Decides when it is a node's turn to send an alert that is due. It does no I/O, and time is an argument.
 
-The leader has the first turn, and the other nodes follow by id. A node learns only through a quorum that another has sent. So the
-turns begin again, after a pause, whenever the leader changes or is lost: otherwise every node would find itself first at once.
-Those changes can delay an alert only by UNSETTLED_MAX_S, after which the order is by id alone.
+Every node can send alerts, but each alert should be sent once. So the nodes take turns, TAKEOVER_S apart: the leader first, and
+then the others by id. A node sends only if it has not learned by its turn that an earlier node has sent.
+
+A node learns that only through a quorum. So the turns begin again, after a pause, whenever the leader changes or is lost:
+otherwise every node would find itself first at once. Those changes can delay an alert by at most UNSETTLED_MAX_S, after which
+the order is by id alone.
 """
 
 from __future__ import annotations
@@ -17,9 +20,10 @@ UNSETTLED_MAX_S: Final = 120  # enough for several elections on a starved cluste
 
 def turn_of(view: ProblemList) -> int:
     """Return how many nodes try to send before this one. Without a quorum, nothing would show that another node has sent."""
-    if view.leader in (0, view.node):
+    if not view.leader or view.leader == view.node:
         return 0
-    return 1 + sum(each < view.node and each != view.leader for each in view.members)
+    earlier_followers = sum(member < view.node and member != view.leader for member in view.members)
+    return 1 + earlier_followers  # the leader is before all of them
 
 
 class Turns:
@@ -50,6 +54,8 @@ class Turns:
             return ready_s
         place = self._turn if self._leader else self._rank
         usual_s = ready_s + self._turn * TAKEOVER_S
-        settled_s = self._changed_s + self._pause_s + place * TAKEOVER_S
+        # After a change of the leader the turns begin again, but repeated changes must not postpone the message for ever.
+        restarted_s = self._changed_s + self._pause_s + place * TAKEOVER_S
         latest_s = ready_s + UNSETTLED_MAX_S + self._rank * TAKEOVER_S
-        return max(usual_s, min(settled_s, latest_s))
+        postponed_s = min(restarted_s, latest_s)
+        return max(usual_s, postponed_s)

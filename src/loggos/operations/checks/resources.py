@@ -1,4 +1,7 @@
-"""Finds the resources that have been scarce for longer than a burst takes."""
+"""The monitor's check that reports a problem for each resource that has been scarce for longer than a burst takes.
+
+A *resource* is something that work waits for, such as a node's CPU or a service's workers. Its `owner` is that node or service.
+"""
 
 from __future__ import annotations
 
@@ -16,33 +19,40 @@ from loggos.operations.problems.wording import named_link, node_link
 
 def check_resources(target: Target, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each resource whose scarcity lasts."""
-    found = ask_resources(target.fleet)
-    return list(former) if found is None else resource_problems(found, former)
+    report = ask_resources(target.fleet)
+    return list(former) if report is None else resource_problems(report, former)
 
 
-def resource_problems(found: Resources, former: Sequence[Problem]) -> list[Problem]:
-    """Return the problems that follow `former`. One stays while any wait lasts, or a node that may show it is missing."""
-    known = {each.key for each in former}
+def resource_problems(report: Resources, former: Sequence[Problem]) -> list[Problem]:
+    """Return the current problems, given the `former` ones of the previous check.
+
+    A problem begins once the scarcity lasts. It stays while the resource is scarce at all, and while a node that might show the
+    scarcity is missing from the report.
+    """
+    former_keys = {each.key for each in former}
     problems: dict[str, Problem] = {}
-    for resource in sorted(found.resources, key=lambda each: each.wait):  # of an owner's parts, the longest wait is shown
+    # Several resources of one owner can have the same problem. The one with the longest wait comes last, and is shown.
+    for resource in sorted(report.resources, key=lambda each: each.wait):
         if resource.is_scarce and resource.kind in KINDS and KINDS[resource.kind].problem:
-            present = _problem(resource)
-            if resource.is_lasting or present.key in known:
-                problems[present.key] = present
-    for each in former:
-        if _is_unreported(each, found):
-            problems.setdefault(each.key, each)
+            current = _problem(resource)
+            if resource.is_lasting or current.key in former_keys:
+                problems[current.key] = current
+    for earlier in former:
+        if _is_unreported(earlier, report):
+            problems.setdefault(earlier.key, earlier)
     return list(problems.values())
 
 
-def _is_unreported(former: Problem, found: Resources) -> bool:
+def _is_unreported(former: Problem, report: Resources) -> bool:
     """Return whether only a missing node could show that a problem has ended."""
     kinds = {name for name, kind in KINDS.items() if kind.problem == former.kind}
-    if any(each.kind in kinds and each.owner == former.subject for each in found.resources):
+    if any(resource.kind in kinds and resource.owner == former.subject for resource in report.resources):
         return False
-    if any(KINDS[name].scope == "node" for name in kinds):
-        return former.subject in map(str, found.missing)
-    return any(node in found.missing for node in found.needs.get(former.subject, Needs()).nodes)
+    is_of_node = any(KINDS[name].scope == "node" for name in kinds)
+    if is_of_node:
+        return former.subject in map(str, report.missing)
+    nodes_of_service = report.needs.get(former.subject, Needs()).nodes
+    return any(node in report.missing for node in nodes_of_service)
 
 
 def _problem(resource: Resource) -> Problem:

@@ -48,7 +48,9 @@ class DnsChallenges:
         age_s = (time.monotonic() - self._published_s[value]) * self._speed
         if lacking and age_s < LACKING_S:
             return f"the name server {lacking[0]} does not serve the TXT record of {name} yet"
-        if age_s < (SETTLE_S if has_record else UNCHECKED_S):
+        was_checked = bool(has_record)  # by at least one name server
+        settle_s = SETTLE_S if was_checked else UNCHECKED_S
+        if age_s < settle_s:
             return f"the TXT record of {name} needs a moment to reach all name servers"
         return ""
 
@@ -63,7 +65,10 @@ class DnsChallenges:
 
 
 def _ask_name_servers(zone: str, name: str, value: str) -> Iterator[tuple[str, bool]]:
-    """Yield each of the zone's name servers that responds, with whether it has the record. A cache would keep its absence."""
+    """Yield each of the zone's name servers that responds, with whether it has the record.
+
+    They are asked directly, because a caching resolver would remember that the record was absent.
+    """
     try:
         resolver = dns.resolver.Resolver()
         servers = [each.to_text() for each in resolver.resolve(f"{zone}.", "NS", lifetime=QUERY_TIMEOUT_S)]

@@ -44,7 +44,9 @@ class _Setting:
 
 def run(context: DutyContext) -> None:
     """Advance the records whenever a machine or the settings change, until the duty is stopped."""
-    keeper = RecordKeeper(_Setting(context), open_zone, lambda: int(time.time() * 1000), lambda: context.view.assignment.dns)
+    keeper = RecordKeeper(
+        _Setting(context), open_zone, now_ms=lambda: int(time.time() * 1000), current_plan=lambda: context.view.assignment.dns
+    )
     failed_passes = 0
     pause_s = 0.0
     while context.wait(pause_s):
@@ -52,7 +54,8 @@ def run(context: DutyContext) -> None:
         pause_s = RETRY_S
         try:
             if plan is not None:
-                pause_s = max(keeper.advance(plan) / 1000 - time.time(), 0)
+                next_pass_ms = keeper.advance(plan)
+                pause_s = max(next_pass_ms / 1000 - time.time(), 0)
             failed_passes = 0
         except LoggosError as error:
             failed_passes += 1

@@ -1,5 +1,11 @@
 """Makes the A and AAAA records of the cluster's names equal to the addresses that steering.py has chosen.
 
+An *attempt* reads all sets of records and corrects those that differ. An *audit* is an attempt on records that should be correct
+already. A *withdrawal* removes the address of a machine, and is urgent, because visitors are sent there until it succeeds.
+
+Providers limit the rate of requests, so calls are taken from an *allowance*, a token bucket that is measured in time: each call
+moves `spent_until_ms` on by CALL_MS. Most of the allowance is a *reserve* that only withdrawals may use.
+
 Invariants:
 
 - Each change directly follows a write to the log that expects the version of the state. A leader without a quorum, or one that
@@ -78,8 +84,9 @@ class RecordKeeper:
     def advance(self, plan: DnsPlan) -> int:
         """Do what is due, and return the time of the next pass. Raises LoggosError if the log has rejected a write."""
         stored, version = self._store.read()
-        if version > self._version:
-            self._state, self._version = stored, version
+        if version > self._version:  # another leader has written meanwhile
+            self._state = stored
+            self._version = version
             self._attempted = None
         now_ms = self._now_ms()
         serving = [each.node for each in plan.machines if each.is_serving and each.addresses]
@@ -99,8 +106,8 @@ class RecordKeeper:
                 return self._now_ms()
         elif self._is_withdrawal(addresses) and not self._state.failure:
             self._save(replace(self._state, failure="a withdrawal waits, because earlier changes have used up the rate limit"))
-        return_ms = next_return_ms(self._state, self._serving_since_ms)
-        return min(self._next_attempt_ms(plan, addresses), return_ms or now_ms + AUDIT_MS)
+        next_steering_ms = next_return_ms(self._state, self._serving_since_ms) or now_ms + AUDIT_MS
+        return min(self._next_attempt_ms(plan, addresses), next_steering_ms)
 
     def _is_withdrawal(self, addresses: list[str]) -> bool:
         return not set(self._state.published).issubset(addresses)
@@ -108,11 +115,13 @@ class RecordKeeper:
     def _next_attempt_ms(self, plan: DnsPlan, addresses: list[str]) -> int:
         """Return when to read and correct the records. Only the first attempts at a withdrawal may use the reserve."""
         digest = plan.digest(addresses)
-        urgent_ms = spare_ms = 0
+        urgent_ms = 0  # from when the allowance has a call left
+        spare_ms = 0  # from when it has one left beyond the reserve
         if plan.settings.provider != RFC_2136:
             urgent_ms = self._state.spent_until_ms - ALLOWANCE_MS
             spare_ms = urgent_ms + RESERVE_MS
-        if self._attempted == (digest, plan.credentials):
+        is_repetition = self._attempted == (digest, plan.credentials)
+        if is_repetition:
             is_urgent = self._is_withdrawal(addresses) and self._failures < URGENT_ATTEMPTS
             return max(self._due_ms, urgent_ms if is_urgent else spare_ms)
         if self._attempted is None and self._state.verified == digest:  # by the previous leader
@@ -120,8 +129,10 @@ class RecordKeeper:
         return urgent_ms if self._is_withdrawal(addresses) else spare_ms
 
     def _attempt(self, plan: DnsPlan, addresses: list[str]) -> None:
+        """Correct the records, store the outcome, and schedule the next audit or retry."""
         digest = plan.digest(addresses)
         was_verified = self._state.verified == digest
+        # Until the attempt has succeeded, the records may have both the former and the wanted addresses.
         self._state = replace(self._state, published=tuple(sorted({*self._state.published, *addresses})))
         failure = self._correct_all(plan, addresses)
         now_ms = self._now_ms()
@@ -168,7 +179,7 @@ class RecordKeeper:
         return str(failures[0]) if failures else ""
 
     def _require_named_machines_serve(self) -> None:
-        """An attempt can take most of a minute, and the next withdrawal must not wait for its end."""
+        """Raise _OutdatedError if a chosen machine has failed: its withdrawal must not wait for an attempt of up to a minute."""
         plan = self._current_plan()
         if plan is not None and any(each.node in self._state.nodes and not each.is_serving for each in plan.machines):
             raise _OutdatedError
@@ -185,11 +196,12 @@ class RecordKeeper:
                 raise ZoneError(f"the last {kind} record of {name} stays, although node {owner.node} does not serve")
 
     def _correct(self, zone: Zone, name: str, kind: str, wanted: RecordSet) -> None:
+        """Read one set of records, and if it differs, change it and read it back. Raises ZoneError."""
         self._spend()
         found = zone.read(name, kind)
         if found.values == wanted.values and found.ttl_s <= wanted.ttl_s:
             return
-        self._spend(calls=2)
+        self._spend(calls=2)  # the change and the read after it
         self._save(replace(self._state, verified=""))
         zone.change(name, kind, found, wanted.values)
         logger.info("DNS records sent", {"name": name, "addresses": " ".join(sorted(wanted.values))})

@@ -15,7 +15,10 @@ class Login(msgspec.Struct, frozen=True):
 
 
 class Call(msgspec.Struct, frozen=True):
-    """Changes a set of records if anything is `added`, `removed` or `wanted`, and otherwise reads it."""
+    """A request to read or change the records of one name and type, such as "A".
+
+    A change names the values to be `added` and `removed`, and the whole set that is `wanted` afterwards. A read leaves all empty.
+    """
 
     name: str
     kind: str

@@ -56,11 +56,14 @@ def load_provider(login: Login) -> Any:
 
 
 def _failure(error: Exception, secrets: Iterable[str], *, is_general: bool) -> Result:
+    """Return the result for an error of the provider, with every spelling of the secrets masked in its text."""
     response = getattr(error, "response", None)
     text = f"{error} {getattr(response, 'text', '')}".strip() or type(error).__name__
     words = [word for secret in secrets for word in secret.split() if len(word) >= SECRET_CHARS_MIN]
     for word in sorted(words, key=len, reverse=True):
-        for spelling in (word, quote(word, safe=""), repr(word)[1:-1]):
+        in_url = quote(word, safe="")
+        in_repr = repr(word)[1:-1]
+        for spelling in (word, in_url, in_repr):
             text = text.replace(spelling, "***")
     is_unreachable = isinstance(error, OSError) and response is None
     is_limited = getattr(response, "status_code", 0) == _RATE_LIMITED
@@ -84,7 +87,7 @@ def main() -> None:
     except Exception as error:
         send(_failure(error, secrets, is_general=True))
         return
-    send(Result())
+    send(Result())  # The login has succeeded.
     for line in sys.stdin.buffer:
         try:
             send(session.perform(msgspec.json.decode(line, type=Call)))

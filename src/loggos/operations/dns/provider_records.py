@@ -1,4 +1,4 @@
-"""Reads and changes sets of records through one of Lexicon's providers.
+"""Reads and changes sets of records through one of the providers of Lexicon, a library with clients for DNS providers.
 
 Lexicon changes one record at a time, and some of its clients report a failure as a success. So records are added first, and
 none is removed before a wanted one has been read back.
@@ -131,15 +131,15 @@ class _HetznerRecords(_Records):
         return self._records_in(self._find(call))
 
     def change(self, call: Call) -> None:
-        found = self._find(call)
-        records = self._records_in(found)
+        record_set = self._find(call)
+        records = self._records_in(record_set)
         added = call.added - {each.value for each in records}
         kept = [each for each in records if each.value not in call.removed]
         if call.wanted and not added and not kept:
             raise _RecordsError(f"the records of {call.name} have changed since they were read, so the former ones stay")
         if added:
             contents = [{"value": _content(call.kind, each)} for each in sorted(added)]
-            self._act(call, "add_records", ttl=found["ttl"] if found else self._login.ttl_s, records=contents)
+            self._act(call, "add_records", ttl=record_set["ttl"] if record_set else self._login.ttl_s, records=contents)
         if removed := [{"value": each.content} for each in records if each not in kept]:
             self._act(call, "remove_records", records=removed)
         if records and (added or kept) and self._is_too_long(call, records[0].ttl_s):
@@ -152,11 +152,12 @@ class _HetznerRecords(_Records):
         sets = self._provider._get(f"/{self._provider.domain_id}/rrsets", {"type": call.kind, "name": self._label(call)})
         return next(iter(sets["rrsets"]), None)
 
-    def _records_in(self, found: Any) -> list[_Record]:
-        if not found:
+    def _records_in(self, record_set: Any) -> list[_Record]:
+        if not record_set:
             return []
-        ttl_s = found["ttl"] or self._provider._get(f"/{self._provider.domain_id}")["zone"]["ttl"]
-        return [_Record(each["value"], ttl_s) for each in found["records"]]
+        # A set without a TTL of its own has the zone's.
+        ttl_s = record_set["ttl"] or self._provider._get(f"/{self._provider.domain_id}")["zone"]["ttl"]
+        return [_Record(each["value"], ttl_s) for each in record_set["records"]]
 
     def _act(self, call: Call, command: str, **body: object) -> None:
         path = f"/{self._provider.domain_id}/rrsets/{self._label(call)}/{call.kind}/actions/{command}"
@@ -171,24 +172,26 @@ class _Route53Records(_Records):
     def read(self, call: Call) -> list[_Record]:
         return self._records_in(self._find(call))
 
-    def _records_in(self, found: Any) -> list[_Record]:
-        if "AliasTarget" in found:
-            return [_Record(found["AliasTarget"]["DNSName"], 0)]
-        return [_Record(each["Value"], found["TTL"]) for each in found.get("ResourceRecords", ())]
+    def _records_in(self, record_set: Any) -> list[_Record]:
+        if "AliasTarget" in record_set:
+            return [_Record(record_set["AliasTarget"]["DNSName"], ttl_s=0)]
+        return [_Record(each["Value"], record_set["TTL"]) for each in record_set.get("ResourceRecords", ())]
 
     def change(self, call: Call) -> None:
-        found = self._find(call)
-        present = {each.value for each in self._records_in(found)}
-        as_read = (call.wanted - call.added) | call.removed
+        record_set = self._find(call)
+        present = {each.value for each in self._records_in(record_set)}
+        as_read = (call.wanted - call.added) | call.removed  # what the caller saw when it decided on this change
         is_late = call.kind != "TXT" and present not in (as_read, call.wanted)  # other programs may add TXT records
-        kept = {_canonical(each["Value"]): each["Value"] for each in found.get("ResourceRecords", ())}
-        contents = {each: _content(call.kind, each) for each in call.added} | kept
-        records = [{"Value": contents[each]} for each in sorted(contents.keys() - call.removed)]
+        # These map each value to its spelling at Route 53.
+        existing = {_canonical(each["Value"]): each["Value"] for each in record_set.get("ResourceRecords", ())}
+        contents = {value: _content(call.kind, value) for value in call.added} | existing
+        records = [{"Value": contents[value]} for value in sorted(contents.keys() - call.removed)]
         if is_late or (call.wanted and not records):
             raise _RecordsError(f"the records of {call.name} have changed since they were read, so the former ones stay")
-        changes = [{"Action": "DELETE", "ResourceRecordSet": found}] if found else []
+        changes = [{"Action": "DELETE", "ResourceRecordSet": record_set}] if record_set else []
         if records:
-            ttl_s = self._login.ttl_s if "TTL" not in found or self._is_too_long(call, found["TTL"]) else found["TTL"]
+            keeps_ttl = "TTL" in record_set and not self._is_too_long(call, record_set["TTL"])
+            ttl_s = record_set["TTL"] if keeps_ttl else self._login.ttl_s
             created = {"Name": call.name, "Type": call.kind, "TTL": ttl_s, "ResourceRecords": records}
             changes.append({"Action": "CREATE", "ResourceRecordSet": created})
         if changes:
@@ -196,7 +199,8 @@ class _Route53Records(_Records):
             self._provider.r53_client.change_resource_record_sets(HostedZoneId=zone, ChangeBatch={"Changes": changes})
 
     def _find(self, call: Call) -> Any:
-        name = call.name.replace("*", r"\052") + "."
+        """Return the call's set of records as Route 53 describes it, or an empty dictionary if there is none."""
+        name = call.name.replace("*", r"\052") + "."  # Route 53 spells a wildcard in octal
         page = self._provider.r53_client.list_resource_record_sets(
             HostedZoneId=self._provider.domain_id, StartRecordName=name, StartRecordType=call.kind, MaxItems="1"
         )

@@ -1,4 +1,6 @@
-"""Opens a zone. One at a DNS provider is reached through a child process, which provider_process.py describes.
+"""Opens a session with a DNS zone, either on the owner's name server (rfc2136.py) or at a DNS provider.
+
+A provider is called through the library Lexicon, in a child process (provider_process.py).
 
 Lexicon's requests have no timeout, and its providers import large libraries. A child can be killed, and returns its memory.
 """
@@ -61,7 +63,8 @@ class ProviderZone:
         try:
             self._process.stdin.write(msgspec.json.encode(request) + b"\n")
             self._process.stdin.flush()
-            if select.select([self._process.stdout], [], [], self._timeout_s)[0]:
+            readable, _, _ = select.select([self._process.stdout], [], [], self._timeout_s)
+            if readable:
                 result = msgspec.json.decode(self._process.stdout.readline(), type=Result)
             else:
                 result = Result(error=f"it has not responded within {self._timeout_s:g} s", is_general=True)

@@ -121,7 +121,8 @@ class Rfc2136Zone:
             with socket.create_connection(split_address(server), TIMEOUT_S) as connection:
                 connection.setblocking(False)
                 response = dns.query.tcp(message, connection.getpeername()[0], TIMEOUT_S, sock=connection)
-            if response.had_tsig or response.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+            is_error = response.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+            if response.had_tsig or is_error:
                 return response
             reason = "its response is not signed"
         except dns.tsig.PeerBadTime:

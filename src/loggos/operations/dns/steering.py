@@ -1,4 +1,4 @@
-"""Decides which machines the records name, without I/O.
+"""Decides which machines the cluster's DNS records *name*, that is, whose addresses they hold. This module does no I/O.
 
 A machine that stops serving is withdrawn at once. It returns after it has served steadily for a while, which is longer after
 each outage, so that a flapping machine stays out. If that would leave none for one IP version, all that serve it are named.
@@ -37,23 +37,33 @@ def steer(state: DnsState, machines: Sequence[Machine], serving_since_ms: Mappin
         return state
     kept = {node for node in state.nodes if node in serving_since_ms}
     steady = {node for node, since_ms in serving_since_ms.items() if now_ms - since_ms >= hold_ms(state, node)}
-    outages = {node: each for node, each in state.outages.items() if now_ms - each.last_ms < FORGIVEN_MS}
-    for machine in machines:
-        if machine.node in state.nodes and not machine.is_serving and not machine.is_leaving:
-            earlier = outages.get(machine.node, Outages(0, 0))
-            outages[machine.node] = Outages(earlier.count + 1, now_ms)
-    nodes = kept | steady or set(serving_since_ms)
-    for is_ipv6 in {":" in address for address in state.published}:
-        able = {each.node for each in machines if each.node in serving_since_ms and _has_version(each, is_ipv6=is_ipv6)}
+    nodes = kept | steady
+    if not nodes:
+        nodes = set(serving_since_ms)
+    published_versions = {_ip_version(address) for address in state.published}
+    for version in sorted(published_versions):
+        able = {each.node for each in machines if each.node in serving_since_ms and version in map(_ip_version, each.addresses)}
         if nodes.isdisjoint(able):
             nodes |= able
-    present = {each.node for each in machines}
+    present = {machine.node for machine in machines}
+    # The machines that are there from the start count as known. A later one is a newcomer until it has been named.
     known = nodes | present.intersection(state.known) if state.known else present
+    outages = _count_outages(state, machines, now_ms)
     return replace(state, nodes=tuple(sorted(nodes)), known=tuple(sorted(known)), outages=outages)
 
 
-def _has_version(machine: Machine, *, is_ipv6: bool) -> bool:
-    return any((":" in address) == is_ipv6 for address in machine.addresses)
+def _count_outages(state: DnsState, machines: Sequence[Machine], now_ms: int) -> dict[int, Outages]:
+    """Return the outages that are not forgiven yet, with one more for each named machine that has stopped without notice."""
+    outages = {node: recent for node, recent in state.outages.items() if now_ms - recent.last_ms < FORGIVEN_MS}
+    for machine in machines:
+        if machine.node in state.nodes and not machine.is_serving and not machine.is_leaving:
+            earlier = outages.get(machine.node, Outages(count=0, last_ms=0))
+            outages[machine.node] = Outages(count=earlier.count + 1, last_ms=now_ms)
+    return outages
+
+
+def _ip_version(address: str) -> int:
+    return 6 if ":" in address else 4
 
 
 def next_return_ms(state: DnsState, serving_since_ms: Mapping[int, int]) -> int | None:

@@ -1,4 +1,7 @@
-"""Surveys on which nodes the partitions and blocks are, for the what-if engine. Those on the same nodes are counted together."""
+"""Surveys on which nodes the partitions and blocks are stored, so that the effect of losing or adding a node can be predicted.
+
+Partitions or blocks that are on the same nodes and have the same needs are counted together, as one `Copies`.
+"""
 
 from __future__ import annotations
 
@@ -22,28 +25,37 @@ async def survey_holdings(statuses: Sequence[MemberStatus], placement: Placement
     topics = placement.topics
     stores = placement.blocks.stores
     all_blocks = placement.blocks.all.walk()
-    counts: Counter[Copies] = Counter()
+    counts: Counter[Copies] = Counter()  # The keys have no count and no example yet.
     examples: dict[Copies, str] = {}
     async for row in paced(topics.partitions.walk()):
         if (topic := topics.topics.get(row.topic)) is not None:
-            live = sorted(each.node for each in row.isr if topics.is_replica_live(each))
-            holders = sorted(each.node for each in row.isr)
             needed, minimum = in_sync_minimum(topics, row)
-            missing = max(row.wanted_replicas - len(row.replicas), 0)
-            key = Copies("partitions", tuple(holders), tuple(live), needed, missing=missing, minimum=minimum)
-            key = replace(key, holds_logs=topic.holds_logs)
+            key = Copies(
+                "partitions",
+                holders=tuple(sorted(replica.node for replica in row.isr)),
+                live=tuple(sorted(replica.node for replica in row.isr if topics.is_replica_live(replica))),
+                needed=needed,
+                missing=max(row.wanted_replicas - len(row.replicas), 0),
+                minimum=minimum,
+                holds_logs=topic.holds_logs,
+            )
             counts[key] += 1
             examples.setdefault(key, f"{topic.name}-{row.number}")
     async for block in paced(all_blocks):
         if block.length:
-            live = sorted(live_holders(block, stores))
-            missing = max(block.target_replication - len(block.holders), 0)
-            counts[Copies("blocks", tuple(sorted(block.holders)), tuple(live), missing=missing)] += 1
-    up = {each.node for each in statuses if each.is_connected and not placement.is_fenced(each.node)}
+            key = Copies(
+                "blocks",
+                holders=tuple(sorted(block.holders)),
+                live=tuple(sorted(live_holders(block, stores))),
+                missing=max(block.target_replication - len(block.holders), 0),
+            )
+            counts[key] += 1
+    up = {status.node for status in statuses if status.is_connected and not placement.is_fenced(status.node)}
+    stores_in_service = sum(store.mode is AdminState.SERVICE and not store.is_removed for store in stores)
     return Holdings(
-        tuple(Member(each.node, each.is_voter, each.node in up, each.wants_vote) for each in statuses),
-        tuple(replace(key, count=count, example=examples.get(key, "")) for key, count in counts.items()),
-        tuple(store.node for store in stores if store.accepts_replicas),
-        min(MIN_REPLICATION, sum(store.mode is AdminState.SERVICE and not store.is_removed for store in stores)),
+        members=tuple(Member(each.node, each.is_voter, is_up=each.node in up, wants_vote=each.wants_vote) for each in statuses),
+        copies=tuple(replace(key, count=count, example=examples.get(key, "")) for key, count in counts.items()),
+        stores=tuple(store.node for store in stores if store.accepts_replicas),
+        stores_needed=min(MIN_REPLICATION, stores_in_service),
         has_fleet=any(True for _ in placement.fleet.nodes),
     )

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from loggos.operations.problems.model import Problem
 
 OUTSIDE: Final = "outside"  # the kind of the part that is not Loggos's
-NAMED_MAX: Final = 3
+NAMED_MAX: Final = 3  # parts that one problem names
 NAMED_SHARE: Final = 0.1  # of the used space, which a part other than the largest needs to be named
 REFERRING_MAX: Final = 10  # tables that a printed TRUNCATE empties besides the largest, so that a reader can check each
 _CODE_BUCKET: Final = "fleet"
@@ -73,7 +73,10 @@ def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str, co
     free = f"{free_bytes >> 20:,} of {volume_bytes >> 20:,} MiB are free on the volume of its data directory"
     ladder = DiskLadder.of(volume_bytes)
     is_short = free_bytes < ladder.warning
-    filled, remedy = explanation(contents) if contents and is_short else ("", FREE_SPACE)
+    filled = ""  # the sentence about what has filled the disk
+    remedy = FREE_SPACE
+    if contents and is_short:
+        filled, remedy = explanation(contents)
     if effect and is_short:
         yield problem("disk_full", node, f"The disk of node {node} is full", f"{effect}. {free}{filled}", remedy, node_link(node))
     elif effect:
@@ -87,19 +90,20 @@ def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str, co
 
 def beneath_full_disks(found: Sequence[Found], volumes: Iterable[Volume]) -> Iterator[Found]:
     """Yield the problems, each with the disks that would explain it among its causes."""
-    full = [each.problem.key for each in found if each.problem.kind == "disk_full" and each.problem.subject.isdecimal()]
-    homes: dict[str, list[int]] = {}
+    full_disks = [each.problem.key for each in found if each.problem.kind == "disk_full" and each.problem.subject.isdecimal()]
+    nodes_by_workload: dict[str, list[int]] = {}
     for volume in volumes:
-        homes.setdefault(volume.workload, []).append(volume.node)
+        nodes_by_workload.setdefault(volume.workload, []).append(volume.node)
     for each in found:
-        kind, subject = each.problem.kind, each.problem.subject
+        kind = each.problem.kind
+        subject = each.problem.subject
         causes: list[str] = []
         if kind in _OF_VOLUMES:
-            causes = [f"disk_full:{node}" for node in sorted(homes.get(subject, ()))]
+            causes = [f"disk_full:{node}" for node in sorted(nodes_by_workload.get(subject, ()))]
         elif kind == "capacity_forecast" and subject.startswith("disk/"):
             causes = [f"disk_full:{subject.removeprefix('disk/')}"]
         elif kind == "logs_not_shipped":
-            causes = full
+            causes = full_disks
         yield Found(each.problem, (*each.causes, *causes))
 
 
@@ -127,18 +131,16 @@ def all_parts(used_bytes: int, of_fleet: Mapping[str, int], metrics: Iterable[Me
 
 def database_usages(parts: Iterable[str], tree: Znodes) -> dict[str, DatabaseUsage]:
     """Return what the instances of PostgreSQL have published about those parts that are their volumes."""
-    found = {}
+    usages = {}
     for part in parts:
-        kind, *label = part.split("/")
-        if kind != "volume" or len(label) != 3:
-            continue
-        database, replica, _ = label
-        for stage in Stage:
-            path = f"{namespace_of(database)}/{SPACE_ZNODE}/{marker_name(int(replica), stage)}"
-            if znode := tree.nodes.get(path.encode()):
-                with suppress(msgspec.MsgspecError):
-                    found[part] = msgspec.json.decode(znode.data or b"", type=DatabaseUsage)
-    return found
+        match part.split("/"):
+            case ["volume", database, replica, _]:
+                for stage in Stage:
+                    path = f"{namespace_of(database)}/{SPACE_ZNODE}/{marker_name(int(replica), stage)}"
+                    if znode := tree.nodes.get(path.encode()):
+                        with suppress(msgspec.MsgspecError):
+                            usages[part] = msgspec.json.decode(znode.data or b"", type=DatabaseUsage)
+    return usages
 
 
 def explanation(contents: Contents) -> tuple[str, str]:
@@ -154,7 +156,8 @@ def explanation(contents: Contents) -> tuple[str, str]:
 def _advice(part: str, contents: Contents) -> _Advice:
     kind, _, name = part.partition("/")
     if usage := contents.databases.get(part):
-        return _of_database(name.partition("/")[0], contents.parts[part], usage)
+        database, _, _ = name.partition("/")
+        return _of_database(database, contents.parts[part], usage)
     return _ADVISERS.get(kind, _of_node)(name, contents)
 
 
@@ -200,11 +203,13 @@ def _of_table(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
 def _of_wal(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
     subject = f"database {name}"
     detail = f", with {format_size(usage.wal_bytes)} of WAL"
-    if 2 * usage.slot_bytes > usage.wal_bytes:
+    is_mostly_for_slot = 2 * usage.slot_bytes > usage.wal_bytes
+    is_mostly_unarchived = 2 * usage.unarchived_bytes > usage.wal_bytes
+    if is_mostly_for_slot:
         command = f"""{psql} -c "SELECT pg_drop_replication_slot('{usage.slot}')" -c CHECKPOINT"""
         remedy = f"If that slot's consumer is gone, run `{command}`. Otherwise, repair the consumer, or {_ENLARGE}"
         return _Advice(subject, remedy, f"{detail} that the replication slot {usage.slot} retains")
-    if 2 * usage.unarchived_bytes > usage.wal_bytes:
+    if is_mostly_unarchived:
         remedy = f"`loggos fleet logs {name}` shows why archiving fails. Remove that cause, or {_ENLARGE}. Never delete WAL files"
         return _Advice(subject, remedy, f"{detail} that is not archived yet")
     remedy = f"`{psql} -c CHECKPOINT` removes the WAL beyond `settings.max_wal_size`. Lower that setting, or {_ENLARGE}"

@@ -1,6 +1,7 @@
-"""Finds what contradicts "no problems" in the workloads that `loggos status` and the console's overview show.
+"""Finds *doubts*: signs of trouble that `loggos status` and the console's overview mention instead of saying "no problems".
 
-The list of problems leaves out what is expected to pass, such as a rollout, and is read at another moment than the workloads.
+The monitor's list of problems leaves out what is expected to pass, such as a rollout, and is read at another moment than the
+workloads. So it can be empty while a workload on the same screen is visibly not ready.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ NAMED_MAX: Final = 4  # so that the verdict stays one sentence
 
 def workload_doubts(workloads: Iterable[Status]) -> Iterator[str]:
     """Yield a clause for each workload that is not as it should be. One that is stopped or was submitted once is left out."""
-    for each in workloads:
-        if each.is_temporary or each.state in ("stopping", "stopped"):
+    for workload in workloads:
+        if workload.is_temporary or workload.state in ("stopping", "stopped"):
             continue
-        if each.kind == "service" and each.state == "rolling":
-            yield f"{each.name} is rolling out, with {each.ready} of {counted(each.wanted, 'replica')} ready"
-        elif each.kind == "service" and each.ready < each.wanted:
-            yield f"{each.name} has {each.ready} of {counted(each.wanted, 'replica')} ready"
-        elif each.cause is not None:
-            yield f"{each.name} needs attention ({each.cause.kind.replace('_', ' ')})"
+        if workload.kind == "service" and workload.state == "rolling":
+            yield f"{workload.name} is rolling out, with {workload.ready} of {counted(workload.wanted, 'replica')} ready"
+        elif workload.kind == "service" and workload.ready < workload.wanted:
+            yield f"{workload.name} has {workload.ready} of {counted(workload.wanted, 'replica')} ready"
+        elif workload.cause is not None:
+            yield f"{workload.name} needs attention ({workload.cause.kind.replace('_', ' ')})"
 
 
 def database_doubts(databases: Iterable[DatabaseView]) -> Iterator[str]:
@@ -42,14 +43,14 @@ def database_doubts(databases: Iterable[DatabaseView]) -> Iterator[str]:
 
 def resource_doubts(resources: Iterable[Resource]) -> Iterator[str]:
     """Yield a clause for each scarce resource, except for a machine's burst. The list of problems learns of it later."""
-    for each in resources:
-        if not each.is_scarce or each.kind not in KINDS:
+    for resource in resources:
+        if not resource.is_scarce or resource.kind not in KINDS:
             continue
-        what = headline(each)
-        clause = what[0].lower() + what[1:]
-        if not each.is_of_node:
-            yield f"{clause} (see `loggos fleet why {each.owner}`)"
-        elif each.is_lasting:
+        sentence = headline(resource)
+        clause = sentence[0].lower() + sentence[1:]
+        if not resource.is_of_node:
+            yield f"{clause} (see `loggos fleet why {resource.owner}`)"
+        elif resource.is_lasting:
             yield f"{clause} (see `loggos fleet why`)"
 
 

@@ -1,4 +1,14 @@
-"""Answers "why is it slow?" for `loggos fleet why` and an application's page: what the requests of some workloads wait for."""
+"""Answers "why is it slow?" for `loggos fleet why` and an application's page: what the requests of some workloads wait for.
+
+A wait is a scarce resource or a database's problem. The waits are listed in three groups:
+
+1. *Causes*: scarce resources that further replicas would not relieve, and the database problems that belong to those or are
+   outages.
+2. *Effects*: shortages that further replicas would relieve, such as busy workers. They often only follow from a cause.
+3. *Risks*: the databases' other problems.
+
+A machine's *burst*, which is a scarcity that has not lasted, comes after all of them.
+"""
 
 from __future__ import annotations
 
@@ -69,27 +79,42 @@ def find_waits(
         unknown.append(f"the databases cannot be read ({databases})")
         databases = ()
     needs = resources.needed_by(workloads)
-    own = [each for each in standings if each.service in needs.uses]
-    scarce = [_of_resource(each) for each in resources.waited_for(workloads)]
-    causes = [each for each in scarce if not KINDS[each.kind].needs_replicas]
-    effects = [each for each in scarce if KINDS[each.kind].needs_replicas]
-    waiting_now = {each.owner for each in effects if each.kind == "workers"}
-    effects += [_of_overload(each) for each in own if each.is_overloaded and each.service not in waiting_now]
+    used_standings = [standing for standing in standings if standing.service in needs.uses]
+    scarce = [_of_resource(resource) for resource in resources.waited_for(workloads)]
     of_databases = [wait for view in databases if view.name in needs.uses for wait in _of_database(view)]
-    owners = {each.owner for each in causes}
-    causes += [each for each in of_databases if each.owner in owners or _is_outage(each)]  # these say who blocks whom
-    ranks = list(dict.fromkeys(each.owner for each in causes))
-    causes.sort(key=lambda each: ranks.index(each.owner))  # so a database's problem follows its scarce resource
-    risks = [each for each in of_databases if each not in causes]
-    if any(each.is_problem for each in causes):
-        effects = [_as_effect(each) for each in effects]
-    ordered = sorted([*causes, *effects, *risks], key=lambda each: not each.is_problem)
-    return Waits(tuple(ordered), (*unknown, *_unseen(resources, needs.nodes, own)))
+    causes = _causes(scarce, of_databases)
+    effects = _effects(scarce, used_standings)
+    risks = [wait for wait in of_databases if wait not in causes]
+    if any(wait.is_problem for wait in causes):
+        effects = [_as_effect(wait) for wait in effects]
+    bursts_last = sorted([*causes, *effects, *risks], key=lambda wait: not wait.is_problem)
+    unknown += _unseen(resources, needs.nodes, used_standings)
+    return Waits(found=tuple(bursts_last), unknown=tuple(unknown))
+
+
+def _causes(scarce: Sequence[Wait], of_databases: Sequence[Wait]) -> list[Wait]:
+    """Return the causes, grouped by owner. So a database's scarce resource is followed by the problem that explains it."""
+    causes = [wait for wait in scarce if not KINDS[wait.kind].needs_replicas]
+    scarce_owners = {wait.owner for wait in causes}
+    causes += [wait for wait in of_databases if wait.owner in scarce_owners or _is_outage(wait)]
+    owners_in_order = list(dict.fromkeys(wait.owner for wait in causes))
+    return sorted(causes, key=lambda wait: owners_in_order.index(wait.owner))
+
+
+def _effects(scarce: Sequence[Wait], standings: Sequence[Standing]) -> list[Wait]:
+    """Return the effects: the shortages of the moment, and the recent overload of services that have no queue at present."""
+    effects = [wait for wait in scarce if KINDS[wait.kind].needs_replicas]
+    waiting_now = {wait.owner for wait in effects if wait.kind == "workers"}
+    for standing in standings:
+        if standing.is_overloaded and standing.service not in waiting_now:
+            effects.append(_of_overload(standing))
+    return effects
 
 
 def _of_resource(resource: Resource) -> Wait:
     is_burst = resource.is_of_node and not resource.is_lasting
-    return Wait(resource.kind, resource.owner, headline(resource), evidence(resource), remedy(resource), not is_burst, resource)
+    texts = (headline(resource), evidence(resource), remedy(resource))
+    return Wait(resource.kind, resource.owner, *texts, is_problem=not is_burst, resource=resource)
 
 
 def _of_overload(standing: Standing) -> Wait:
@@ -116,7 +141,7 @@ def _is_outage(wait: Wait) -> bool:
 
 
 def _as_effect(wait: Wait) -> Wait:
-    """Further replicas make a shared resource scarcer, so they are not the first thing to try."""
+    """Return an effect with the advice to end its cause first, since further replicas make a shared resource scarcer."""
     if wait.resource is not None and wait.resource.is_stalled:  # scarcity slows a worker down, but does not stop it
         return wait
     return msgspec.structs.replace(wait, remedy=f"this may follow from the above, so end that first. Only then {wait.remedy}")
