@@ -2,6 +2,10 @@
 
 Only a visitor's first attempt waits. A retry has had its turn, and is counted at its replica without waiting. TCP connections,
 the agent's probes and requests to buckets are not counted at all.
+
+A request needs a *place* within two limits. Each replica's own limit follows from *pings*, which are empty connections that
+measure the wait for a worker. The service's `Gate` has the queue, and limits that follow from latencies. In the queue, a request
+waits in a *lane*, which names its *page* (the first segment of its path) and the replicas that it may go to.
 """
 
 from __future__ import annotations
@@ -51,7 +55,8 @@ class Admission:
     def update(self) -> None:
         """Take up a change of the service's replicas or of `concurrency`."""
         replicas = self._service.replicas.values()
-        known = next((each.limit for each in replicas if each.limit.closes_pings), None)
+        # A replica that has just been added starts from the limit of one that has been measured.
+        known = next((replica.limit for replica in replicas if replica.limit.closes_pings), None)
         for replica in replicas:
             replica.limit.configure(self.concurrency if self.is_on else inf)
             if known is not None and replica.limit.closes_pings is None:
@@ -69,7 +74,9 @@ class Admission:
         """Send a request to the replica that was chosen for it, or let it wait for whichever replica is free first."""
         sender = exchange.sender
         page = sender.page = self.gate.page(exchange.request.target, now_s)
-        has_place = not (self._is_scheduled or replica.limit.is_full) and (page.is_quick or self.gate.is_open(page))
+        # While a dispatch is scheduled, a free place belongs to the requests that wait already.
+        replica_has_place = not (self._is_scheduled or replica.limit.is_full)
+        has_place = replica_has_place and (page.is_quick or self.gate.is_open(page))
         if has_place or self._is_measured(replica, now_s):
             sender.send_to(replica, now_s)
             return
@@ -109,7 +116,7 @@ class Admission:
         if not self.gate.overload.serves_newest:
             for exchange in list(self.gate.queue.entries):
                 self.gate.leave(exchange, 0, monotonic())
-                self._release(exchange, ())
+                self._release(exchange, avoided=())
 
     # --- places that become free ------------------------------------------------------------------------------------------------
 
@@ -120,12 +127,14 @@ class Admission:
             asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
+        """Send waiting requests for as long as there are places, and ping the replicas if some must keep waiting."""
         while entry := self.gate.take(self._has_place, monotonic()):
             free = [each.address for each in self._candidates(entry.lane.replicas) if not each.limit.is_full]
-            self._release(entry.request, tuple(address for address in self._service.usable if address not in free))
+            avoided = tuple(address for address in self._service.usable if address not in free)
+            self._release(entry.request, avoided)
         self._is_scheduled = False
         if self.gate.queue.entries:
-            for replica in self._candidates(()):
+            for replica in self._candidates(addresses=()):
                 self._ping_if_due(replica, monotonic())
         self._keep_ticking()
 

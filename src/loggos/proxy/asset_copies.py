@@ -1,11 +1,13 @@
 """Keeps copies of the hashed assets of an application's revisions, for pages that outlast their replicas.
 
-The reasons are in docs/decisions/releases.md.
+An *asset* is a static file such as a script, and it is *hashed* if its name has a hash of its content. A page that is open in a
+browser may request one long after a release has replaced the replicas that had it. The reasons are in docs/decisions/releases.md.
 
 - No response to a visitor is kept. The proxy requests each file itself, without cookies or credentials, so all copies are public.
 - It copies what the front page leads to, and what visitors have requested, and only once a service has had two recent revisions.
 - A copy is served only in place of a response that shows the file to be missing, and only for the host that it was made for.
-- The listing says which revisions to keep. So the agent decides when copies expire or are withdrawn, and no timer is needed.
+- The *listing*, in which the node's agent describes a service, names the revisions to keep by their `asset_keys`. So the agent
+  decides when copies expire or are withdrawn, and no timer is needed.
 """
 
 from __future__ import annotations
@@ -34,10 +36,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("loggos.proxy")
 
-NAMES_MAX: Final = 4_000  # of one revision, like the next three
+# The limits for one revision.
+NAMES_MAX: Final = 4_000
 REQUESTED_MAX: Final = 1_000  # of those names, that come from visitors
 REVISION_BYTES_MAX: Final = 128 << 20
 FAILURES_MAX: Final = 3  # after which the rest waits for the next occasion
+
 FILE_BYTES_MAX: Final = 16 << 20
 FETCHES_MAX: Final = 4  # at a time, since each holds its file in memory
 FETCH_S: Final = 10.0
@@ -46,13 +50,19 @@ HOSTS_MAX: Final = 4  # of a wildcard, whose front pages are requested
 _OUTSIDER: Final = b"192.0.2.1"  # for X-Forwarded-For: a list of allowed clients has no address of RFC 5737
 _REQUEST: Final = "GET {1} HTTP/1.1\r\nHost: {0}\r\nAccept: */*\r\nAccept-Encoding: identity\r\nUser-Agent: loggos-assets\r\n\r\n"
 _LOCATION: Final = re.compile(rb"^location: (?:https?://[^/\r]*)?(/[\w./~%-]*)", re.IGNORECASE | re.MULTILINE)
+# Matches the fields of a response that must not be given to every visitor.
 _NOT_SHARED: Final = re.compile(
     rb"^(?:cache-control:.*(?:private|no-store)|content-encoding:|vary:(?!(?:[ \t,]|accept-encoding|origin)*\r))",
     re.IGNORECASE | re.MULTILINE,
 )
 _DROPPED: Final = (b"set-cookie:", b"content-length:", b"accept-ranges:", b"date:", b"age:")
 
-Name = tuple[str, str]  # a host and a path
+
+class Name(NamedTuple):
+    """The address of a file."""
+
+    host: str
+    path: str
 
 
 class Copy(NamedTuple):
@@ -75,7 +85,8 @@ class AssetCopies:
 
     def update(self, listings: Sequence[ServiceListing]) -> None:
         """Drop the revisions that are not listed, and begin to copy the others where that is due."""
-        dropped, self.by_service = self.by_service, {}
+        dropped = self.by_service  # The revisions that are still listed are taken out of this.
+        self.by_service = {}
         for listing in listings:
             for key in listing.asset_keys:
                 revision = dropped.get(listing.name, {}).pop(key, None) or RevisionCopies(self, listing.name)
@@ -97,7 +108,7 @@ class AssetCopies:
         path = _hashed_path(request.target[:PATH_BYTES_MAX])
         if not path or request.method not in (b"GET", b"HEAD") or request.body is not None:
             return None
-        name = (request.host.rstrip(b".").decode(), path)
+        name = Name(request.host.rstrip(b".").decode(), path)
         copy = None
         for revision in self.by_service.get(service, {}).values():
             if address not in revision.addresses:
@@ -116,16 +127,21 @@ class AssetCopies:
             if not copy.blocks:
                 raise OSError("it has been dropped")
             block = self.spool.read(copy.blocks[start // BLOCK_BYTES])[: size_bytes - start]
-            yield (b"", block) if start else (block[: copy.head_bytes] + more_lines + b"\r\n", block[copy.head_bytes :])
+            if start:
+                yield b"", block
+            else:  # The first block begins with the whole head.
+                yield block[: copy.head_bytes] + more_lines + b"\r\n", block[copy.head_bytes :]
 
     def store(self, head: bytes, body: bytes) -> Copy:
         """Write a response. To make space, drop the revisions that have been without replicas for longest. Raises OSError."""
         data = head + body
-        for revision in sorted((each for each in self._revisions() if not each.addresses), key=lambda each: each.served_s):
-            if self.spool.used_bytes + len(data) + BLOCK_BYTES > self.settings.asset_bytes_max and revision.copies:
+        without_replicas = [revision for revision in self._revisions() if not revision.addresses]
+        for revision in sorted(without_replicas, key=lambda each: each.served_s):
+            lacks_space = self.spool.used_bytes + len(data) + BLOCK_BYTES > self.settings.asset_bytes_max
+            if lacks_space and revision.copies:
                 log.warning("dropped the assets of an earlier release of %r, to make space for others", revision.service)
                 revision.drop()
-        copy = Copy([], len(head), len(data))
+        copy = Copy(blocks=[], head_bytes=len(head), size_bytes=len(data))
         try:
             for start in range(0, len(data), BLOCK_BYTES):
                 copy.blocks.append(self.spool.put(data[start : start + BLOCK_BYTES].ljust(BLOCK_BYTES)))
@@ -157,51 +173,69 @@ class RevisionCopies:
         self._keys: tuple[str, ...] = ()  # of the listing for which the front pages were last requested
         self._folders: set[Name] = set()
         self._known: set[Name] = set()
-        self._waiting: tuple[list[Name], list[Name]] = ([], [])  # pages and code, and then the rest
+        self._waiting_first: list[Name] = []  # pages and code, which lead to further files
+        self._waiting_last: list[Name] = []  # other files, and those whose request has failed
         self._requested = 0
         self._fetched_bytes = 0
         self._task: asyncio.Task[None] | None = None
 
     def update(self, listing: ServiceListing, key: str) -> None:
         """Take up the replicas, and request the front pages once for each change of the service's revisions."""
-        own = [each for each in listing.replicas if each.asset_key == key and not each.is_silent]
-        self.addresses = [one.address for one in own if one.is_published or (one.is_draining and one.address in self.addresses)]
+        replicas = [each for each in listing.replicas if each.asset_key == key and not each.is_silent]
+        self.addresses = [
+            each.address for each in replicas if each.is_published or (each.is_draining and each.address in self.addresses)
+        ]
         if not self.addresses:
             self._keys = ()
             return
         self.served_s = monotonic()
         if self._keys != listing.asset_keys:
             self._keys = listing.asset_keys
-            routes = [route for route in map(split_route, listing.routes) if not route.port and len(self._keys) > 1]
-            visited = sorted({host for host, _ in self._known})[:HOSTS_MAX]
-            pages = ((host, f"{route.path}/") for route in routes for host in (visited if route.is_wildcard else [route.host]))
-            self._waiting[0].extend(page for page in pages if page not in self._waiting[0])
+            if len(self._keys) > 1:
+                self._add_front_pages(listing)
             self._start()
+
+    def _add_front_pages(self, listing: ServiceListing) -> None:
+        """Queue the front page of each HTTP route. For a wildcard, these are the pages of hosts that visitors have used."""
+        visited_hosts = sorted({name.host for name in self._known})[:HOSTS_MAX]
+        for route in map(split_route, listing.routes):
+            if route.port:
+                continue
+            for host in visited_hosts if route.is_wildcard else [route.host]:
+                page = Name(host, f"{route.path}/")
+                if page not in self._waiting_first:
+                    self._waiting_first.append(page)
 
     def note(self, name: Name, response: Response) -> None:
         """Copy a file that a visitor has received. Before a release, only remember its name."""
         is_new = name not in self._known and self._requested < REQUESTED_MAX and self._is_wanted(name)
-        if is_new and not shows_absence(response, name[1]):
+        if is_new and not shows_absence(response, name.path):
             self._requested += 1
-            self._add(name, is_from_code=is_code(name[1]))
+            self._add(name, is_from_code=is_code(name.path))
             self._start()
 
     def _is_wanted(self, name: Name) -> bool:
-        return is_code(name[1]) or _top_folder(name) in self._folders
+        return is_code(name.path) or _top_folder(name) in self._folders
+
+    @property
+    def _has_waiting(self) -> bool:
+        return bool(self._waiting_first or self._waiting_last)
 
     def _add(self, name: Name, *, is_from_code: bool) -> None:
+        """Queue a file, unless it is known. If it is code or was named by code, its top folder counts from now on."""
         if len(self._known) >= NAMES_MAX:
             return
-        if is_from_code and is_hashed(name[1]):
+        if is_from_code and is_hashed(name.path):
             self._folders.add(_top_folder(name))
         if name not in self._known:
             self._known.add(name)
-            self._waiting[not is_code(name[1])].append(name)
+            waiting = self._waiting_first if is_code(name.path) else self._waiting_last
+            waiting.append(name)
             if len(self._known) == NAMES_MAX:
                 log.warning("a release of %r names %d assets or more: keeping no further ones", self.service, NAMES_MAX)
 
     def _start(self) -> None:
-        if self._task is None and len(self._keys) > 1 and any(self._waiting):
+        if self._task is None and len(self._keys) > 1 and self._has_waiting:
             self.held_until_s = monotonic() + self._owner.settings.asset_hold_s
             self._task = self._owner.spawn(self._copy_waiting())
 
@@ -218,30 +252,36 @@ class RevisionCopies:
 
     async def _copy_waiting(self) -> None:
         failures = 0
-        while any(self._waiting) and failures < FAILURES_MAX:
-            name = (self._waiting[0] or self._waiting[1]).pop(0)
+        while self._has_waiting and failures < FAILURES_MAX:
+            waiting = self._waiting_first or self._waiting_last
+            name = waiting.pop(0)
             try:
                 async with self._owner.fetches:
-                    if self._is_wanted(name) or not is_asset(name[1]):
-                        await self._copy(*name)
+                    if self._is_wanted(name) or not is_asset(name.path):
+                        await self._copy(name.host, name.path)
             except _TooLargeError as error:
-                log.warning("keeping no copy of %r of %r: %s", name[1], self.service, error)
+                log.warning("keeping no copy of %r of %r: %s", name.path, self.service, error)
                 if self._fetched_bytes >= REVISION_BYTES_MAX:
-                    self._waiting = ([], [])
+                    self._waiting_first.clear()
+                    self._waiting_last.clear()
             except (OSError, EOFError, BadMessageError, asyncio.LimitOverrunError) as error:
-                self._waiting[1].append(name)
+                self._waiting_last.append(name)
                 failures += 1
                 if failures == FAILURES_MAX:
-                    log.warning("cannot copy %r of %r, so open pages may lose assets: %r", name[1], self.service, error)
+                    log.warning("cannot copy %r of %r, so open pages may lose assets: %r", name.path, self.service, error)
         self._task = None
         self.held_until_s = 0.0
 
     async def _copy(self, host: str, path: str) -> None:
+        """Request a page or a file, queue the files that it names, and keep it if it is a public hashed asset."""
         response, body = await self._fetch(host, path)
         for _ in range(REDIRECTS_MAX):  # a front page may lead to a sign-in, or to a language
-            if 300 <= response.status < 400 and not is_asset(path) and (found := _LOCATION.search(response.rebuilt())):
-                path = found[1].decode()
-                response, body = await self._fetch(host, path)
+            is_redirected_page = 300 <= response.status < 400 and not is_asset(path)
+            location = _LOCATION.search(response.rebuilt()) if is_redirected_page else None
+            if location is None:
+                break
+            path = location[1].decode()
+            response, body = await self._fetch(host, path)
         if is_asset(path) and (response.status >= 500 or response.status == 429):
             raise OSError(f"the replica returned {response.status}")
         if response.status != 200 or (is_asset(path) and shows_absence(response, path)):
@@ -249,39 +289,53 @@ class RevisionCopies:
         lines = b"".join(line for line in response.fields.lines if not line.lower().startswith(_DROPPED))
         head = b"HTTP/1.1 200 OK\r\n%bContent-Length: %d\r\n" % (lines, len(body))
         is_public = not _NOT_SHARED.search(head) and len(head) <= BLOCK_BYTES
-        text = body.decode("latin-1") if is_code(path) or not is_asset(path) else ""
+        if is_code(path) or not is_asset(path):
+            await self._add_references(host, path, body.decode("latin-1"))
+        name = Name(host, path)
+        if is_public and may_be_hashed(path) and _top_folder(name) in self._folders and name not in self.copies:
+            self.copies[name] = self._owner.store(head, body)
+
+    async def _add_references(self, host: str, path: str, text: str) -> None:
+        """Queue the files that a page or code names. The search pauses after each window, so that requests do not wait."""
         for start in range(0, len(text), WINDOW_CHARS):
             for other in referenced_paths(path, text, start):
-                self._add((host, other), is_from_code=is_code(path) or is_code(other))
+                self._add(Name(host, other), is_from_code=is_code(path) or is_code(other))
             await asyncio.sleep(0)
-        if is_public and may_be_hashed(path) and _top_folder((host, path)) in self._folders and (host, path) not in self.copies:
-            self.copies[host, path] = self._owner.store(head, body)
 
     async def _fetch(self, host: str, path: str) -> tuple[Response, bytes]:
         """Return a replica's whole response. The balancer and the counters never learn of it."""
         if not self.addresses:
             raise OSError("the release has no replica left")
-        self.addresses.append(address := self.addresses.pop(0))
+        address = self.addresses.pop(0)
+        self.addresses.append(address)  # The replicas take turns.
         request = Request(_REQUEST.format(host, path).encode("latin-1", "replace"))
         async with asyncio.timeout(FETCH_S):
             reader, writer = await asyncio.open_connection(*split_address(address))
             try:
                 writer.write(request.rebuilt(_OUTSIDER, b"https"))
-                while (response := Response(await reader.readuntil(b"\r\n\r\n"), request)).status < 200:
-                    pass
-                return response, await self._read_body(response, reader) if response.status == 200 else b""
+                while True:
+                    response = Response(await reader.readuntil(b"\r\n\r\n"), request)
+                    if response.status >= 200:  # not an interim response
+                        break
+                body = await self._read_body(response, reader) if response.status == 200 else b""
+                return response, body
             finally:
                 writer.close()
 
     async def _read_body(self, response: Response, reader: asyncio.StreamReader) -> bytes:
         body = response.body
         content = bytearray()
-        while not body.is_done and (data := await reader.read(WINDOW_CHARS)):
-            content += body.take(data)[0]
+        while not body.is_done:
+            data = await reader.read(WINDOW_CHARS)
+            if not data:
+                break
+            piece, _ = body.take(data)
+            content += piece
             self._fetched_bytes += len(data)
             if (response.fields.size_bytes or len(content)) > FILE_BYTES_MAX or self._fetched_bytes >= REVISION_BYTES_MAX:
                 raise _TooLargeError(f"a file may have {FILE_BYTES_MAX >> 20} MiB, and a release {REVISION_BYTES_MAX >> 20} MiB")
-        if not body.is_done and type(body) is not Body:
+        ends_with_connection = type(body) is Body
+        if not body.is_done and not ends_with_connection:
             raise EOFError("the response was broken off")
         return bytes(content)
 
@@ -297,4 +351,6 @@ def _hashed_path(target: bytes) -> str:
 
 
 def _top_folder(name: Name) -> Name:
-    return name[0], name[1][: name[1].find("/", 1) + 1]
+    """Return "/static/" for "/static/js/app.js", and "" for a file that is in no folder."""
+    folder_end = name.path.find("/", 1) + 1
+    return Name(name.host, name.path[:folder_end])

@@ -133,7 +133,8 @@ class Backlogs:
         """Let the full backlogs use the space that has become free, also through other programs."""
         for backlog in list(self.waiting):
             backlog.store()
-        self.wake(max(self.memory_bytes_max - self.memory_bytes, 0) // READ_BYTES)
+        free_bytes = max(self.memory_bytes_max - self.memory_bytes, 0)
+        self.wake(free_bytes // READ_BYTES)
 
     def close(self) -> None:
         """End the thread, once it has closed the files."""
@@ -150,7 +151,7 @@ class _Ranges:
         return bool(self._ranges)
 
     def add(self, offset: int, size_bytes: int) -> None:
-        if self._ranges and sum(self._ranges[-1]) == offset:
+        if self._ranges and sum(self._ranges[-1]) == offset:  # The last range ends where this one begins, so they are joined.
             offset, earlier_bytes = self._ranges.pop()
             size_bytes += earlier_bytes
         self._ranges.append((offset, size_bytes))
@@ -249,7 +250,8 @@ class Backlog:
         if file.free:
             offset, size_bytes = file.free.take(len(self._newest))
         else:
-            offset, size_bytes = file.size_bytes, shared.grant(file.size_bytes, len(self._newest))
+            offset = file.size_bytes
+            size_bytes = shared.grant(file.size_bytes, len(self._newest))
             file.size_bytes += size_bytes
         if not size_bytes:
             return
@@ -302,10 +304,15 @@ class Backlog:
             del self._newest[:PIECE_BYTES]
         self.size_bytes -= len(piece)
         self._count_memory(-len(piece))
-        now_s = self._shared.machine.now_s()
-        until_s = max(self._postponed_until_s, now_s) + len(piece) / FAST_BYTES_PER_S
-        self._postponed_until_s = min(until_s, now_s + self._shared.machine.postponed_s_max)
+        self._postpone_file(len(piece))
         return piece
+
+    def _postpone_file(self, taken_bytes: int) -> None:
+        """Postpone the use of the file by the time that a fast client needs for the bytes that this one has taken."""
+        machine = self._shared.machine
+        now_s = machine.now_s()
+        until_s = max(self._postponed_until_s, now_s) + taken_bytes / FAST_BYTES_PER_S
+        self._postponed_until_s = min(until_s, now_s + machine.postponed_s_max)
 
     def _begin_reading(self, file: _File) -> None:
         offset, size_bytes = file.unread.take(PIECE_BYTES)
@@ -316,7 +323,8 @@ class Backlog:
         self.store()
 
     def _close_file(self) -> None:
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is not None:
             self._shared.disk_bytes -= file.size_bytes
             self._shared.files -= 1

@@ -1,7 +1,8 @@
 """The client's side of an exchange, in either version of HTTP: a connection of HTTP/1.1, or a stream of HTTP/2.
 
 Everything that decides about a request is in reception.py or the exchange, so the versions cannot differ in it. Subclasses
-only frame messages. Inside the proxy, a head always has the syntax of HTTP/1.1.
+only frame messages. An *exchange* is one request with its response, and a *head* is a message's first line with its header
+fields. Inside the proxy, a head always has the syntax of HTTP/1.1.
 """
 
 from __future__ import annotations

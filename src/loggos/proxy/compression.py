@@ -53,15 +53,13 @@ class Compression:
 
         One that `is_early` precedes the end of its request. A reset may follow, so it cannot wait for the thread.
         """
-        size_bytes, lines = response.fields.size_bytes, response.fields.lines
+        size_bytes = response.fields.size_bytes
+        lines = response.fields.lines
         if size_bytes is not None and size_bytes < BODY_BYTES_MIN and response.status not in (206, 304):
             return None
         head = _lowered(lines)
-        if response.status == 304:  # its fields replace those that a cache has stored (RFC 9111, section 3.2)
-            if coding := (request.tag_codings or {}).get(strong_tag(lines)):
-                _describe_coded(lines, coding)
-            if coding or b"\nvary:" in head or b"\netag: w/" in head:
-                _add_vary(lines, head)
+        if response.status == 304:
+            _adapt_not_modified(request, lines, head)
             return None
         if not _TEXT.search(head) or _FINAL.search(head):
             return None
@@ -76,8 +74,10 @@ class Compression:
         return encoder
 
     def _choose(self, codings: list[bytes]) -> Encoder | None:
-        if codings[:1] == [ZstdEncoder.NAME] and len(self._zstd) < self._zstd_max:
-            self._zstd.add(encoder := ZstdEncoder())
+        prefers_zstd = codings[:1] == [ZstdEncoder.NAME]
+        if prefers_zstd and len(self._zstd) < self._zstd_max:
+            encoder = ZstdEncoder()
+            self._zstd.add(encoder)
             return encoder
         return GzipEncoder() if GzipEncoder.NAME in codings else None
 
@@ -96,6 +96,15 @@ class Compression:
 
 def _lowered(lines: list[bytes]) -> bytes:
     return b"\n" + b"".join(lines).lower()
+
+
+def _adapt_not_modified(request: Request, lines: list[bytes], head: bytes) -> None:
+    """Make a 304 describe the response that the client has, whose fields it replaces in a cache (RFC 9111, section 3.2)."""
+    coding = (request.tag_codings or {}).get(strong_tag(lines))
+    if coding:
+        _describe_coded(lines, coding)
+    if coding or b"\nvary:" in head or b"\netag: w/" in head:
+        _add_vary(lines, head)
 
 
 def _describe_coded(lines: list[bytes], coding: bytes) -> None:
@@ -119,11 +128,13 @@ def _accepted_codings(request: Request) -> list[bytes]:
     """Return the codings that a response may have, beginning with the preferred one (RFC 9110, section 12.5.3)."""
     head = _lowered(request.fields.lines)
     accepted = b",".join(_ACCEPTED.findall(head))
+    # In the attack BREACH, another site sends requests with the visitor's credentials, and learns secrets from compressed sizes.
     may_be_breach = b"\nsec-fetch-site: cross-site" in head and _CREDENTIALS.search(head)
     if not accepted or not request.is_http11 or may_be_breach or _WANTS_PLAIN.search(head):
         return []
     matches = map(_CODING.fullmatch, accepted.split(b",", _CODINGS_MAX))
     weights = {found[1]: float(found[2] or 1) for found in matches if found}
     weights.setdefault(b"gzip", weights.get(b"*", 0))
-    wanted = [name for name in (b"zstd", b"gzip") if 0 < weights.get(name, 0) >= weights.get(b"identity", 0)]
+    plain_weight = weights.get(b"identity", 0)
+    wanted = [name for name in (b"zstd", b"gzip") if weights.get(name, 0) > 0 and weights[name] >= plain_weight]
     return sorted(wanted, key=lambda name: -weights[name])

@@ -1,4 +1,4 @@
-"""A client's connection. It has at most one exchange, and pipelined requests wait in its input.
+"""A client's connection of HTTP/1.1. It has at most one exchange (a request in flight), and pipelined requests wait in its input.
 
 Memory is bounded by backpressure in both directions. The proxy stops reading from the client while too much input waits, and
 starts no request while the client does not read. It stops reading from the replica when the response's backlog is full.
@@ -17,7 +17,7 @@ import socket
 import struct
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from loggos.proxy.bodies import BadMessageError
 from loggos.proxy.client import Client
@@ -30,6 +30,8 @@ from loggos.proxy.settings import BUFFER_BYTES_MAX, FIRST_REQUEST_S, HALF_CLOSE_
 if TYPE_CHECKING:
     from loggos.proxy.exchange import Exchange
     from loggos.proxy.server import Proxy
+
+_RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)  # for SO_LINGER: on, with a timeout of 0
 
 
 class ClientConnection(Client, asyncio.Protocol):
@@ -62,7 +64,7 @@ class ClientConnection(Client, asyncio.Protocol):
         if not self._is_closing:
             self.input += data
             self.advance()
-            self.proxy.budget.spend(len(data) + EXCHANGE_BYTES // BUFFER_FACTOR)  # it may have begun one
+            self.proxy.budget.spend(len(data) + EXCHANGE_BYTES // BUFFER_FACTOR)  # The data may have begun an exchange.
 
     def eof_received(self) -> bool:
         """Keep the connection open, because a client may finish sending before it reads its responses."""
@@ -91,7 +93,10 @@ class ClientConnection(Client, asyncio.Protocol):
         """Return whether no request and no output is pending. A client that has just connected is about to send a request."""
         if self.exchange is not None or self.input or self.transport.get_write_buffer_size():
             return False
-        return not self._is_waiting or now_s >= self.deadline_s - self.settings.head_s + FIRST_REQUEST_S
+        if not self._is_waiting:
+            return True
+        waiting_since_s = self.deadline_s - self.settings.head_s
+        return now_s >= waiting_since_s + FIRST_REQUEST_S
 
     def exchanges(self) -> list[Exchange | None]:
         """Return the exchange of each request in progress, or None for one that has none at present."""
@@ -113,9 +118,10 @@ class ClientConnection(Client, asyncio.Protocol):
             self._reject_input(error)
         if self._has_sent_eof and not self._is_closing:
             self._handle_eof()
-        if self._is_paused != (len(self.input) > BUFFER_BYTES_MAX) and not self._is_closing:
-            self._is_paused = not self._is_paused
-            if self._is_paused:
+        must_pause = len(self.input) > BUFFER_BYTES_MAX
+        if must_pause != self._is_paused and not self._is_closing:
+            self._is_paused = must_pause
+            if must_pause:
                 self.transport.pause_reading()
             else:
                 self.transport.resume_reading()
@@ -140,6 +146,7 @@ class ClientConnection(Client, asyncio.Protocol):
         self.transport.write(heads + content)
 
     def _handle_eof(self) -> None:
+        """Continue after the client's FIN, by the rules at the top of this file."""
         exchange = self.exchange
         if exchange is None:
             if not (self.input and self.is_blocked):
@@ -156,7 +163,8 @@ class ClientConnection(Client, asyncio.Protocol):
 
     def extend_deadline(self) -> None:
         if (exchange := self.exchange) is not None:
-            self.deadline_s = monotonic() + (self.settings.half_closed_s if self._may_have_left(exchange) else exchange.silence_s)
+            silence_s = self.settings.half_closed_s if self._may_have_left(exchange) else exchange.silence_s
+            self.deadline_s = monotonic() + silence_s
 
     def exchange_finished(self, exchange: Exchange, now_s: float) -> None:
         """Continue after a complete response: with the next request, or by closing."""
@@ -210,7 +218,7 @@ class ClientConnection(Client, asyncio.Protocol):
         """Abort with a TCP reset, which also frees the kernel's buffers, and which no client takes for the end of a response."""
         if not self.transport.is_closing():
             with suppress(OSError):
-                self.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                self.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         self.abort()
 
     def _close(self, *, lingers: bool) -> None:

@@ -47,7 +47,10 @@ class GzipEncoder:
         self._window = (self._window + piece[-_GZIP_WINDOW_BYTES:])[-_GZIP_WINDOW_BYTES:]
         self._checksum = zlib.crc32(piece, self._checksum)
         self._size_bytes += len(piece)
-        return coded + struct.pack("<II", self._checksum, self._size_bytes % 2**32) if is_last else coded
+        if not is_last:
+            return coded
+        trailer = struct.pack("<II", self._checksum, self._size_bytes % 2**32)
+        return coded + trailer
 
 
 class ZstdEncoder:

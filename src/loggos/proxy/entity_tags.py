@@ -34,4 +34,5 @@ def mark_tag(lines: list[bytes], coding: bytes) -> None:
     """Replace a response's strong tag with that of its compressed form."""
     for number, line in enumerate(lines):
         if found := _STRONG.fullmatch(line):
-            lines[number] = b'ETag: W/%b%b%b"\r\n' % (found[1][:-1], MARK, coding)
+            unclosed_tag = found[1].removesuffix(b'"')
+            lines[number] = b'ETag: W/%b%b%b"\r\n' % (unclosed_tag, MARK, coding)

@@ -170,7 +170,7 @@ class Exchange:
 
     def upstream_closed(self, unacknowledged_bytes: int) -> None:
         """Handle the replica's orderly close, which either ends the response or is a failure."""
-        if self.response is not None and type(self.response.body) is Body:
+        if self.response is not None and type(self.response.body) is Body:  # a body that lasts until the connection closes
             self.responder.end_body()
         elif self.kept is not None and unacknowledged_bytes >= len(self.kept):
             self.sender.retry_undelivered()  # the replica closed an idle connection while the request was on its way
@@ -224,17 +224,21 @@ class Exchange:
         self._end(monotonic(), CLIENT_LEFT if self.response is None else self.response.status)
 
     def _end(self, now_s: float, status: int, *, has_failed: bool = False) -> None:
-        client, service, sender, responder = self.client, self.service, self.sender, self.responder
-        responder.close()
+        """Free what the exchange holds, log it, and count it unless `response_read` has."""
+        client = self.client
+        sender = self.sender
+        self.responder.close()
         if (access_log := client.proxy.access_log) is not None:
             replica = sender.replica or sender.answered_by
             address = "-" if replica is None else replica.address
-            line, took_s, request = self._logged_line(), now_s - self._began_s, self.request
-            sent_bytes = responder.sent_bytes
-            access_log.add(client.origin, line, request.host, status, sent_bytes, service.label, address, took_s, request.id)
+            request = self.request
+            line = self._logged_line()
+            took_s = now_s - self._began_s
+            sent_bytes = self.responder.sent_bytes
+            access_log.add(client.origin, line, request.host, status, sent_bytes, self.service.label, address, took_s, request.id)
         if sender.answered_by is None:
             if sender.queued_s and self.response is None:
-                service.admission.gave_up(self, now_s)
+                self.service.admission.gave_up(self, now_s)
             sender.end_attempt(now_s, ok=False if has_failed else None)
             self._count(now_s, status, has_failed)
         client.exchange = None
@@ -243,7 +247,9 @@ class Exchange:
     def _count(self, now_s: float, status: int, has_failed: bool) -> None:
         """Count the request as finished for its service."""
         if self.started_s:
-            meter, latency_s = self.service.meter, (self.tunnel_s or now_s) - self.started_s + self.request.waited_s
+            meter = self.service.meter
+            ended_s = self.tunnel_s or now_s  # A tunnel's latency is that of its handshake.
+            latency_s = ended_s - self.started_s + self.request.waited_s
             meter.ended(now_s, latency_s)
             if has_failed:
                 meter.failed(status)

@@ -39,6 +39,7 @@ BUSY_STREAM_BYTES: Final = 512 << 10  # with one read from its replica, which wa
 BUSY_SHARE: Final = 1 / 4  # of the budget, up to which HTTP/2 runs more requests at once than HTTP/1.1 would
 BUFFER_FACTOR: Final = 2  # where bytes wait in the proxy, about as many wait in the kernel, which charges them to its cgroup
 FREE_SHARE: Final = 1 / 16  # of the budget, that is free after connections have been closed
+UNCHECKED_SHARE: Final = 1 / 4  # of the budget, by which the total may grow at most before it is added up again
 WARNING_S: Final = 10.0  # between two messages in the log
 
 
@@ -51,21 +52,21 @@ def unused_in_closing_order(connections: Iterable[ClientConnection], now_s: floa
 class MemoryBudget:
     """Closes some of `connections` and `streams` when they hold too much."""
 
-    __slots__ = ("_bytes_max", "_connections", "_quiet_until_s", "_room_bytes", "_streams")
+    __slots__ = ("_bytes_max", "_connections", "_quiet_until_s", "_streams", "_until_check_bytes")
 
     def __init__(self, bytes_max: int, connections: Collection[ClientConnection], streams: Collection[Client]) -> None:
         self._bytes_max = bytes_max
         self._connections = connections
         self._streams = streams
-        self._room_bytes = bytes_max // 4
+        self._until_check_bytes = int(bytes_max * UNCHECKED_SHARE)
         self._quiet_until_s = 0.0
 
     def spend(self, size_bytes: int) -> None:
         """Count bytes that have arrived. This may close any connection, so it is the last step of a callback."""
-        self._room_bytes -= BUFFER_FACTOR * size_bytes
-        if self._room_bytes < 0:
+        self._until_check_bytes -= BUFFER_FACTOR * size_bytes
+        if self._until_check_bytes < 0:
             kept_bytes = self._shed(int(self._bytes_max * (1 - FREE_SHARE)))
-            self._room_bytes = min(self._bytes_max - kept_bytes, self._bytes_max // 4)
+            self._until_check_bytes = min(self._bytes_max - kept_bytes, int(self._bytes_max * UNCHECKED_SHARE))
 
     def _shed(self, kept_bytes_max: int) -> int:
         """Close connections until the rest hold at most `kept_bytes_max`, and return the most that they then hold."""
@@ -83,7 +84,10 @@ class MemoryBudget:
         return kept_bytes_max
 
     def _reset_busy(self, held: dict[Client, int], kept_bytes_max: int) -> None:
-        """Within each kind, begin with the connections that hold more than is usual and are closest to their timeouts."""
+        """Reset connections of the last two kinds, until the rest hold at most `kept_bytes_max`.
+
+        Within each kind, those go first that hold more than is usual, and then those that are closest to their timeouts.
+        """
         total = sum(held.values())
         usual = max(total // len(held), 2 * HANDSHAKE_BYTES)  # a visitor who has just connected is not the cause
         together: Counter[object] = Counter()  # what a connection holds with all its streams
@@ -91,7 +95,9 @@ class MemoryBudget:
             together[client.transport] += size_bytes
 
         def rank(client: Client) -> tuple[bool, bool, bool, float]:
-            return client.awaits_replica, held[client] < usual, together[client.transport] < usual, client.deadline_s
+            is_small = held[client] < usual
+            is_on_small_connection = together[client.transport] < usual
+            return client.awaits_replica, is_small, is_on_small_connection, client.deadline_s
 
         for connection in sorted(held, key=rank):
             connection.reset()

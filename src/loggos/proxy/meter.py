@@ -1,4 +1,14 @@
-"""Counts a service's requests, and those of them that miss its objective."""
+"""Counts a service's requests, and those of them that miss its objective, which may have a bound on their latency.
+
+Besides errors, these are counted by how long the client has waited for the response to begin:
+
+- *slow*: the response came after the bound.
+- *abandoned*: the client left without a response after the bound, or after PATIENCE_S if there is none.
+- *left*: the client left without a response before that.
+- *hanging*: the client is still waiting after HANGING_S, and after the bound.
+
+*Delayed* requests have waited in the proxy's queue for at least DELAYED_S, and *refused* ones were rejected there.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +19,7 @@ from typing import Final
 
 from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, DELAYED_S, HANGING_S, NAMED_STATUSES, Traffic
 
-PATIENCE_S: Final = 0.5  # without a latency, a client that leaves later has given up
+PATIENCE_S: Final = 0.5  # without a bound on the latency, a client that leaves later has given up
 CANCEL_S: Final = 0.1  # a client that leaves earlier has changed its mind, and has not waited for a response
 
 
@@ -31,7 +41,7 @@ class Meter:
         self._hanging = 0
         self._busy_s = 0.0  # the sum of all end times minus the sum of all start times
         self._counted_s = 0.0  # when the hanging requests were last counted
-        self._latency: defaultdict[int, int] = defaultdict(int)
+        self._latency: defaultdict[int, int] = defaultdict(int)  # a histogram whose buckets are logarithms of microseconds
         self._statuses: defaultdict[int, int] = defaultdict(int)
         self.has_queue = False
         self.refused = 0
@@ -42,7 +52,7 @@ class Meter:
 
     def set_bound(self, latency_ms: int) -> None:
         """Set the objective's latency, or 0 if it has none."""
-        self._bound_s = latency_ms / 1000 or inf
+        self._bound_s = latency_ms / 1000 if latency_ms else inf
         self.good_s = min(self._bound_s, CANCEL_S)
 
     def began(self, now_s: float) -> None:
@@ -66,7 +76,8 @@ class Meter:
         """Count a request that has left the queue, in whatever way."""
         self._queued -= 1
         self._queued_s += now_s
-        self._delayed += wait_s >= DELAYED_S
+        if wait_s >= DELAYED_S:
+            self._delayed += 1
 
     def failed(self, status: int) -> None:
         """Count a finished request as an error."""
@@ -76,17 +87,22 @@ class Meter:
 
     def waited(self, wait_s: float, *, is_answered: bool) -> None:
         """Count a finished request that was no error by how long its client waited for a response to begin."""
+        patience_s = PATIENCE_S if self._bound_s == inf else self._bound_s
         if is_answered:
-            self._slow += wait_s > self._bound_s
-        elif wait_s > (PATIENCE_S if self._bound_s == inf else self._bound_s):
+            if wait_s > self._bound_s:
+                self._slow += 1
+        elif wait_s > patience_s:
             self._abandoned += 1
-        else:
-            self.left += wait_s > CANCEL_S
+        elif wait_s > CANCEL_S:
+            self.left += 1
 
     def count_hanging(self, now_s: float, waits_s: Iterable[float]) -> None:
         """Count the waiting requests that have begun to hang since the previous call, so that they need no timers."""
         limit_s = HANGING_S if self._bound_s == inf else max(HANGING_S, self._bound_s)
-        self._hanging += sum(0 <= wait_s - limit_s < now_s - self._counted_s for wait_s in waits_s)
+        since_count_s = now_s - self._counted_s
+        for wait_s in waits_s:
+            if 0 <= wait_s - limit_s < since_count_s:
+                self._hanging += 1
         self._counted_s = now_s
 
     def traffic(self, now_s: float) -> Traffic:
@@ -94,7 +110,7 @@ class Meter:
         return Traffic(
             self._requests,
             self._errors,
-            max(round((self._busy_s + self.in_flight * now_s) * 1e6), 0),
+            _total_us(self._busy_s, self.in_flight, now_s),
             dict(self._latency),
             statuses=dict(self._statuses),
             slow=self._slow,
@@ -106,5 +122,11 @@ class Meter:
             arrived=self._requests + self.in_flight,
             refused=self.refused,
             delayed=self._delayed,
-            queued_us=max(round((self._queued_s + self._queued * now_s) * 1e6), 0),
+            queued_us=_total_us(self._queued_s, self._queued, now_s),
         )
+
+
+def _total_us(ends_minus_starts_s: float, unfinished: int, now_s: float) -> int:
+    """Return the total duration of some intervals, of which the `unfinished` ones are taken to end at `now_s`."""
+    total_s = ends_minus_starts_s + unfinished * now_s
+    return max(round(total_s * 1e6), 0)

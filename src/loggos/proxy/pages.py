@@ -35,8 +35,12 @@ class OwnPages:
 
     def __init__(self, listings: Sequence[ServiceListing] = ()) -> None:
         pages = {each.application: each.pages for each in listings if each.pages}
-        routes = [(split_route(route), each) for each in listings if pages for route in (*each.routes, *each.reserved)]
-        self.hosts = {route.host.encode(): pages.get(each.application) for route, each in routes if not route.port}
+        self.hosts: dict[bytes, SitePages | None] = {}  # None for the hosts of an application without pages
+        if pages:
+            for listing in listings:
+                for route in map(split_route, (*listing.routes, *listing.reserved)):
+                    if not route.port:
+                        self.hosts[route.host.encode()] = pages.get(listing.application)
         self._buckets = {(host.encode(), each.bucket.encode()) for each in listings for host in each.bucket_hosts}
 
     def maintenance(self, request: Request) -> bytes | None:
@@ -56,6 +60,7 @@ class OwnPages:
         return _response(request, status, _HTML, pages.error.encode().replace(ID_PLACEHOLDER, request.id), more_lines)
 
     def _find(self, request: Request) -> SitePages | None:
+        """Return the pages for a request's host, its wildcard or any host, in that order. A request to a bucket has none."""
         host = request.host.rstrip(b".")
         if (host, first_segment(request.target)) in self._buckets:
             return None

@@ -22,6 +22,7 @@ class RateLimit:
     def __init__(self, rate: RequestRate) -> None:
         self.rate = rate
         self._interval_ns = rate.period_s * _NS_PER_S // rate.requests
+        # Each request moves its bucket's time on by one interval. It passes unless that time is further ahead than this.
         self._credit_ns = (rate.burst - 1) * self._interval_ns
         self._full_at_ns: OrderedDict[bytes | int, int] = OrderedDict()  # the longest quiet first
 
@@ -31,6 +32,7 @@ class RateLimit:
         buckets = self._full_at_ns
         client = client_of(origin)
         full_at_ns = max(buckets.pop(client, now_ns), now_ns)
+        # Forget the clients that have been quiet longest, while there are too many or their buckets are full.
         while buckets and (len(buckets) >= CLIENTS_MAX or next(iter(buckets.values())) <= now_ns):
             buckets.popitem(last=False)
         wait_ns = max(full_at_ns - self._credit_ns - now_ns, 0)
@@ -42,5 +44,8 @@ def client_of(origin: bytes) -> bytes | int:
     """Return an IPv4 address, or the /64 of an IPv6 address, within which a host may pick any (RFC 8981)."""
     if b":" not in origin:
         return origin
-    packed = inet_pton(AF_INET6, origin.partition(b"%")[0].decode())
-    return inet_ntoa(packed[12:]).encode() if packed.startswith(_EMBEDS_IPV4) else int.from_bytes(packed[:8])
+    without_zone, _, _ = origin.partition(b"%")
+    packed = inet_pton(AF_INET6, without_zone.decode())
+    if packed.startswith(_EMBEDS_IPV4):
+        return inet_ntoa(packed[-4:]).encode()
+    return int.from_bytes(packed[:8])

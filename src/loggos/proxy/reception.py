@@ -29,9 +29,11 @@ def serve(client: Client, request: Request, now_s: float) -> None:
     service = _route(client, request)
     if service is None:
         return
-    if service.rate_limit is not None and not is_probe and (wait_s := service.rate_limit.wait_s(client.origin, now_s)):
-        _throttle(client, request, ceil(wait_s))
-        return
+    if service.rate_limit is not None and not is_probe:
+        wait_s = service.rate_limit.wait_s(client.origin, now_s)
+        if wait_s:
+            _throttle(client, request, ceil(wait_s))
+            return
     if service.password is not None and not service.password.admits(request):
         client.log(401, request)
         client.reject(401, "this site needs a password, with any user name", request, CHALLENGE)
@@ -55,14 +57,22 @@ def _route(client: Client, request: Request) -> Service | None:
         client.respond(whole_response(request, status, b"Cache-Control: no-store"))
         return None
     if client.is_trusted:
-        held, trusted = request.fields.held, client.settings.trusted
+        held = request.fields.held
+        trusted = client.settings.trusted
         client.origin, client.forwarding = read_origin(held, client.peer, client.scheme, request.authority, trusted)
-    gate, router = client.proxy.https_gate, client.proxy.router
+    gate = client.proxy.https_gate
+    router = client.proxy.router
+    # The proxy's own responses take precedence in this order: those about HTTPS, redirects to another host, and maintenance.
     response = gate.respond(request, client.scheme == b"https", client.is_trusted) if gate is not None else None
-    if router.redirects is not None and not response and (location := router.redirects.location(request, client.is_https)):
-        response = redirect(request, location)
-    if response or (router.pages.hosts and (response := router.pages.maintenance(request))):
-        client.log(int(response.split(b" ", 2)[1]), request)
+    if not response and router.redirects is not None:
+        location = router.redirects.location(request, client.is_https)
+        if location:
+            response = redirect(request, location)
+    if not response and router.pages.hosts:
+        response = router.pages.maintenance(request)
+    if response:
+        _, status, _ = response.split(b" ", 2)
+        client.log(int(status), request)
         client.respond(response)
         return None
     try:

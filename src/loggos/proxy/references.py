@@ -19,10 +19,12 @@ _TABLE_CHARS_MAX: Final = 32 << 10  # enough for 2,000 chunks
 _TABLES_MAX: Final = 4  # in one window
 _NAME_CHARS_MAX: Final = 250
 _NAME_CHARS: Final = ascii_letters + digits + "_./@~%+$[]():-"
+# A name is found by its extension, from which the search goes backwards over _NAME_CHARS.
 _EXTENSION: Final = re.compile(rf"\.(?:{TYPES})(?![\w.(])")
 _CALL: Final = re.compile(r"(?<!/)\(")  # as in "url(", whereas Next.js has folders like "/(shop)/"
 # webpack computes the names of chunks: e => "js/" + ({7: "about"}[e] || e) + "." + {7: "0a1b2c3d", ...}[e] + ".chunk.js"
 _HASHES: Final = re.compile(r'\+"([.-])"\+\(?\{([^{}]*)\}\)?\[\w+\]\+"([a-z.]+)"')
+# In that example, _HASHES matches from +"." on, _FOLDER matches "js/"+, and _ENTRY each chunk's number with its name or hash.
 _FOLDER: Final = re.compile(r'"([\w./-]*/)"\+', re.ASCII)
 _ENTRY: Final = re.compile(r'\b([0-9]{1,9}(?:e[0-9])?)(?:===\w+)?[:?]"([\w./~-]+)"', re.ASCII)
 
@@ -30,18 +32,33 @@ _ENTRY: Final = re.compile(r'\b([0-9]{1,9}(?:e[0-9])?)(?:===\w+)?[:?]"([\w./~-]+
 def referenced_paths(path: str, text: str, start: int = 0) -> list[str]:
     """Return the paths that the document at `path` names within WINDOW_CHARS from `start`. A page's code needs no hash."""
     end = start + WINDOW_CHARS
-    names = []
-    for found in _EXTENSION.finditer(text, start, end + _NAME_CHARS_MAX):
-        before = text[max(found.start() - _NAME_CHARS_MAX, 0) : found.start()]
-        outside = before.rstrip(_NAME_CHARS)
-        name = _CALL.split(before[len(outside) :])[-1] + found[0]
-        is_attribute = outside.endswith(("=", '="', "='")) and not is_asset(path)
-        if may_be_hashed(name) or (is_code(name) and (is_attribute or name.startswith("static/"))):  # the latter of Next.js
-            names.append(name)
-    for found in islice(_HASHES.finditer(text, start, end + _TABLE_CHARS_MAX), _TABLES_MAX):
-        if found.start() < end:
-            names += _chunk_names(text[max(found.start() - _TABLE_CHARS_MAX, 0) : found.start()], *found.groups())
-    return [each for name in dict.fromkeys(names) for each in _resolved(path, name)]
+    names = [*_literal_names(path, text, start, end), *_computed_names(text, start, end)]
+    return [resolved for name in dict.fromkeys(names) for resolved in _resolved(path, name)]
+
+
+def _literal_names(path: str, text: str, start: int, end: int) -> Iterator[str]:
+    """Yield the names that are written out between two offsets."""
+    for extension in _EXTENSION.finditer(text, start, end + _NAME_CHARS_MAX):
+        before = _text_before(text, extension.start(), _NAME_CHARS_MAX)
+        outside = before.rstrip(_NAME_CHARS)  # what precedes the name
+        stem = _CALL.split(before[len(outside) :])[-1]
+        name = stem + extension[0]
+        is_attribute_of_page = outside.endswith(("=", '="', "='")) and not is_asset(path)
+        is_of_next_js = name.startswith("static/")
+        if may_be_hashed(name) or (is_code(name) and (is_attribute_of_page or is_of_next_js)):
+            yield name
+
+
+def _computed_names(text: str, start: int, end: int) -> Iterator[str]:
+    """Yield the names of the chunks in those of webpack's tables of hashes that begin between two offsets."""
+    for table in islice(_HASHES.finditer(text, start, end + _TABLE_CHARS_MAX), _TABLES_MAX):
+        if table.start() < end:
+            separator, hashes, suffix = table.groups()
+            yield from _chunk_names(_text_before(text, table.start(), _TABLE_CHARS_MAX), separator, hashes, suffix)
+
+
+def _text_before(text: str, offset: int, chars_max: int) -> str:
+    return text[max(offset - chars_max, 0) : offset]
 
 
 def is_code(path: str) -> bool:
@@ -50,11 +67,15 @@ def is_code(path: str) -> bool:
 
 
 def _chunk_names(before: str, separator: str, hashes: str, suffix: str) -> Iterator[str]:
-    expression = before[max(before.rfind("=>"), before.rfind("return"), 0) :]
-    folder = "".join(_FOLDER.findall(expression)[-1:])
+    """Yield the name of each chunk in the table `hashes`. The code `before` it has the folder, and the names of some chunks."""
+    expression_start = max(before.rfind("=>"), before.rfind("return"), 0)
+    expression = before[expression_start:]
+    folders = _FOLDER.findall(expression)
+    folder = folders[-1] if folders else ""
     names = dict(_ENTRY.findall(expression))
     for number, digest in _ENTRY.findall(hashes):
-        yield f"{folder}{names.get(number, int(float(number)))}{separator}{digest}{suffix}"
+        name = names.get(number, int(float(number)))  # A minifier writes 1000 as 1e3.
+        yield f"{folder}{name}{separator}{digest}{suffix}"
 
 
 def _resolved(path: str, name: str) -> list[str]:
@@ -64,6 +85,8 @@ def _resolved(path: str, name: str) -> list[str]:
     folder = path[: path.rindex("/") + 1]
     bases = [folder]
     if not path.endswith(".css") and not name.startswith((".", "/")):
-        above, is_within, _ = path.rpartition(f"/{name.partition('/')[0]}/")
+        top_folder, _, _ = name.partition("/")
+        above, is_within, _ = path.rpartition(f"/{top_folder}/")
+        # If /app/assets/a.js names "assets/b.js", the base is /app/. Otherwise, all likely bases are tried.
         bases = [f"{above}/"] if is_within and is_code(path) else [folder, f"{folder}../", "/"]
     return list(dict.fromkeys(posixpath.normpath(posixpath.join(base, name)) for base in bases))

@@ -88,14 +88,19 @@ class Suspect:
         while True:
             untried = [service.replicas[address] for address in service.usable if address not in tried]
             alive = [each for each in untried if not each.is_ejected]
-            candidates = [each for each in alive if all(repeat.response is not None for repeat in each.repeats)]
-            if len(alive) < 2 or not candidates:
+            candidates = [each for each in alive if not _has_unanswered_repeat(each)]
+            has_one_besides_reserve = len(alive) >= 2
+            if not has_one_besides_reserve or not candidates:
                 return None
             reserve = min(candidates, key=lambda each: (_runs_copy(each, request), each.address))
-            if reserve in checked:
+            if reserve in checked:  # It is still the best after its check, so it accepts connections.
                 return reserve
             checked.add(reserve)
             await reserve.check()
+
+
+def _has_unanswered_repeat(replica: Upstream) -> bool:
+    return any(repeat.response is None for repeat in replica.repeats)
 
 
 def _runs_copy(replica: Upstream, request: Request) -> bool:

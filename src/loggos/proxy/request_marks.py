@@ -27,6 +27,7 @@ def _random_ids() -> Iterator[bytes]:
     """Yield random UUIDs. They are made in batches, since `uuid.uuid4` would add several percent to a request's CPU time."""
     while True:
         text = bytearray(os.urandom(len(_UUID) * _BATCH_IDS // 2).hex(), "ascii")
+        # Write each fixed character of the template over the random digits, in all ids of the batch at once.
         for at, character in enumerate(_UUID):
             if character != ord("x"):
                 text[at :: len(_UUID)] = bytes([character]) * _BATCH_IDS

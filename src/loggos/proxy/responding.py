@@ -125,16 +125,17 @@ class Responder:
             assert exchange.upstream is not None
             exchange.upstream.transport.pause_reading()
             self._encoding_bytes = len(content)
-            self._encoding = exchange.service.spawn(self._deliver_encoded(content, is_done, not rest))
-            self._deliver(head, b"", False, False)
+            self._encoding = exchange.service.spawn(self._deliver_encoded(content, is_done, is_reusable=not rest))
+            self._deliver(head, b"", is_done=False, is_reusable=False)
             return
         if self._encoder is not None and (content or is_done):
             content = self._encoder.encode(content, is_done)
-        self._deliver(head, content, is_done, not rest)
+        self._deliver(head, content, is_done, is_reusable=not rest)  # Bytes after a response spoil its connection.
 
     def end_body(self) -> None:
         """End a body that has no length, because its connection has ended."""
-        self._deliver(b"", self._encoder.encode(b"", True) if self._encoder else b"", True, False)
+        last_bytes = self._encoder.encode(b"", is_last=True) if self._encoder else b""
+        self._deliver(b"", last_bytes, is_done=True, is_reusable=False)
 
     def _take_heads(self, data: bytes) -> tuple[bytes, bytes]:
         """Return the rebuilt heads in `data` up to the final one, and what follows it. An incomplete head is kept."""
@@ -158,7 +159,10 @@ class Responder:
         Raises AssetMissingError and _HasCopyError.
         """
         exchange = self._exchange
-        client, request, service, replica = exchange.client, exchange.request, exchange.service, exchange.sender.replica
+        client = exchange.client
+        request = exchange.request
+        service = exchange.service
+        replica = exchange.sender.replica
         assert replica is not None
         exchange.response = response
         exchange.sender.head_received(response, monotonic())
@@ -186,7 +190,12 @@ class Responder:
         # After an early response, the rest of the request's body could not be distinguished from the next request.
         if exchange.body is not None or client.is_stopping or not (response.is_sized or request.is_http11):
             request.keeps_alive = False
-        connection = CLOSE if not request.keeps_alive else b"" if request.is_http11 else KEEP_ALIVE
+        if not request.keeps_alive:
+            connection = CLOSE
+        elif request.is_http11:
+            connection = b""  # It keeps connections alive by default.
+        else:
+            connection = KEEP_ALIVE
         return response.rebuilt(CHUNKED + connection if self._is_chunking else connection)
 
     async def _deliver_encoded(self, content: bytes, is_done: bool, is_reusable: bool) -> None:
@@ -201,8 +210,10 @@ class Responder:
     # --- to the client ----------------------------------------------------------------------------------------------------------
 
     def _deliver(self, head: bytes, content: bytes, is_done: bool, is_reusable: bool) -> None:
+        """Pass a part of the response on. `is_reusable` says whether the replica's connection can carry another request."""
         exchange = self._exchange
-        client, response = exchange.client, exchange.response
+        client = exchange.client
+        response = exchange.response
         if self._backlog is not None and (client.is_blocked or self._backlog.size_bytes):
             self._hold(content, is_done, is_reusable)
             return
@@ -234,7 +245,8 @@ class Responder:
 
     def _send_backlog(self) -> None:
         """Give the client as much of the backlog as it takes, and then finish or read on."""
-        exchange, backlog = self._exchange, self._backlog
+        exchange = self._exchange
+        backlog = self._backlog
         client = exchange.client
         assert backlog is not None and exchange.response is not None
         while not (client.is_blocked or client.transport.is_closing()):
@@ -261,12 +273,13 @@ class Responder:
     def _send_copy(self, copy: Copy) -> None:
         """Send a copy in place of a response that lacks the asset. The attempt does not count for its replica."""
         exchange = self._exchange
-        client, request = exchange.client, exchange.request
+        client = exchange.client
+        request = exchange.request
         self.answered_s = monotonic()
         exchange.sender.end_attempt(self.answered_s, ok=None)
         request.keeps_alive = request.keeps_alive and request.is_http11 and not client.is_stopping
         has_body = request.method == b"GET"
-        self.sent_bytes = (copy.size_bytes - copy.head_bytes) * has_body
+        self.sent_bytes = copy.size_bytes - copy.head_bytes if has_body else 0
         lines = b"" if request.keeps_alive else CLOSE
         if exchange.service.is_unindexed:
             lines += NO_INDEX
@@ -277,7 +290,8 @@ class Responder:
 
     def _pace_replica(self) -> None:
         """Read from the replica if, and only if, there is a place for its bytes."""
-        exchange, backlog = self._exchange, self._backlog
+        exchange = self._exchange
+        backlog = self._backlog
         if exchange.upstream is None:
             return
         is_direct = not (exchange.client.is_blocked or self.has_backlog)
@@ -289,7 +303,8 @@ class Responder:
 
     def _may_buffer(self) -> bool:
         """Return whether more of a response is to come that may be read ahead of the client. A tunnel has a `body`."""
-        exchange, response = self._exchange, self._exchange.response
+        exchange = self._exchange
+        response = exchange.response
         if response is None or response.body.is_done or exchange.upstream is None or exchange.body is not None:
             return False
         return exchange.service.buffers_responses and not response.is_live

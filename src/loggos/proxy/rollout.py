@@ -1,5 +1,8 @@
 """Steers an application's requests while several of its revisions serve (docs/decisions/releases.md).
 
+A *revision* is one version of a service, and its *rank* is its position among those that serve, from 0 for the earliest. An
+*asset* is a static file, such as a script. The rules:
+
 - A visitor moves only forwards. A response of a later revision sets a cookie, which keeps its visitor off the earlier ones.
 - That alone would soon bring all visitors to the first replica of the latest revision. So while the visitors that it has make
   more than its share of the requests, it gets no others.
@@ -12,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
 from loggos.protocols.assets import is_asset, may_be_hashed
@@ -27,7 +30,10 @@ if TYPE_CHECKING:
 COOKIE_S: Final = 1_800  # longer than nearly any rollout
 EXCESS_MIN: Final = 5  # requests beyond its share, from which the latest revision gets no further visitors
 EXCESS_MAX: Final = 50  # so that it gets some again soon after its own have left
-BAD_MIN: Final = 3  # requests; with MARGIN, the least that can fail a trial (fleet/rules/trials.py)
+# Replicas fail clearly more than others with at least BAD_MIN bad requests, whose share is FAILURE_FACTOR times that of the
+# others, plus MARGIN. That is the least that can fail a trial (fleet/rules/trials.py).
+BAD_MIN: Final = 3
+FAILURE_FACTOR: Final = 2
 MARGIN: Final = 0.05
 PATH_BYTES_MAX: Final = 512  # of the end of a path, which is all that is examined
 
@@ -41,6 +47,20 @@ class AssetMissingError(Exception):
     """A replica lacks the requested asset, and another revision may have it."""
 
 
+class _Counts(NamedTuple):
+    """The requests of one or several replicas that have succeeded, and those that have failed or got no response."""
+
+    good: int = 0
+    bad: int = 0
+
+    @property
+    def bad_share(self) -> float:
+        return self.bad / max(self.good + self.bad, 1)
+
+
+_NO_COUNTS: Final = _Counts()
+
+
 class Rollout:
     """The revisions of one service. `revisions` begins with the earliest, and is empty unless there are several."""
 
@@ -52,20 +72,24 @@ class Rollout:
         self._service = service
         self._hold_s = hold_s
         self._held_until_s: dict[Upstream, float] = {}
-        self._counts: dict[Upstream, tuple[int, int]] = {}  # of the usable replicas, when these last changed
-        self._excess = 0.0
+        self._counts: dict[Upstream, _Counts] = {}  # of the usable replicas, when these last changed
+        self._excess = 0.0  # by how many requests the latest revision's own visitors have exceeded its share
 
     def update(self, replicas: Sequence[Replica], now_s: float) -> None:
         """Take up a listing. The service's `usable` is up to date, but it has yet to unpublish the other replicas."""
-        upstreams = self._service.replicas
         if not self.revisions:
             self.suppliers = set()
             self._excess = 0.0
             replicas = ()
         usable = self.usable() if replicas else []
         if self._counts.keys() != set(usable):
-            self._counts = {each: _counts_of(each) for each in usable}
+            self._counts = {each: _Counts(each.succeeded, _bad_requests(each)) for each in usable}
         self.starting = {each.revision for each in replicas if each.revision and not (each.is_published or each.is_draining)}
+        self._update_holds(replicas, now_s)
+
+    def _update_holds(self, replicas: Sequence[Replica], now_s: float) -> None:
+        """Hold each replica that has just begun to drain and is needed for its assets. A hold is never extended."""
+        upstreams = self._service.replicas
         staying = [each for each in replicas if each.is_published]
         held_until_s = {}
         for replica in replicas:
@@ -97,33 +121,41 @@ class Rollout:
 
     def allowed(self, seen: int, candidates: list[Upstream]) -> list[Upstream]:
         """Count the request of a visitor whose cookie names the revision `seen`, and return its candidates."""
-        rank = self.rank(seen)
-        top = max((self.rank(each.revision) for each in candidates), default=0)
-        latest = [each for each in candidates if self.rank(each.revision) == top]
-        earlier = [each for each in candidates if self.rank(each.revision) < top]
+        visitor_rank = self.rank(seen)
+        top_rank = max((self.rank(each.revision) for each in candidates), default=0)
+        latest = [each for each in candidates if self.rank(each.revision) == top_rank]
+        earlier = [each for each in candidates if self.rank(each.revision) < top_rank]
         if not earlier:
             return candidates
-        self._excess = min(max(self._excess + (rank >= top) - len(latest) / len(candidates), 0), EXCESS_MAX)
+        has_seen_latest = visitor_rank >= top_rank
+        self._count_excess(has_seen_latest, latest_share=len(latest) / len(candidates))
         is_sticky = self._service.sticky is not None or self._service.policy in STICKY_POLICIES
-        is_full = self._excess >= EXCESS_MIN and not is_sticky
-        if rank < top and is_full and not self._fails_more(earlier, latest):
+        is_latest_full = self._excess >= EXCESS_MIN and not is_sticky
+        if is_latest_full and not has_seen_latest and not self._fails_more(earlier, latest):
             candidates = earlier
-        if rank and not self._fails_more(latest, earlier):
-            return [each for each in candidates if self.rank(each.revision) >= rank] or latest
+        if visitor_rank and not self._fails_more(latest, earlier):
+            not_backwards = [each for each in candidates if self.rank(each.revision) >= visitor_rank]
+            return not_backwards or latest
         return candidates
 
-    def _fails_more(self, replicas: list[Upstream], others: list[Upstream]) -> bool:
-        bad, share = self._failures(replicas)
-        return bad >= BAD_MIN and share >= 2 * self._failures(others)[1] + MARGIN
+    def _count_excess(self, has_seen_latest: bool, latest_share: float) -> None:
+        """Count a request. Each one entitles the latest revision to its share, and one of its own visitors uses a whole one."""
+        used = 1 if has_seen_latest else 0
+        excess = max(self._excess + used - latest_share, 0)
+        self._excess = min(excess, EXCESS_MAX)
 
-    def _failures(self, replicas: list[Upstream]) -> tuple[int, float]:
-        """Return the number and the share of their requests that have been bad since the replicas last changed."""
+    def _fails_more(self, replicas: list[Upstream], others: list[Upstream]) -> bool:
+        counts = self._recent_counts(replicas)
+        return counts.bad >= BAD_MIN and counts.bad_share >= FAILURE_FACTOR * self._recent_counts(others).bad_share + MARGIN
+
+    def _recent_counts(self, replicas: list[Upstream]) -> _Counts:
+        """Return the requests of these replicas since the usable ones last changed."""
         good = bad = 0
         for replica in replicas:
-            now, before = _counts_of(replica), self._counts.get(replica, (0, 0))
-            good += now[0] - before[0]
-            bad += now[1] - before[1]
-        return bad, bad / max(good + bad, 1)
+            before = self._counts.get(replica, _NO_COUNTS)
+            good += replica.succeeded - before.good
+            bad += _bad_requests(replica) - before.bad
+        return _Counts(good, bad)
 
 
 class Visit:
@@ -137,7 +169,7 @@ class Visit:
         self._is_asset = asks_for_asset(request)
         self._is_secure = b"\r\nX-Forwarded-Proto: https\r\n" in head
         found = re.search(rb"[ ;]%b=([0-9]{1,9})\b" % rollout.cookie, cookies_of(request))
-        self._seen = int(found[1]) if found else 0
+        self._seen = int(found[1]) if found else 0  # the revision in the visitor's cookie
         self._lacking: set[int] = set()  # the revisions without the asset
         self.has_waited = False
         self.is_miss = False
@@ -177,7 +209,8 @@ class Visit:
         rollout = self._rollout
         if not self._is_asset:
             if rollout.rank(revision) > rollout.rank(self._seen) and make_private(response):
-                attributes = b"Max-Age=%d; Path=/; HttpOnly; SameSite=Lax%b" % (COOKIE_S, b"; Secure" * self._is_secure)
+                secure = b"; Secure" if self._is_secure else b""
+                attributes = b"Max-Age=%d; Path=/; HttpOnly; SameSite=Lax%b" % (COOKIE_S, secure)
                 response.fields.lines.append(b"Set-Cookie: %b=%d; %b\r\n" % (rollout.cookie, revision, attributes))
             return
         self.is_miss = shows_absence(response, self._path)
@@ -211,8 +244,8 @@ def shows_absence(response: Response, path: str) -> bool:
     return response.status in _ABSENT or (response.status in _DIVERTED and may_be_hashed(path))
 
 
-def _counts_of(replica: Upstream) -> tuple[int, int]:
-    return replica.succeeded, replica.failed + replica.unanswered
+def _bad_requests(replica: Upstream) -> int:
+    return replica.failed + replica.unanswered
 
 
 def make_private(response: Response) -> bool:
@@ -228,8 +261,9 @@ def make_private(response: Response) -> bool:
     directives = [each.strip() for line in controls for each in line[14:].lower().split(b",")]
     if b"private" in directives or b"no-store" in directives:
         return True
-    expires = b"\nexpires:" in b"\n" + text and not {b"no-cache", b"max-age=0"} & set(directives)
-    if expires or any(map(_LIFETIME.match, directives)):
+    overrides_expires = b"no-cache" in directives or b"max-age=0" in directives
+    has_expires = b"\nexpires:" in b"\n" + text and not overrides_expires
+    if has_expires or any(map(_LIFETIME.match, directives)):
         return False
     kept = [each for each in directives if each and each != b"public"]
     lines[:] = [*(line for line in lines if line not in controls), b"Cache-Control: %b\r\n" % b", ".join([*kept, b"private"])]

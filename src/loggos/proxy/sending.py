@@ -58,8 +58,8 @@ class Sender:
         self._task: asyncio.Task[None] | None = None  # connects, or waits until the request may be sent
         self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
         self._hurried = ""  # the address of a replica that did not accept within the short timeout
-        self._deliveries = 0
-        self._suspect: Suspect | None = None
+        self._deliveries = 0  # how many replicas may have received the request
+        self._suspect: Suspect | None = None  # a replica that has dropped the request, which may have crashed it
         self._visit: Visit | None = None  # during a rollout
 
     @property
@@ -104,7 +104,9 @@ class Sender:
         has_cookie = service.sticky is not None and service.sticky.replica_for(self._exchange.request, ()) is not None
         if has_cookie or service.policy in STICKY_POLICIES:
             return (chosen.address,)
-        return tuple(address for address in service.usable if address not in self._avoided) if self._avoided else ()
+        if not self._avoided:
+            return ()
+        return tuple(address for address in service.usable if address not in self._avoided)
 
     def choose(self, now_s: float, avoided: tuple[str, ...]) -> Upstream | None:
         """Return the replica that the rollout, the visitor's cookie or else the balancer asks for, or None if there is none."""
@@ -181,7 +183,9 @@ class Sender:
 
     def head_received(self, response: Response, now_s: float) -> None:
         """Take the head of the attempt's final response, before the client gets it. Raises AssetMissingError."""
-        exchange, replica, page = self._exchange, self.replica, self.page
+        exchange = self._exchange
+        replica = self.replica
+        page = self.page
         assert replica is not None
         if page is not None:
             admission = exchange.service.admission
@@ -196,7 +200,7 @@ class Sender:
         """Count the handshake as the attempt's latency, and the tunnel as load on its replica for as long as it is open."""
         assert self.replica is not None
         balancer = self._exchange.service.balancer
-        balancer.finished(self.replica.address, now_s, now_s - self.attempt_s, True)
+        balancer.finished(self.replica.address, now_s, now_s - self.attempt_s, ok=True)
         balancer.started(self.replica.address, now_s, is_repeat=True)
 
     def response_ended(self, now_s: float, *, is_reusable: bool) -> None:
@@ -226,7 +230,8 @@ class Sender:
         if exchange.upstream is not None:
             exchange.upstream.abort()
             exchange.upstream = None
-        replica, self.replica = self.replica, None
+        replica = self.replica
+        self.replica = None
         if replica is None:
             return
         del replica.exchanges[exchange]
@@ -289,7 +294,8 @@ class Sender:
             self._retry(502, "the replica's node is silent", may_retry=True)
 
     def _is_repeatable(self) -> bool:
-        exchange, request = self._exchange, self._exchange.request
+        exchange = self._exchange
+        request = exchange.request
         # A conditional write to a bucket that took effect would get 412 the second time.
         is_idempotent = request.method in (b"GET", b"HEAD") if exchange.service.bucket else request.is_idempotent
         is_harmless = self._deliveries == 0 or (is_idempotent and self._deliveries < DELIVERIES_MAX)
@@ -324,8 +330,8 @@ class Sender:
         exchange.silence_s = exchange.service.silence_s
         exchange.client.extend_deadline()
         if isinstance(cleared, tuple):
-            self.send(monotonic(), cleared)
-        else:
+            self.send(monotonic(), spared=cleared)
+        else:  # a connection to the suspect, which has survived
             self._begin_attempt(suspect.replica, monotonic())
             self._connected(cleared)
         if self.replica is not None:

@@ -1,5 +1,8 @@
 """Shifts a service's requests to one replica while `loggos plan measure` asks for it. Each request is still sent only once.
 
+A `Shift` from the node's agent names the replica and its share of the requests. It is a *lease*: it ends unless the agent renews
+it. A request is a *miss* if it fails or is later than the shift allows.
+
 The proxy protects its visitors by itself, because the measuring agent is a second away, or gone:
 
 - While the replica has `in_flight_max` of this proxy's requests, further ones go to the others.
@@ -38,7 +41,7 @@ class Shifter:
         self._tunnels = 0  # at the replica, which are no queue
         self._requests = 0
         self._misses = 0
-        self._ended: deque[tuple[float, float, bool]] = deque(maxlen=SHIFTED_MAX)
+        self._ended: deque[tuple[float, float, bool]] = deque(maxlen=SHIFTED_MAX)  # each one's time, latency and success
 
     def renew(self, shift: Shift, replicas: Sequence[Replica], now_s: float) -> None:
         """Take up a listing's shift. Only a later serial extends the lease."""
@@ -50,8 +53,9 @@ class Shifter:
         self._tunnels = sum(exchange.is_tunnel for exchange in upstream.exchanges) if upstream else 0
 
     def steers(self, now_s: float) -> bool:
-        """Return whether the lease and the visitors' fate let it take requests from the policy."""
-        return self.shift.share > 0 and now_s < self._until_s and self._misses <= self.shift.misses_share * self._requests
+        """Return whether requests are being shifted: the lease lasts, and not too many of them have been misses."""
+        has_few_misses = self._misses <= self.shift.misses_share * self._requests
+        return self.shift.share > 0 and now_s < self._until_s and has_few_misses
 
     def steers_to(self, address: str, now_s: float) -> bool:
         """Return whether it is loading the replica at `address`."""
@@ -64,20 +68,22 @@ class Shifter:
         self._requests += 1
         if avoid or not self.steers(now_s) or upstream is None or not upstream.is_published or upstream.is_ejected:
             return self._balancer.choose(now_s, key, avoid)
-        if len(upstream.exchanges) - self._tunnels < shift.in_flight_max and self._dice.random() < shift.share:
+        in_flight = len(upstream.exchanges) - self._tunnels
+        if in_flight < shift.in_flight_max and self._dice.random() < shift.share:
             return Endpoint(self._address)
-        return self._balancer.choose(now_s, key, (self._address,))
+        return self._balancer.choose(now_s, key, avoid=(self._address,))
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None, report: LoadReport | None = None) -> None:
         """Record the end of an attempt, like `Balancer.finished`. One whose client has left counts only if it was late."""
         self._balancer.finished(name, now_s, latency_s, ok, report)
         is_late = latency_s > self.shift.latency_s
         if name == self._address and (ok is not None or is_late):
-            self._misses += is_late or not ok
+            if is_late or not ok:
+                self._misses += 1
             self._ended.append((now_s, latency_s, ok is not False))
 
     def take_ended(self, now_s: float) -> list[tuple[int, int, bool]]:
-        """Return the replica's requests that have ended since the last call, as in `Traffic.shifted`."""
+        """Return the replica's requests that have ended since the last call, each as its age and latency in µs, and success."""
         ended = [(round(1e6 * (now_s - at_s)), round(1e6 * latency_s), is_ok) for at_s, latency_s, is_ok in self._ended]
         self._ended.clear()
         return ended

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from loggos.proxy.routing import Service
     from loggos.proxy.upstream import Upstream
 
-_TOKEN_CHARS: Final = 16
+_TOKEN_CHARS: Final = 16  # of a replica's digest, in hexadecimal
+_GROUP_CHARS: Final = 2  # of the group, which follows it in the cookie
 
 
 class Sticky:
@@ -30,13 +31,16 @@ class Sticky:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._cookie = b"loggos-replica-%08x" % crc32(service.label)  # several services may share a host
-        self._pattern = re.compile(rb"[ ;]%b=([0-9a-f]{%d})\b" % (self._cookie, _TOKEN_CHARS + 2))
-        self._groups = cycle(range(256))
+        self._pattern = re.compile(rb"[ ;]%b=([0-9a-f]{%d})\b" % (self._cookie, _TOKEN_CHARS + _GROUP_CHARS))
+        self._groups = cycle(range(16**_GROUP_CHARS))
         self._tokens: dict[Upstream, bytes] = {}  # of the usable replicas
         self._by_token: dict[bytes, Upstream] = {}
 
     def update(self, replicas: Sequence[Replica]) -> None:
-        """Take up a listing, after the service has. A digest of an address would reveal it, since addresses are few."""
+        """Compute the replicas' tokens, once the service has taken up their listing.
+
+        A token is a digest of the replica's task. One of its address would reveal that, since addresses are few.
+        """
         tasks = {each.address: each.task for each in replicas if each.is_published}
         usable = self._service.rollout.usable()
         self._tokens = {each: _digest(b"%b %d" % (self._service.label, tasks[each.address])) for each in usable}
@@ -68,7 +72,9 @@ class Sticky:
         found = self._pattern.search(cookies_of(request))
         value = found[1] if found else b""
         named = self._by_token.get(value[:_TOKEN_CHARS])
-        return value, None if named is None or named.is_ejected else named
+        if named is None or named.is_ejected:
+            return value, None
+        return value, named
 
 
 def _digest(text: bytes) -> bytes:

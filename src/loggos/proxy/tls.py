@@ -65,12 +65,13 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
         client.tls_bytes = TLS_BYTES
         if plain := b"".join(pieces):
             client.data_received(plain)
-        if pieces and not pieces[-1]:
+        if pieces and not pieces[-1]:  # the client's close_notify
             self.eof_received()
         elif self._overhead_bytes > OVERHEAD_BYTES_MAX:
             client.abort()
         elif is_incomplete:
-            kept_bytes = (HANDSHAKE_BYTES if self._is_handshaking else RECORD_BYTES) + BUFFER_FACTOR * self._overhead_bytes
+            openssl_bytes = HANDSHAKE_BYTES if self._is_handshaking else RECORD_BYTES
+            kept_bytes = openssl_bytes + BUFFER_FACTOR * self._overhead_bytes
             client.tls_bytes += kept_bytes
             client.proxy.budget.spend(kept_bytes)
 
@@ -89,7 +90,7 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
             return pieces, True
         finally:
             if incoming.pending:
-                incoming.read()
+                incoming.read()  # discards the rest, since the next connection needs an empty buffer
             if self._outgoing.pending:  # the handshake, or an alert
                 self._flush()
         return pieces, False
@@ -124,7 +125,10 @@ class ClientTls(asyncio.Transport, asyncio.Protocol):
             return
         records = []
         try:
-            while len(data) > (sent := self._tls.write(data[:STEP_BYTES])):  # smaller blocks are cheaper to allocate
+            while True:
+                sent = self._tls.write(data[:STEP_BYTES])  # smaller blocks are cheaper to allocate
+                if sent >= len(data):
+                    break
                 records.append(self._outgoing.read())
                 data = memoryview(data)[sent:]
         except ssl.SSLError:

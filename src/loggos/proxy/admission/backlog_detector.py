@@ -1,15 +1,23 @@
-"""Recognizes a growing queue inside a replica by the answers that come out of it.
+"""Recognizes a growing queue inside a replica by the responses that come out of it, and proposes a first limit for it.
 
 Latency alone does not reveal a queue, since a page may be slow, or its dependency may have become slow. A queue shows a pattern:
 
 - Requests are answered in order. One that a later request has overtaken, as a long poll is, does not count as waiting.
-- Their latency rises in several steps, and the backlog promises a still longer wait.
+- Their latency rises in several steps, and the unanswered requests promise a still longer wait.
 
-A dependency that is slowing down shows the same pattern for a while. So the evidence must be much stronger unless the rate of
-requests has surged while that of responses has held: a full replica serves at least what it served before.
-Visitors who give up are always evidence.
+A dependency that is slowing down shows the same pattern for a while. So the evidence must be much stronger unless there is a
+*surge*: the rate of requests has risen while that of responses has held, since a full replica serves at least what it served
+before. Visitors who give up are always evidence.
 
-The *front* is the latest request that has been answered, and the *backlog* are the unanswered ones after it.
+Terms:
+
+- The *front* is the most recently sent request that has been answered.
+- The *backlog* are the unanswered requests that were sent after the front.
+- A *step* is a clear increase of the front's latency over that at the previous step, and a *rise* is a series of steps.
+- *Answers* are the responses to the requests that this detector follows. *Arrivals* and *responses* count all requests, also
+  those that the limits leave out.
+
+Counts of random events have a standard deviation of about their square root, which is how this file allows for chance.
 """
 
 from __future__ import annotations
@@ -22,57 +30,79 @@ from typing import Final, NamedTuple
 from loggos.proxy.admission.flood_watch import OVERDUE_MIN, FloodWatch
 from loggos.proxy.admission.in_flight import count_sent_after
 
-STEP: Final = 1.15  # a factor by which the latency rises, besides STEP_S
+# When a rise continues, and when it ends.
+STEP: Final = 1.15  # A step is a latency of at least this factor times that of the previous step, plus STEP_S.
 STEP_S: Final = 0.01
+FALL: Final = 0.75  # A rise ends when the latency falls below this share of that at its last step,
+STALL_LATENCIES: Final = 2  # or when no step has come for this many latencies, plus STALL_S.
+STALL_S: Final = 0.5
+
+# What a rise needs before it is judged at all.
 STEPS_MIN: Final = 2
-FALL: Final = 0.75  # of the last step's latency, below which a rise has ended
-STALL_S: Final = 0.5  # beyond two latencies without a step, after which a rise has ended
-JUDGING_PAUSE_S: Final = 0.02  # since judging counts the backlog
-BACKLOG_MIN: Final = 8
 ANSWERS_MIN: Final = 4
-ANSWERED_SHARE_MIN: Final = 0.6  # of the requests that the front has passed during the rise
-SURGE: Final = 1.25  # of the usual rate of requests
-SURGE_DEVIATIONS: Final = 3.5  # beyond that, since the rate is compared again and again
-EXCESS_DEVIATIONS: Final = 3.5  # by which the requests must outnumber the responses, unless there are STEPS_BEYOND_CHANCE
-STEPS_BEYOND_CHANCE: Final = 6
-FIRST_WAIT_S: Final = 0.15  # of the rise so far, for which the first limit is made
-KEPT_SHARE: Final = 0.95  # of the rate of responses before the rise
-RISE_S_MAX: Final = 8.0  # which is a queue however slowly it came
-EXPECTED_S: Final = 20.0
+DURATION_SHARE_MIN: Final = 1 / 4  # The rise must have lasted for this share of the present latency.
+BACKLOG_MIN: Final = 8
+ANSWERED_SHARE_MIN: Final = 0.6  # Of the requests that the front has passed, this share must be answered, as in a queue.
+JUDGING_PAUSE_S: Final = 0.02  # between two judgements, since each has to count the backlog
+
+# What counts as a surge.
+SURGE: Final = 1.25  # The arrivals must exceed their usual number by this factor,
+SURGE_DEVIATIONS: Final = 3.5  # and by this many standard deviations more, since they are compared again and again.
+EXCESS_DEVIATIONS: Final = 3.5  # They must outnumber the responses by this many standard deviations,
+STEPS_BEYOND_CHANCE: Final = 6  # unless the rise has this many steps.
+KEPT_SHARE: Final = 0.95  # The responses must keep this share of their rate from before the rise.
+EXPECTED_S: Final = 20.0  # For this long after a queue has ended, the arrivals need not exceed their usual number.
+
+RISE_S_MAX: Final = 8.0  # A latency that has risen by this much shows a queue, however slowly it came.
+
+# When visitors who give up show a queue.
 LEAVERS_MIN: Final = 5
-GAVE_UP_S: Final = 0.5
-LATENCY_S_MIN: Final = 0.05  # for which a limit is made after visitors have left
-ANSWERS_KEPT_S: Final = 15.0  # an older front is from before the page was quick, when its answers were not counted
-MEMORY: Final = 0.9  # of the usual rates, after a second
+GAVE_UP_S: Final = 0.5  # A visitor who leaves earlier is not counted.
+
+# The first limit is a rate times a latency (Little's law), with a margin.
+MARGIN: Final = 2  # so that a limit which was set by mistake is hardly ever reached
+FIRST_WAIT_S: Final = 0.15  # The limit allows for at most this much of the latency's rise.
+LEAVER_WAIT_SHARE: Final = 1 / 8  # After visitors have left, it allows for at most this share of their wait,
+LATENCY_S_MIN: Final = 0.05  # but at least for this latency.
+ANSWERS_KEPT_S: Final = 15.0  # An older front is from before the page was quick, when its answers were not counted.
+
+READING_S: Final = 1  # between two updates of a usual rate
+MEMORY: Final = 0.9  # the weight that the past keeps in a usual rate after a second
 
 
 class _Evidence(NamedTuple):
-    rise_s: float  # of the latency so far
-    expected_rise_s: float  # for a request that joins the backlog
-    excess: float  # the requests for each answer
+    """Three measures of a queue, either as they were observed, or as the least that is needed."""
+
+    rise_s: float  # by how much the latency has risen so far
+    expected_rise_s: float  # by how much it will have risen for a request that joins the backlog now
+    excess: float  # that request's expected latency, as a multiple of the present one
+
+    def reaches(self, needed: _Evidence) -> bool:
+        return self.rise_s >= needed.rise_s and self.expected_rise_s >= needed.expected_rise_s and self.excess >= needed.excess
 
 
-IN_A_SURGE: Final = _Evidence(0.06, 0.5, 1.25)
-AT_THE_USUAL_RATE: Final = _Evidence(1.0, 10.0, 2.0)
+IN_A_SURGE: Final = _Evidence(rise_s=0.06, expected_rise_s=0.5, excess=1.25)
+AT_THE_USUAL_RATE: Final = _Evidence(rise_s=1.0, expected_rise_s=10.0, excess=2.0)
 
 
 @dataclass(slots=True)
 class _Rise:
-    """A series of ever later answers. Its counts begin at its first step."""
+    """A series of ever later answers."""
 
     from_s: float  # the latency before it
     step_s: float  # the latency at its last step
     stepped_s: float  # the time of that step
     steps: int = 0
+    answers: int = 0  # since its first step
+    judged_s: float = 0.0  # when it was last judged
+    # The state at its first step, with which later counts are compared:
     began_s: float = 0.0
     front_s: float = 0.0
     backlog: int = 0
     arrived: int = 0
-    usual_per_s: float = 0.0
+    usual_per_s: float = 0.0  # the usual rate of arrivals
     responded: int = 0
     responded_per_s: float = 0.0
-    answers: int = 0
-    judged_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -87,6 +117,7 @@ class _UsualRate:
     last_per_s: float = 0.0
 
     def read(self, now_s: float) -> None:
+        """Take the events since the previous reading into the rate. `last_per_s` is the rate of only those."""
         elapsed_s = now_s - self.read_s
         kept = MEMORY**elapsed_s
         self.faded_count = kept * self.faded_count + self.count - self.read_count
@@ -116,20 +147,20 @@ class BacklogDetector:
         self._watched_s = -inf
         self._answers = _UsualRate(now_s)
         self._requests = requests
-        self._rise = _Rise(inf, inf, now_s)
+        self._rise = _Rise(from_s=inf, step_s=inf, stepped_s=now_s)
         self._expected_until_s = -inf
         self._leavers = 0  # since the front has moved
 
     def read_rates(self, now_s: float) -> None:
         """Take `arrivals` and `responses` into their usual rates, unless that was done within the last second."""
-        if now_s >= self.arrivals.read_s + 1:
+        if now_s >= self.arrivals.read_s + READING_S:
             self.arrivals.read(now_s)
             self.responses.read(now_s)
             self.flood.read()
 
     def excuse(self) -> None:
         """End the present rise, which has a known cause."""
-        self._rise.step_s = inf
+        self._rise.step_s = inf  # The next answer counts as a fall.
 
     def expect_return(self, now_s: float) -> None:
         """Note that a queue has ended. The usual rate includes its cause, so for a while no surge is needed to find it again."""
@@ -150,24 +181,29 @@ class BacklogDetector:
             return False
         self._watched_s = now_s
         backlog = self.sent_after(self.front_s)
-        overdue = backlog - self.sent_after(now_s - max(self.flood.overdue_s, self.latency_s))
-        usual = max(self.arrivals.per_s, self.arrivals.last_per_s) * (now_s - self.front_s)
-        return self.flood.judge(backlog, overdue, usual, now_s)
+        overdue_age_s = max(self.flood.overdue_s, self.latency_s)
+        overdue = backlog - self.sent_after(now_s - overdue_age_s)
+        usual_backlog = max(self.arrivals.per_s, self.arrivals.last_per_s) * (now_s - self.front_s)
+        return self.flood.judge(backlog, overdue, usual_backlog, now_s)
 
     def answered(self, sent_s: float, now_s: float) -> float:
-        """Take an answer."""
+        """Record the answer to a request that was sent at `sent_s`. Return a first limit if it proves a queue, or else 0."""
         rise = self._rise
+        latency_s = now_s - sent_s
         self._answers.count += 1
-        self.flood.answered(now_s - sent_s, now_s)
-        rise.answers += sent_s > rise.front_s
-        if sent_s < self.front_s:
+        self.flood.answered(latency_s, now_s)
+        if sent_s > rise.front_s:
+            rise.answers += 1
+        if sent_s < self.front_s:  # It was overtaken, so its latency says nothing about a queue.
             return 0
         self.front_s = sent_s
-        self.latency_s = latency_s = now_s - sent_s
+        self.latency_s = latency_s
         self._leavers = 0
-        if now_s >= self._answers.read_s + 1:
+        if now_s >= self._answers.read_s + READING_S:
             self._answers.read(now_s)
-        if latency_s < FALL * rise.step_s or now_s - rise.stepped_s > 2 * rise.step_s + STALL_S:
+        has_fallen = latency_s < FALL * rise.step_s
+        has_stalled = now_s - rise.stepped_s > STALL_LATENCIES * rise.step_s + STALL_S
+        if has_fallen or has_stalled:  # The next rise begins from this latency.
             rise.from_s = rise.step_s = latency_s
             rise.stepped_s = now_s
             rise.steps = 0
@@ -176,6 +212,7 @@ class BacklogDetector:
         return self._judge(now_s) if rise.steps >= STEPS_MIN else 0
 
     def _step(self, now_s: float) -> None:
+        """Count a step of the rise. At the first, note the state from which the rise is measured."""
         rise = self._rise
         rise.step_s = self.latency_s
         rise.stepped_s = now_s
@@ -192,43 +229,66 @@ class BacklogDetector:
             rise.answers = 0
 
     def _judge(self, now_s: float) -> float:
-        rise, latency_s = self._rise, self.latency_s
+        """Return a first limit if the present rise proves a queue, or else 0."""
+        rise = self._rise
+        latency_s = self.latency_s
         elapsed_s = now_s - rise.began_s
-        if rise.answers < ANSWERS_MIN or elapsed_s <= latency_s / 4 or now_s < rise.judged_s + JUDGING_PAUSE_S:
+        is_too_young = rise.answers < ANSWERS_MIN or elapsed_s <= DURATION_SHARE_MIN * latency_s
+        if is_too_young or now_s < rise.judged_s + JUDGING_PAUSE_S:
             return 0
         rise.judged_s = now_s
         backlog = self.sent_after(self.front_s)
-        passed = rise.answers + self.sent_after(rise.front_s) - backlog
-        if self.flood.suspects(now_s):  # the requests that the proxy holds belong to the backlog
-            backlog = max(backlog, rise.backlog + self.arrivals.count - rise.arrived - self.responses.count + rise.responded)
-        if backlog < BACKLOG_MIN or rise.answers < ANSWERED_SHARE_MIN * passed:
+        overtaken = self.sent_after(rise.front_s) - backlog
+        passed = rise.answers + overtaken  # the requests that the front has passed during the rise
+        if self.flood.suspects(now_s):  # The requests that the proxy holds belong to the backlog too.
+            arrived, responded = self._counts_in_rise()
+            backlog = max(backlog, rise.backlog + arrived - responded)
+        is_in_order = rise.answers >= ANSWERED_SHARE_MIN * passed
+        if backlog < BACKLOG_MIN or not is_in_order:
             return 0
         served_per_s = passed / elapsed_s
-        expected_s = backlog / served_per_s
-        found = _Evidence(latency_s - rise.from_s, expected_s - rise.from_s, expected_s / latency_s)
+        expected_s = backlog / served_per_s  # the latency of a request that joins the backlog now
+        observed = _Evidence(
+            rise_s=latency_s - rise.from_s, expected_rise_s=expected_s - rise.from_s, excess=expected_s / latency_s
+        )
         needed = IN_A_SURGE if self._is_surge(elapsed_s, now_s) else AT_THE_USUAL_RATE
-        is_queue = found.rise_s >= RISE_S_MAX or all(have >= need for have, need in zip(found, needed, strict=True))
-        # Twice what the replicas have served, so that a limit which was set by mistake is hardly ever reached.
-        return 2 * served_per_s * min(latency_s, rise.from_s + FIRST_WAIT_S) if is_queue else 0
+        is_queue = observed.rise_s >= RISE_S_MAX or observed.reaches(needed)
+        if not is_queue:
+            return 0
+        allowed_latency_s = min(latency_s, rise.from_s + FIRST_WAIT_S)
+        return MARGIN * served_per_s * allowed_latency_s
+
+    def _counts_in_rise(self) -> tuple[int, int]:
+        """Return the numbers of arrivals and of responses since the first step of the rise."""
+        return self.arrivals.count - self._rise.arrived, self.responses.count - self._rise.responded
 
     def _is_surge(self, elapsed_s: float, now_s: float) -> bool:
+        """Return whether, in the `elapsed_s` of the rise, more requests have arrived while the responses have kept their rate."""
         rise = self._rise
+        arrived, responded = self._counts_in_rise()
         usual = rise.usual_per_s * elapsed_s
-        arrived, responded = self.arrivals.count - rise.arrived, self.responses.count - rise.responded
         are_more = arrived > SURGE * usual + SURGE_DEVIATIONS * sqrt(usual) or now_s < self._expected_until_s
-        has_held = responded >= KEPT_SHARE * rise.responded_per_s * elapsed_s
-        is_no_chance = rise.steps >= STEPS_BEYOND_CHANCE or arrived - responded >= EXCESS_DEVIATIONS * sqrt(arrived + responded)
-        return has_held and ((are_more and is_no_chance) or self.flood.suspects(now_s))
+        outnumber_responses = arrived - responded >= EXCESS_DEVIATIONS * sqrt(arrived + responded)
+        is_beyond_chance = rise.steps >= STEPS_BEYOND_CHANCE or outnumber_responses
+        responses_have_held = responded >= KEPT_SHARE * rise.responded_per_s * elapsed_s
+        return responses_have_held and ((are_more and is_beyond_chance) or self.flood.suspects(now_s))
 
     def dropped(self, sent_s: float, now_s: float) -> float:
-        """Take the end of a request that got no answer. Without a rise, half of all visitors must have given up."""
+        """Record the end of a request that got no answer. Return a first limit if it proves a queue, or else 0.
+
+        The proof is that LEAVERS_MIN visitors in the backlog have given up. Without a rise, they must also be at least half as
+        many as the unanswered requests.
+        """
         waited_s = now_s - sent_s
-        if sent_s <= self.front_s or waited_s <= max(GAVE_UP_S, self._rise.from_s):
+        was_in_backlog = sent_s > self.front_s
+        if not was_in_backlog or waited_s <= max(GAVE_UP_S, self._rise.from_s):
             return 0
         self._leavers += 1
         has_risen = self._rise.steps >= STEPS_MIN
-        if self._leavers < LEAVERS_MIN or not (has_risen or 2 * self._leavers >= len(self._requests)):
+        have_many_left = 2 * self._leavers >= len(self._requests)
+        if self._leavers < LEAVERS_MIN or not (has_risen or have_many_left):
             return 0
-        latency_s = max(min(self.latency_s, waited_s / 8), self._rise.from_s, LATENCY_S_MIN)
+        tolerated_s = min(self.latency_s, LEAVER_WAIT_SHARE * waited_s)
+        allowed_latency_s = max(tolerated_s, self._rise.from_s, LATENCY_S_MIN)  # never below the latency before the rise
         rate = self._answers if now_s - self.front_s < ANSWERS_KEPT_S else self.arrivals
-        return max(2 * rate.per_s * latency_s, 1)
+        return max(MARGIN * rate.per_s * allowed_latency_s, 1)

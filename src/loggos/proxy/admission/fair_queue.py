@@ -76,14 +76,18 @@ class FairQueue(Generic[Request, Lane]):
             entry = max((next(reversed(entries)) for entries in waiting), key=_since_s)
         else:
             entry = min((next(iter(entries)) for entries in waiting), key=_since_s)
+        self._count_turn(client)
+        self.remove(entry)
+        return entry
+
+    def _count_turn(self, client: Hashable) -> None:
+        """Use up a turn of a sparse client. After its last one, or if it is not sparse, it goes to the end of the round."""
         if self._sparse.get(client, 0) > 1:
             self._sparse[client] -= 1
         else:
             self._sparse.pop(client, None)
             self._others[client] = None
             self._others.move_to_end(client)
-        self.remove(entry)
-        return entry
 
     def oldest_of(self, client: Hashable) -> Entry[Request, Lane]:
         """Return the longest waiting request of a client or, if it has none, of all."""

@@ -1,8 +1,11 @@
-"""Suspects a queue inside a replica before its answers can prove one.
+"""Suspects a queue inside a replica before its responses can prove one (backlog_detector.py).
 
-The proof takes several answers, and meanwhile a flood adds many seconds of work that no proxy can take back. A flood is suspected
-if requests suddenly come much faster, and several are overdue although the replica keeps answering. A suspicion is brief and
-rare, so it costs a healthy service little.
+The proof takes several responses, and meanwhile a flood adds many seconds of work that no proxy can take back. A flood is
+suspected if requests suddenly come much faster, and several are overdue although the replica keeps answering. While the suspicion
+lasts, the proxy sends no more requests than the replica has already. A suspicion is brief and rare, so it costs a healthy service
+little.
+
+Times are compared with the *highest usual latency*: a maximum of the recent latencies that slowly fades.
 """
 
 from __future__ import annotations
@@ -10,24 +13,25 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-RATE_FACTOR: Final = 3.0  # of the usual rate of requests
-OVERDUE_FACTOR: Final = 1.1  # of the highest usual latency
-OVERDUE_MIN: Final = 4
-SILENCE_FACTOR: Final = 4.0  # of that latency. A full replica keeps answering, and a longer silence means slower requests.
-SUSPICION_S: Final = 1.2
+RATE_FACTOR: Final = 3.0  # A flood has this many times the usual rate of requests.
+OVERDUE_FACTOR: Final = 1.1  # A request is overdue after this many times the highest usual latency.
+OVERDUE_MIN: Final = 4  # requests that must be overdue
+# A full replica keeps answering. A silence of this many times the highest usual latency means slower requests, not a flood.
+SILENCE_FACTOR: Final = 4.0
+SUSPICION_S: Final = 1.2  # the longest that a suspicion lasts
 PAUSE_S: Final = 20.0  # between two suspicions
-MEMORY: Final = 0.9  # of the highest latency, with each reading
+MEMORY: Final = 0.9  # the share of the highest usual latency that is kept at each reading
 
 
 class FloodWatch:
     """Follows the latencies of one page or service."""
 
     def __init__(self) -> None:
-        self._highest_s = 0.0  # of the latencies before the last reading
-        self._recent_s = 0.0  # and since then
-        self._answered_s = -inf
-        self._began_s = -inf  # of the last suspicion
-        self._silence_s = 0.0  # which ends it
+        self._highest_s = 0.0  # the highest usual latency, as of the last reading
+        self._recent_s = 0.0  # the highest latency since that reading
+        self._answered_s = -inf  # when the last response came
+        self._began_s = -inf  # when the last suspicion began
+        self._silence_s = 0.0  # the time without a response that ends that suspicion
 
     def answered(self, latency_s: float, now_s: float) -> None:
         """Record a response."""
@@ -50,7 +54,11 @@ class FloodWatch:
         return now_s - self._answered_s < SILENCE_FACTOR * self._highest_s and now_s > self._began_s + PAUSE_S
 
     def judge(self, backlog: int, overdue: int, usual: float, now_s: float) -> bool:
-        """Return whether a suspicion begins. `usual` is what the backlog would be at the usual rate of requests."""
+        """Return whether a suspicion begins.
+
+        `backlog` counts the requests that wait in the replica, and `overdue` those of them that are overdue. `usual` is what the
+        backlog would be at the usual rate of requests.
+        """
         if overdue < OVERDUE_MIN or backlog < RATE_FACTOR * usual + OVERDUE_MIN:
             return False
         self._began_s = now_s

@@ -1,8 +1,11 @@
 """`Gate` decides for one service whether a request is sent, waits or is refused.
 
 A request needs a place at a replica, and one within the latency limits of the service and of its *page*, which is the first
-segment of its path. The limits leave out *quick* pages. Those evidently pass no bottleneck and would hide one, and counting
-them would cost the most CPU.
+segment of its path. A latency limit (latency_limit.py) caps the unanswered requests once a queue has shown inside the replicas.
+The limits leave out *quick* pages, whose responses all come at once. Those evidently pass no bottleneck and would hide one, and
+counting them would cost the most CPU.
+
+Requests without a place wait in a `FairQueue`. `Overload` decides when that serves the newest first, and when it refuses.
 
 The caller's duties:
 
@@ -20,16 +23,19 @@ from collections.abc import Callable, Hashable
 from math import inf
 from typing import Final, Generic, NamedTuple
 
+from loggos.proxy.admission.backlog_detector import READING_S
 from loggos.proxy.admission.fair_queue import Entry, FairQueue, Request
 from loggos.proxy.admission.latency_limit import LatencyLimit
 from loggos.proxy.admission.overload import Overload
 
-QUICK_S: Final = 0.03  # within which a quick page has given all its responses for QUICK_AFTER_S
-QUICK_AFTER_S: Final = 1.0
-QUICK_AFTER_RESPONSES: Final = 250  # quick ones in a row also suffice, so that a busy proxy's own short pauses cost little
+QUICK_S: Final = 0.03  # A response within this time is quick.
+QUICK_AFTER_S: Final = 1.0  # A page is quick once all its responses have been for this long,
+QUICK_AFTER_RESPONSES: Final = 250  # or this many in a row, so that a busy proxy's own short pauses cost little.
 PAGES_MAX: Final = 64  # further ones count as one page
 PAGE_MEMORY_S: Final = 60.0  # for which an unused page is remembered
+SWEEP_S: Final = PAGE_MEMORY_S / 4  # between two searches for unused pages
 YIELD_S: Final = 1.0  # for which a page goes last after a slow download. Its next turn then comes, however busy the others are.
+# Matches a path's first segment, with any "/api" and "/v2" before it.
 _PAGE: Final = re.compile(rb"(?:/(?:api|v[0-9]{1,2})(?=/)){0,2}/?[^/?]{0,40}")
 
 
@@ -39,7 +45,7 @@ class Page(LatencyLimit):
     def __init__(self, now_s: float) -> None:
         super().__init__(now_s)
         self.is_quick = False
-        self._slow_s = -inf  # when a response last was not
+        self._slow_s = -inf  # when the last response came that was not quick
         self._quick_responses = 0  # since then
         self.downloaded_s = -inf  # when a replica last ended a response that was far ahead of its client. The caller sets this.
 
@@ -66,9 +72,9 @@ class Gate(Generic[Request]):
     def __init__(self, length_max: int, now_s: float) -> None:
         self.queue: FairQueue[Request, Lane] = FairQueue()
         self.overload = Overload()
-        self.finds_limits = True
+        self.finds_limits = True  # False if the user has set the concurrency, so that the latency limits do not apply
         self._length_max = length_max
-        self._whole = LatencyLimit(now_s)
+        self._whole = LatencyLimit(now_s)  # the limit of the whole service
         self._arrivals = self._whole.detector.arrivals
         self._responses = self._whole.detector.responses
         self._pages: dict[bytes, Page] = {}
@@ -82,7 +88,7 @@ class Gate(Generic[Request]):
         assert found is not None
         page = self._pages.get(found[0]) or self._add_page(found[0], now_s)
         arrivals = page.detector.arrivals
-        if now_s >= arrivals.read_s + 1:
+        if now_s >= arrivals.read_s + READING_S:
             page.detector.read_rates(now_s)
             self._whole.detector.read_rates(now_s)
         arrivals.count += 1
@@ -90,12 +96,15 @@ class Gate(Generic[Request]):
         return page
 
     def _add_page(self, name: bytes, now_s: float) -> Page:
-        if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > PAGE_MEMORY_S / 4:
+        """Return a further page, or the one for all others if there is no space even without the unused pages."""
+        if len(self._pages) >= PAGES_MAX and now_s - self._swept_s > SWEEP_S:
             self._swept_s = now_s
             recent_s = now_s - PAGE_MEMORY_S
             pages = self._pages.items()
             self._pages = {key: page for key, page in pages if page.detector.arrivals.read_s > recent_s or page.is_limited}
-        return self._pages.setdefault(name, Page(now_s)) if len(self._pages) < PAGES_MAX else self._other_pages
+        if len(self._pages) >= PAGES_MAX:
+            return self._other_pages
+        return self._pages.setdefault(name, Page(now_s))
 
     def _limits(self) -> list[LatencyLimit]:
         return [each for each in (self._whole, self._other_pages, *self._pages.values()) if each.is_limited]
@@ -168,23 +177,31 @@ class Gate(Generic[Request]):
         self.overload.left(waited_s, now_s)
 
     def take(self, has_place: Callable[[tuple[str, ...]], bool], now_s: float) -> Entry[Request, Lane] | None:
-        """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one.
+        """Remove and return the next request to send. `has_place` says whether a lane's replicas can take one."""
+        lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
+        if not lanes:
+            return None
+        entry = self.queue.take(self._preferred(lanes, now_s), newest_first=self.overload.serves_newest)
+        self.overload.passed += 1
+        self._latest_passed_s = max(self._latest_passed_s, entry.since_s)
+        return entry
+
+    def _preferred(self, lanes: dict[Lane, None], now_s: float) -> dict[Lane, None]:
+        """Return the lanes without those that go last, unless that would leave none.
 
         A page of slow downloads goes last, since its clients wait for their own networks anyway.
         In an overload, the slowest page goes last while it has most of the requests at the replicas, so that others get places.
         """
-        lanes = {lane: None for lane in self.queue.lanes if self.is_open(lane.page) and has_place(lane.replicas)}
-        if not lanes:
-            return None
-        lanes = {lane: None for lane in lanes if now_s > lane.page.downloaded_s + YIELD_S} or lanes
+        without_downloads = {lane: None for lane in lanes if now_s > lane.page.downloaded_s + YIELD_S}
+        if without_downloads:
+            lanes = without_downloads
         slowest = max((lane.page for lane in lanes), key=lambda page: page.detector.latency_s)
         has_most = not slowest.is_quick and 2 * len(slowest.requests) > len(self._whole.requests)
         if has_most and self.overload.serves_newest:
-            lanes = {lane: None for lane in lanes if lane.page is not slowest} or lanes
-        entry = self.queue.take(lanes, newest_first=self.overload.serves_newest)
-        self.overload.passed += 1
-        self._latest_passed_s = max(self._latest_passed_s, entry.since_s)
-        return entry
+            without_slowest = {lane: None for lane in lanes if lane.page is not slowest}
+            if without_slowest:
+                return without_slowest
+        return lanes
 
     @property
     def needs_ticks(self) -> bool:
@@ -201,7 +218,9 @@ class Gate(Generic[Request]):
         self.overload.tick(now_s, len(self.queue.entries), len(self._whole.requests), oldest_wait_s, has_bottleneck)
         if not self.overload.refuses:
             return []
-        refused = list(self.queue.since(min(now_s - self.overload.patience_s, self._latest_passed_s)))
+        # A request is refused only if it has waited for too long, and a later one has been sent before it.
+        arrived_before_s = min(now_s - self.overload.patience_s, self._latest_passed_s)
+        refused = list(self.queue.since(arrived_before_s))
         for entry in refused:
             self.queue.remove(entry)
             self.overload.refused(now_s)

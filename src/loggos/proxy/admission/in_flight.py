@@ -1,4 +1,7 @@
-"""The unanswered requests, as the limits keep them: the time at which each was sent, in that order."""
+"""Counts among the unanswered requests, which the proxy's limits keep as a dictionary of the times at which they were sent.
+
+Requests are inserted as they are sent, so the dictionary is ordered by time, and a count can stop at the first older one.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,16 @@
-"""Limits the requests at a bottleneck that pings do not show, such as a pool of connections inside an asynchronous server.
+"""Limits the unanswered requests at a bottleneck inside replicas, such as a pool of connections in an asynchronous server.
 
-There is no limit until backlog_detector.py finds a queue. The limit is then tested for as long as it holds requests back: it
-alternates between its value and half of that. If the latency halves too, the requests only wait for each other, and the limit
-falls. If the latency stays, it rises. The phases follow the wall clock, so that all proxies make the test together. The limit
-ends when it has not been needed for a while.
+replica_limit.py finds how many workers a replica has, but cannot see a queue behind them. This limit finds one from latencies:
 
-While a flood is only suspected, the limit is the requests that have been sent already. It ends with the suspicion.
+1. There is no limit until backlog_detector.py has *proven* a queue. While it only suspects a flood, the limit is the number of
+   requests that have been sent already, and ends with the suspicion.
+2. A proven limit is tested for as long as it holds requests back. It alternates between a *high phase* at its value and a *low
+   phase* at half of that. If the latency halves too, the requests only wait for each other, and the limit falls. If the latency
+   stays, the limit rises. The phases follow the wall clock, so that all proxies make the test together.
+3. The limit ends when it has not been needed for a while.
+
+A request is *overtaken* if one that was sent later has been answered. An overtaken request that stays open for long, as a long
+poll does, is *parked*: it waits for something else than the bottleneck, and stops counting.
 """
 
 from __future__ import annotations
@@ -18,29 +23,48 @@ from typing import Final
 from loggos.proxy.admission.backlog_detector import BacklogDetector
 
 LIMIT_MIN: Final = 2
-BYPASS_S: Final = 0.1  # an answer within this time, and within BYPASS_SHARE of the others' latency, came from a cache or the like
-BYPASS_SHARE: Final = 1 / 4
-PHASE_S: Final = 2.0  # or a power of PHASE_FACTOR times that, so that it lasts for PHASE_LATENCIES
-PHASE_FACTOR: Final = 4
-PHASE_LATENCIES: Final = 1.5
-SETTLING: Final = 0.4  # of a phase, during which the requests of other pages adjust to it
+UNNEEDED_S: Final = 1.5  # A limit ends after this time unused. Long polls could otherwise fill one that a burst has left behind.
+
+# An answer within both of these has bypassed the bottleneck, as through a cache, and is ignored.
+BYPASS_S: Final = 0.1
+BYPASS_SHARE: Final = 1 / 4  # of the other requests' latency
+
+# The phases of the test.
+PHASE_S: Final = 2.0  # the shortest phase
+PHASE_LATENCIES: Final = 1.5  # A phase must last for this many latencies,
+PHASE_FACTOR: Final = 4  # and is multiplied by this until it does.
+SETTLING: Final = 0.4  # the first share of a phase, which is not sampled, because the requests of other pages still adjust to it
+NEEDED_PHASES: Final = 1.5  # A limit that was reached within this many phases was reached in the last high one.
+
+# How the test changes the limit. The ratio is the low phase's latency divided by the high phase's.
+RATIO: Final = 0.6  # At this ratio, half the limit just keeps the bottleneck busy, and the limit stays.
+RATIO_MIN: Final = 1 / 2  # Half the limit can at most halve the latency.
+SLACK_S: Final = 0.02  # is added to the low phase's latency, so that a fast service keeps a generous limit
+CHANGE_MAX: Final = 3.0  # the largest factor by which one test raises the limit
 SAMPLES_MIN: Final = 4  # in each phase
-SAMPLES_FOR_HALF_A_STEP: Final = 4  # few samples are noisy, and change the limit less
-RATIO: Final = 0.6  # of the two phases' latencies, at which half the limit just keeps the bottleneck busy
-SLACK_S: Final = 0.02  # so that a fast service keeps a generous limit
-CHANGE_MAX: Final = 3.0
-PARKED_LATENCIES: Final = 4.0  # an overtaken request that has taken this many times as long as others waits for something else
-PARKED_S_MIN: Final = 1.0
-BACKLOG_S: Final = 4.0  # by which a request of the backlog may be older than that
-YOUNG_S: Final = 2.0  # for which a limit rests on few answers
-OVERTAKEN_FACTOR: Final = 4  # for a young limit. Overtaken requests are being worked on, and so are a few times as many others.
-UNNEEDED_S: Final = 1.5  # after which a limit ends. Long polls could otherwise fill the limit that a burst has left behind.
+SAMPLES_FOR_HALF_A_STEP: Final = 4  # Few samples are noisy, and change the limit less.
+
+# When a request is parked.
+PARKED_LATENCIES: Final = 4.0  # It has taken this many times as long as others,
+PARKED_S_MIN: Final = 1.0  # and at least this long.
+BACKLOG_S: Final = 4.0  # A request that has not been overtaken gets this much more time.
+
+# A young limit rests on few answers, and may be far too low. The replica is evidently working on the overtaken requests, and so
+# on a few times as many others. So a young limit is at least OVERTAKEN_FACTOR times the overtaken requests.
+YOUNG_S: Final = 2.0
+OVERTAKEN_FACTOR: Final = 4
 
 
 @dataclass(slots=True)
 class _Mean:
+    """The latencies that were sampled in one phase."""
+
     count: int = 0
     total_s: float = 0.0
+
+    @property
+    def mean_s(self) -> float:
+        return self.total_s / self.count
 
 
 class LatencyLimit:
@@ -53,8 +77,8 @@ class LatencyLimit:
         self.is_limited = False
         self.is_proven = False  # the limit rests on more than a suspicion
         self._slow_until_s = -inf  # quick answers are the exception until then
-        self._high = 0.0
-        self._is_low = False
+        self._high = 0.0  # the limit in the high phase, before rounding
+        self._is_low = False  # the present phase
         self._settled_s = 0.0  # from when the latency shows the present phase
         self._needed_s = -inf  # when the whole limit last held a request back
         self._ends_s = 0.0
@@ -85,15 +109,16 @@ class LatencyLimit:
             return
         latency_s = now_s - sent_s
         samples = self._tested.pop(request, None) if self._tested else None
-        if now_s < self._slow_until_s and latency_s < min(BYPASS_S, BYPASS_SHARE * self.detector.latency_s):
+        others_are_slow = now_s < self._slow_until_s
+        if others_are_slow and latency_s < min(BYPASS_S, BYPASS_SHARE * self.detector.latency_s):
             return
         self._slow_until_s = now_s + PARKED_S_MIN + latency_s
         if samples is not None:
             samples.count += 1
             samples.total_s += latency_s
-        found = self.detector.answered(sent_s, now_s)
-        if found and not self.is_proven:
-            self._begin(found, now_s)
+        first_limit = self.detector.answered(sent_s, now_s)
+        if first_limit and not self.is_proven:
+            self._begin(first_limit, now_s)
 
     def dropped(self, request: Hashable, now_s: float) -> None:
         """Stop counting a request that got no answer, if it is counted."""
@@ -101,14 +126,19 @@ class LatencyLimit:
         self._tested.pop(request, None)
         if sent_s is None:
             return
-        self._slow_until_s = max(self._slow_until_s, now_s + min(now_s - sent_s, PARKED_S_MIN))
-        found = self.detector.dropped(sent_s, now_s)
-        if found and not self.is_proven:
-            self._begin(found, now_s)
+        slow_for_s = min(now_s - sent_s, PARKED_S_MIN)
+        self._slow_until_s = max(self._slow_until_s, now_s + slow_for_s)
+        first_limit = self.detector.dropped(sent_s, now_s)
+        if first_limit and not self.is_proven:
+            self._begin(first_limit, now_s)
 
     def join(self, part: LatencyLimit, now_s: float) -> None:
-        """Begin a limit, too, if a part of these requests has just got one, and the others do not overtake that part."""
-        backlog, part_backlog = (each.detector.sent_after(each.detector.front_s) for each in (self, part))
+        """Begin a limit for the whole service, because `part`, the limit of one of its pages, has just been proven.
+
+        This happens only if the other pages do not overtake that page. The limit is the page's, scaled by the backlogs.
+        """
+        backlog = self.detector.sent_after(self.detector.front_s)
+        part_backlog = part.detector.sent_after(part.detector.front_s)
         if not self.is_proven and backlog >= part_backlog > 0:
             self._begin(part._high * backlog / part_backlog, now_s)
 
@@ -125,6 +155,7 @@ class LatencyLimit:
         self.limit = inf
 
     def _set(self, limit: float) -> None:
+        """Change the limit, and begin its test again."""
         self._high = max(limit, LIMIT_MIN)
         self._low_samples, self._high_samples = _Mean(), _Mean()
         self._enter(is_low=self._is_low)
@@ -141,15 +172,14 @@ class LatencyLimit:
 
     def tick(self, now_s: float, wall_s: float) -> None:
         """Change the phase, and adapt or end the limit. Call it many times a second while `is_limited`."""
-        if now_s < self._young_until_s and (least := OVERTAKEN_FACTOR * self.detector.overtaken()) > self._high:
-            self._set(least)
+        if now_s < self._young_until_s:
+            least = OVERTAKEN_FACTOR * self.detector.overtaken()
+            if least > self._high:
+                self._set(least)
         if not self.is_proven:
             if not self.detector.flood.suspects(now_s):
                 self._end()
             return
-        phase_s = PHASE_S
-        while phase_s < PHASE_LATENCIES * self.detector.latency_s:
-            phase_s *= PHASE_FACTOR
         self._forget_parked(now_s)
         if self.is_full and not self._is_low:
             self._needed_s = now_s
@@ -159,29 +189,42 @@ class LatencyLimit:
             self._end()
             self.detector.expect_return(now_s)
             return
-        is_needed = now_s - self._needed_s < 1.5 * phase_s  # so in the last high phase
-        is_low = is_needed and wall_s % (2 * phase_s) < phase_s
+        self._follow_phases(now_s, wall_s)
+
+    def _follow_phases(self, now_s: float, wall_s: float) -> None:
+        """Enter the phase that the wall clock asks for. A limit that holds no request back stays in its high phase."""
+        phase_s = PHASE_S
+        while phase_s < PHASE_LATENCIES * self.detector.latency_s:
+            phase_s *= PHASE_FACTOR
+        is_needed = now_s - self._needed_s < NEEDED_PHASES * phase_s
+        is_time_for_low = wall_s % (2 * phase_s) < phase_s
+        is_low = is_needed and is_time_for_low
         if is_low != self._is_low:
             self._settled_s = now_s + SETTLING * phase_s
             self._enter(is_low=is_low)
             self._adapt()
 
     def _adapt(self) -> None:
-        low, high = self._low_samples, self._high_samples
+        """Raise or lower the limit by comparing the latencies of the two phases, if both have enough samples."""
+        low = self._low_samples
+        high = self._high_samples
         count = min(low.count, high.count)
         if count < SAMPLES_MIN or not high.total_s:
             return
-        ratio = (low.total_s / low.count + SLACK_S) / (high.total_s / high.count)
-        change = min((max(ratio, 1 / 2) / RATIO) ** 2, CHANGE_MAX)
-        self._set(self._high * change ** (count / (count + SAMPLES_FOR_HALF_A_STEP)))
+        ratio = max((low.mean_s + SLACK_S) / high.mean_s, RATIO_MIN)
+        change = min((ratio / RATIO) ** 2, CHANGE_MAX)
+        confidence = count / (count + SAMPLES_FOR_HALF_A_STEP)  # from 0 to 1
+        self._set(self._high * change**confidence)
 
     def _forget_parked(self, now_s: float) -> None:
         """Stop counting old requests, such as long polls."""
         age_s = max(PARKED_S_MIN, PARKED_LATENCIES * self.detector.latency_s)
         parked = []
         for request, sent_s in self.requests.items():
-            if now_s - sent_s < age_s + (BACKLOG_S if sent_s > self.detector.front_s else 0):
-                break
+            is_overtaken = sent_s <= self.detector.front_s
+            parked_age_s = age_s if is_overtaken else age_s + BACKLOG_S
+            if now_s - sent_s < parked_age_s:
+                break  # The following requests are younger.
             parked.append(request)
         for request in parked:
             del self.requests[request]

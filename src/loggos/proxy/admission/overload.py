@@ -1,20 +1,23 @@
-"""Tells an overload from a burst. A burst, however large, ends by itself, and none of its requests is refused.
+"""Decides whether the proxy's queue for a service holds a burst or an overload.
 
-| the queue                                             | the order    | requests that were passed over |
-|-------------------------------------------------------|--------------|--------------------------------|
-| is being worked off, or the replicas have paused      | oldest first | wait                           |
-| has grown for two intervals, or its visitors give up  | newest first | wait                           |
-| has grown steeply for a second                        | newest first | wait                           |
-| has more than ever before a bottleneck in replicas    | newest first | wait                           |
-| has grown for four, or for two while many give up     | newest first | are refused                    |
+A burst, however large, ends by itself, so its requests are served oldest first, and none is refused. In an overload the queue
+never ends, and the oldest visitors have left by their turn. `Overload` reacts in two stages:
 
-A queue counts as growing only while the replicas answer, and only if it grows by more than chance explains.
-Either state lasts until no request has been lost for CALM_S.
+1. `serves_newest`: the newest request goes first, and those that are passed over keep waiting. This begins if the queue has grown
+   for two intervals, or steeply for a second, or if visitors give up. It also begins if the replicas have a known bottleneck, and
+   more requests are unanswered than ever since that was found.
+2. `refuses`: the requests that were passed over are refused. This begins if the queue has grown for four intervals, or for two
+   while many visitors give up.
+
+The counters are sampled every SAMPLE_S, and growth is examined over intervals of each length in INTERVALS_S. A queue counts as
+growing only while the replicas answer, and only if it grows by more than chance explains. Both stages end once no request has
+been *lost*, that is, refused or given up, for CALM_S.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from itertools import pairwise
 from math import inf, sqrt
 from typing import Final, NamedTuple
@@ -23,23 +26,26 @@ SAMPLE_S: Final = 0.25
 INTERVALS_S: Final = (1, 2, 6)  # the longer ones are for few or slow requests, and for slight overloads
 INTERVALS_TO_REORDER: Final = 2
 INTERVALS_TO_REFUSE: Final = 4  # a burst that takes a moment to arrive touches two or three
-DEVIATIONS: Final = 2.5  # by which the excess must surpass what chance gives a service that is just busy
-EVEN_SHARE: Final = 0.1  # of the largest growth in an interval, below which another interval's is mere chance
-STEEP: Final = 4  # times the requests that were passed on. One second of such growth suffices for reordering.
-STEEP_GROWTH_MIN: Final = 45
-WAIT_S_MIN: Final = 1.0  # of the oldest request
-BOTTLENECK_WAIT_S: Final = 0.7  # of the oldest request, after which it is passed over if it must also wait in the replica
+DEVIATIONS: Final = 2.5  # The growth must exceed this many standard deviations of a queue that is merely busy.
+EVEN_SHARE: Final = 0.1  # An interval that has grown by less than this share of the largest growth has grown by mere chance.
+STEEP: Final = 4  # A steep growth is this many times the requests that were passed on,
+STEEP_GROWTH_MIN: Final = 45  # and at least this many requests,
+STEEP_S: Final = 1  # within this time.
+WAIT_S_MIN: Final = 1.0  # Growth is examined only once the oldest request has waited for this long.
+BOTTLENECK_WAIT_S: Final = 0.7  # after which the oldest request is passed over, if it must also wait in the replica
 LENGTH_MIN: Final = 50  # for refusing. A shorter queue that nobody leaves may be all that a pool of patient clients sends.
-GAVE_UP_S: Final = 0.25  # a visitor who leaves earlier has changed their mind
-LEAVERS_MIN: Final = 3
-MANY_LEAVERS: Final = 10
-PATIENCE_S_MIN: Final = 1.5
+GAVE_UP_S: Final = 0.25  # A visitor who leaves earlier has changed their mind, and has not given up.
+LEAVERS_MIN: Final = 3  # visitors who have given up, from which the newest request goes first
+MANY_LEAVERS: Final = 10  # from which a growth for INTERVALS_TO_REORDER suffices for refusing
+PATIENCE_S_MIN: Final = 1.5  # the bounds on `patience_s`
 PATIENCE_S_MAX: Final = 3.0
 CALM_S: Final = 3.0
 FADING_S: Final = 15.0  # after which earlier latencies count half
 
 
 class _Counts(NamedTuple):
+    """One sample. The first three are running totals, and `at_replicas` is the number of unanswered requests at that time."""
+
     arrived: int
     passed: int
     answered: int
@@ -48,7 +54,10 @@ class _Counts(NamedTuple):
 
 def _growth(start: _Counts, end: _Counts) -> int:
     """Return by how much the queue has grown, without the requests that wait in it instead of at the replicas."""
-    return (end.arrived - start.arrived) - (end.passed - start.passed) - max(start.at_replicas - end.at_replicas, 0)
+    arrived = end.arrived - start.arrived
+    passed = end.passed - start.passed
+    moved_from_replicas = max(start.at_replicas - end.at_replicas, 0)
+    return arrived - passed - moved_from_replicas
 
 
 class Overload:
@@ -62,11 +71,12 @@ class Overload:
         self._samples: deque[_Counts] = deque(maxlen=int(INTERVALS_TO_REFUSE * max(INTERVALS_S) / SAMPLE_S) + 1)
         self._sampled_s = -inf
         self._leavers = 0
-        self._most = 0  # unanswered requests since a bottleneck was found. A pool of patient clients soon reaches its maximum.
+        # The most unanswered requests since a bottleneck was found. A pool of patient clients soon reaches its maximum.
+        self._most = 0
         self._lost_s = -inf
         self._answered = 0
-        self._latencies_s = 0.0  # their sum
-        self._squares = 0.0
+        self._latencies_s = 0.0  # the fading sum of the answers' latencies
+        self._squares = 0.0  # the same for their squares
         self._fades_s = -inf
 
     def answered(self, latency_s: float, now_s: float) -> None:
@@ -80,7 +90,10 @@ class Overload:
         self._squares += latency_s * latency_s
 
     def _pause_s(self) -> float:
-        """Return the latency of the request that a busy worker is likely to have. So long may a healthy service fall behind."""
+        """Return for how long a healthy service may fall behind: the latency of the request that a busy worker likely has.
+
+        That is the mean latency, weighted by latency, because a worker spends more of its time on slow requests.
+        """
         return self._squares / self._latencies_s if self._latencies_s else 0.0
 
     def left(self, waited_s: float, now_s: float) -> None:
@@ -88,7 +101,8 @@ class Overload:
         if waited_s >= GAVE_UP_S:
             self._leavers += 1
             self._lost_s = now_s
-            self.serves_newest |= self._leavers >= LEAVERS_MIN
+            if self._leavers >= LEAVERS_MIN:
+                self.serves_newest = True
 
     @property
     def patience_s(self) -> float:
@@ -100,51 +114,75 @@ class Overload:
         self._lost_s = now_s
 
     def tick(self, now_s: float, length: int, at_replicas: int, oldest_wait_s: float, has_bottleneck: bool) -> None:
-        """Update the state. A service `has_bottleneck` if a queue has grown inside its replicas."""
+        """Update the state of a queue of `length` requests. A service `has_bottleneck` if a queue has grown in its replicas."""
         if now_s - self._lost_s > CALM_S:
             self.serves_newest = self.refuses = False
             self._leavers = 0
-        if now_s - self._sampled_s > CALM_S:  # the queue has been empty
+        self._sample(now_s, at_replicas)
+        unanswered = length + at_replicas
+        if has_bottleneck and oldest_wait_s > BOTTLENECK_WAIT_S and unanswered > self._most:
+            self._serve_newest(now_s)
+        self._most = max(self._most, unanswered) if has_bottleneck else 0
+        if not self.refuses and oldest_wait_s >= WAIT_S_MIN:
+            self._judge_growth(now_s, length)
+
+    def _serve_newest(self, now_s: float) -> None:
+        self.serves_newest = True
+        self._lost_s = now_s  # so that this lasts for at least CALM_S
+
+    def _sample(self, now_s: float, at_replicas: int) -> None:
+        """Take the samples that are due."""
+        if now_s - self._sampled_s > CALM_S:  # There were no ticks, because the queue was empty.
             self._samples.clear()
             self._sampled_s = now_s - SAMPLE_S
         while now_s >= self._sampled_s + SAMPLE_S:
             self._sampled_s += SAMPLE_S
             self._samples.append(_Counts(self.arrived, self.passed, self._answered, at_replicas))
-        if has_bottleneck and oldest_wait_s > BOTTLENECK_WAIT_S and length + at_replicas > self._most:
-            self.serves_newest = True
-            self._lost_s = now_s
-        self._most = max(self._most, length + at_replicas) if has_bottleneck else 0
-        if self.refuses or oldest_wait_s < WAIT_S_MIN:
-            return
-        intervals_s = [each for each in INTERVALS_S if each >= min(self._pause_s(), max(INTERVALS_S))]
+
+    def _judge_growth(self, now_s: float, length: int) -> None:
+        """Begin to refuse, or to serve the newest request first, if the queue has grown for long enough."""
+        # An interval that is shorter than one slow request shows nothing. The longest one is always examined.
+        shortest_s = min(self._pause_s(), max(INTERVALS_S))
+        intervals_s = [interval_s for interval_s in INTERVALS_S if interval_s >= shortest_s]
         if length >= LENGTH_MIN or self._leavers >= LEAVERS_MIN:
-            self.refuses = any(self._has_grown(each, INTERVALS_TO_REFUSE) for each in intervals_s)
-        if self._leavers >= MANY_LEAVERS:
-            self.refuses |= any(self._has_grown(each, INTERVALS_TO_REORDER) for each in INTERVALS_S)
-        if self.refuses or self._is_steep() or any(self._has_grown(each, INTERVALS_TO_REORDER) for each in intervals_s):
-            self.serves_newest = True
-            self._lost_s = now_s
+            self.refuses = self._has_grown_in_any(intervals_s, INTERVALS_TO_REFUSE)
+        if self._leavers >= MANY_LEAVERS and self._has_grown_in_any(INTERVALS_S, INTERVALS_TO_REORDER):
+            self.refuses = True
+        if self.refuses or self._is_steep() or self._has_grown_in_any(intervals_s, INTERVALS_TO_REORDER):
+            self._serve_newest(now_s)
 
     def _is_steep(self) -> bool:
-        """Return whether, throughout the last second, the queue has got several times the requests that it has passed on."""
-        samples = list(self._samples)[-int(1 / SAMPLE_S) - 1 :]
-        first, last = samples[0], samples[-1]
+        """Return whether, throughout the last STEEP_S, the queue has got several times the requests that it has passed on."""
+        sample_count = int(STEEP_S / SAMPLE_S) + 1
+        samples = list(self._samples)[-sample_count:]
+        first = samples[0]
+        last = samples[-1]
         growths = [_growth(start, end) for start, end in pairwise(samples)]
         is_large = sum(growths) >= max(STEEP * (last.passed - first.passed), STEEP_GROWTH_MIN)
-        return is_large and last.answered > first.answered and min(growths) > EVEN_SHARE * max(growths)
+        replicas_answer = last.answered > first.answered
+        return is_large and replicas_answer and min(growths) > EVEN_SHARE * max(growths)
+
+    def _has_grown_in_any(self, intervals_s: Iterable[float], intervals: int) -> bool:
+        return any(self._has_grown(interval_s, intervals) for interval_s in intervals_s)
 
     def _has_grown(self, interval_s: float, intervals: int) -> bool:
-        """Return whether the queue has got more requests than it has passed on in each of the last intervals.
+        """Return whether the queue has got more requests than it has passed on in each of the last `intervals` of this length.
 
-        A pause of the replicas for half an interval is another cause.
+        Growth does not count if the replicas have not answered for half an interval, because that pause explains it.
         """
         stride = int(interval_s / SAMPLE_S)
-        samples = list(reversed(self._samples))[: intervals * stride + 1]
-        ends = samples[::stride]
-        has_paused = any(end.answered == start.answered for end, start in zip(samples, samples[stride // 2 :], strict=False))
-        if len(ends) <= intervals or has_paused:
+        newest_first = list(reversed(self._samples))[: intervals * stride + 1]
+        boundaries = newest_first[::stride]  # of the intervals
+        half_intervals = zip(newest_first, newest_first[stride // 2 :], strict=False)
+        has_paused = any(end.answered == start.answered for end, start in half_intervals)
+        has_enough_samples = len(boundaries) > intervals
+        if not has_enough_samples or has_paused:
             return False
-        growths = [_growth(start, end) for end, start in pairwise(ends)]
-        if min(growths) <= max(EVEN_SHARE * max(growths), 0):
+        growths = [_growth(start, end) for end, start in pairwise(boundaries)]
+        has_grown_evenly = min(growths) > max(EVEN_SHARE * max(growths), 0)
+        if not has_grown_evenly:
             return False
-        return _growth(ends[-1], ends[0]) >= DEVIATIONS * sqrt(ends[0].passed - ends[-1].passed + 1)
+        newest = boundaries[0]
+        oldest = boundaries[-1]
+        deviation = sqrt(newest.passed - oldest.passed + 1)  # of a count of random events
+        return _growth(oldest, newest) >= DEVIATIONS * deviation

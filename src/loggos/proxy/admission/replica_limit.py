@@ -4,8 +4,12 @@ A *ping* is a connection on which the proxy sends nothing but its FIN. It passes
 does, and the worker that gets it closes it without running the application. So its delay is the wait for a worker, whatever the
 requests cost and whichever proxy sent them, and all requests that were sent before it have begun once it returns.
 
-The limit is the requests that have begun, plus as many as the replica begins within TARGET_S. It falls only after a late ping. A
-request that the proxy holds then would have waited in the replica anyway, so the limit costs a healthy service next to nothing.
+The limit is the requests that have begun, plus *spare* places: as many as the replica begins within TARGET_S. It falls only after
+a late ping. A request that the proxy holds then would have waited in the replica anyway, so the limit costs a healthy service
+next to nothing.
+
+A request is *lost* if it has ended without a response. It may still wait in the replica, so it keeps its place until a later ping
+has returned.
 """
 
 from __future__ import annotations
@@ -19,20 +23,27 @@ from loggos.proxy.admission.in_flight import count_sent_after
 
 TARGET_S: Final = 0.1  # of waiting in the replica, which keeps its workers busy while the next request is on its way
 LATE_S: Final = 1.5 * TARGET_S  # without an answer to a ping, after which the number of requests must not grow
-INITIAL: Final = 8
-GROWTH_MAX: Final = 4.0  # with each ping
-SLOW_S: Final = 3 * TARGET_S  # a delay which shows that slow requests have all the workers
-CAUTIOUS_SPARE: Final = 2.0
+INITIAL: Final = 8  # the limit before the first ping
+
+# The spare places.
+GROWTH_MAX: Final = 4.0  # the largest factor by which one ping raises them
 SPARE_MIN: Final = 2  # without an overload, so that the proxies which share a replica get about equal parts of it
-CAUTIOUS_S: Final = 2.0
+SLOW_S: Final = 3 * TARGET_S  # In an overload, a ping's delay beyond this shows that slow requests have all the workers.
+CAUTIOUS_S: Final = 2.0  # For this long after slow requests have shown,
+CAUTIOUS_SPARE: Final = 2.0  # there are at most this many spare places.
+
+# When pings are sent.
 PAUSE_S: Final = 0.2  # between pings while the limit is not reached
-EXPLAINED_SHARE: Final = 1 / 4
 CHECK_S: Final = 0.01  # between two checks whether a ping is due or late
 PINGS_MAX: Final = 16  # at a time. A further ping may find a free process of the server, or a network that works again.
 FURTHER_PING_S: Final = 0.5  # times the open pings. They must not fill the listen queue of a server that accepts slowly.
-IGNORED_PINGS: Final = 4
-TIMEOUT_S_MIN: Final = 1.0  # a ping that returns sooner was not closed by a timeout
-IGNORED_S: Final = 2.0  # a server that answers a request which was sent this long after an open ping may not close pings
+
+# Whether a server closes pings.
+TIMEOUT_S_MIN: Final = 1.0  # It does if a ping returns sooner than this, since no timeout is that short.
+IGNORED_PINGS: Final = 4  # It does not if this many pings are open,
+IGNORED_S: Final = 2.0  # and it answers a request that was sent this long after the first of them.
+
+EXPLAINED_SHARE: Final = 1 / 4  # The wait for a worker explains a request's latency if it is more than this share of it.
 
 
 @dataclass(eq=False, slots=True)
@@ -48,7 +59,8 @@ class ReplicaLimit:
     """The requests of one proxy at one replica. With `fixed`, that is the limit, and there are no pings.
 
     Some servers, such as Hypercorn, keep an empty connection until a timeout. So the limit applies only if the server is known
-    to be one that `closes_pings`. Otherwise the first ping goes before the first request, and the limit ends if that is late.
+    to be one that `closes_pings`. While that is unknown (None), the first ping goes before the first request, and the limit ends
+    if that ping is late.
     """
 
     __slots__ = (
@@ -59,10 +71,10 @@ class ReplicaLimit:
     def __init__(self, fixed: float = 0, closes_pings: bool | None = None) -> None:
         self.closes_pings = closes_pings
         self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
-        self._found = INITIAL
+        self._found = INITIAL  # the limit according to the pings, before the lost requests are subtracted
         self._spare = float(INITIAL)  # the places that the last ping has added to the requests that had begun
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
-        self._pings: list[Ping] = []
+        self._pings: list[Ping] = []  # those that are open, the oldest first
         self._ping_due_s = -inf
         self._check_s = -inf
         self._delay_s = 0.0  # of the last ping
@@ -89,9 +101,15 @@ class ReplicaLimit:
         self._cautious_until_s = now_s + CAUTIOUS_S
 
     def _set(self, found: int) -> None:
+        """Store the limit that the pings have found, and derive the one that applies."""
         self._found = found
         self._lost_s = [sent_s for sent_s in self._lost_s if sent_s > self._begun_s]
-        self.limit = self._fixed or (inf if self.closes_pings is False else found - len(self._lost_s))
+        if self._fixed:
+            self.limit = self._fixed
+        elif self.closes_pings is False:
+            self.limit = inf
+        else:
+            self.limit = found - len(self._lost_s)
 
     @property
     def is_full(self) -> bool:
@@ -113,7 +131,7 @@ class ReplicaLimit:
         if is_answered:
             if sent_s > self._answered_s:
                 self._answered_s = sent_s
-            if self._pings and sent_s > self._pings[0].sent_s + IGNORED_S and len(self._pings) >= IGNORED_PINGS:
+            if len(self._pings) >= IGNORED_PINGS and sent_s > self._pings[0].sent_s + IGNORED_S:
                 self.closes_pings = False
                 self._set(self._found)
         elif not self._fixed and self.limit < inf:
@@ -127,7 +145,9 @@ class ReplicaLimit:
 
     def explains(self, latency_s: float, now_s: float) -> bool:
         """Return whether the wait for a worker is a good part of a request's latency."""
-        wait_s = max(self._delay_s, now_s - self._pings[0].sent_s) if self._pings else self._delay_s
+        wait_s = self._delay_s
+        if self._pings:  # The oldest open ping may have waited for longer already.
+            wait_s = max(wait_s, now_s - self._pings[0].sent_s)
         return wait_s > TARGET_S and wait_s > EXPLAINED_SHARE * latency_s and bool(self.closes_pings)
 
     def next_ping(self, now_s: float) -> Ping | None:
@@ -138,24 +158,33 @@ class ReplicaLimit:
         if self._pings:
             if not self._check_late(now_s):
                 return None
-        elif not (self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s))):
+            ping = Ping(now_s, ahead=0)  # A further ping may just meet the end of a pause, so it proves no speed.
+        elif self.is_full or (now_s >= self._ping_due_s and self._is_in_doubt(now_s)):
+            ping = Ping(now_s, ahead=self._sent_after(self._answered_s))
+        else:
             return None
-        ping = Ping(now_s, 0 if self._pings else self._sent_after(self._answered_s))  # a further one may just meet a pause's end
         self._pings.append(ping)
         return ping
 
     def _is_in_doubt(self, now_s: float) -> bool:
+        """Return whether a ping would add knowledge: whether the server closes pings, or whether requests wait for a worker."""
         if not self.closes_pings:
             return True
-        return len(self.requests) > 1 and now_s - self._answered_s > TARGET_S and self._sent_after(self._answered_s) > 1
+        if len(self.requests) <= 1 or now_s - self._answered_s <= TARGET_S:
+            return False
+        possibly_waiting = self._sent_after(self._answered_s)
+        return possibly_waiting > 1
 
     def _check_late(self, now_s: float) -> bool:
         """Stop the growth if the first ping is late, and return whether a further ping is due."""
         first = self._pings[0]
         if not first.is_late and now_s - first.sent_s > LATE_S:
             first.is_late = True
-            self.closes_pings = bool(self.closes_pings)
-            self._set(max(min(self._found, len(self.requests) + len(self._lost_s)), 1))
+            if self.closes_pings is None:  # The very first ping is late, so the server may never close one.
+                self.closes_pings = False
+            in_replica = len(self.requests) + len(self._lost_s)
+            frozen_limit = min(self._found, in_replica)
+            self._set(max(frozen_limit, 1))
         has_space = bool(self.closes_pings) and len(self._pings) < PINGS_MAX
         return has_space and now_s - self._pings[-1].sent_s > FURTHER_PING_S * len(self._pings)
 
@@ -169,15 +198,22 @@ class ReplicaLimit:
         self._begun_s = max(self._begun_s, ping.sent_s)
         self._answered_s = max(self._answered_s, ping.sent_s)
         working = len(self.requests) - self._sent_after(ping.sent_s)
-        growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
-        self._spare = 1 + min(ping.ahead, self._spare) * growth  # the ping's own worker is free
         self._delay_s = delay_s
+        self._adapt_spare(ping, now_s, is_overloaded=is_overloaded)
+        spare = self._spare if is_overloaded else max(self._spare, SPARE_MIN)
+        found = working + int(spare)
+        was_late = delay_s > TARGET_S
+        self._set(found if was_late else max(found, self._found))
+
+    def _adapt_spare(self, ping: Ping, now_s: float, *, is_overloaded: bool) -> None:
+        """Estimate how many requests the replica begins within TARGET_S, from those that it has begun during a ping's delay."""
+        delay_s = self._delay_s
+        growth = min(TARGET_S / delay_s, GROWTH_MAX) if delay_s > 0 else GROWTH_MAX
+        self._spare = 1 + min(ping.ahead, self._spare) * growth  # The ping's own worker is free too.
         if is_overloaded and delay_s > SLOW_S:
             self.expect_slow_requests(now_s)
         if now_s < self._cautious_until_s:
             self._spare = min(self._spare, CAUTIOUS_SPARE)
-        found = working + int(self._spare if is_overloaded else max(self._spare, SPARE_MIN))
-        self._set(found if delay_s > TARGET_S else max(found, self._found))
 
     def forget(self, ping: Ping) -> None:
         """Give a ping up, unless it has returned."""

@@ -21,6 +21,12 @@ _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 9113, section 6.5.2
 _INDEXED: Final = 0x80
 _ADDED_LITERAL: Final = 0x40
 _SIZE_UPDATE: Final = 0x20
+# How many bits of that first byte begin a number (section 5.1).
+_INDEXED_BITS: Final = 7
+_ADDED_LITERAL_BITS: Final = 6
+_SIZE_UPDATE_BITS: Final = 5
+_OTHER_LITERAL_BITS: Final = 4
+_STRING_SIZE_BITS: Final = 7
 _HUFFMAN: Final = 0x80  # in a string's first byte
 _FIRST_DYNAMIC: Final = _INDEXED + len(_STATIC) + 1
 _LONG_INDEX: Final = 0xFF  # it continues in the next byte
@@ -30,7 +36,8 @@ def decode_block(block: bytes, table: HeaderTable, bytes_max: int) -> list[Field
     """Return a block's fields, and update its connection's `table`. Raises HPACKError, also if they exceed `bytes_max`."""
     fields: list[Field] = []
     dynamic = table.dynamic_entries
-    at, end = 0, len(block)
+    at = 0
+    end = len(block)
     try:
         while at < end:
             first = block[at]
@@ -41,7 +48,7 @@ def decode_block(block: bytes, table: HeaderTable, bytes_max: int) -> list[Field
                 field = _STATIC[first - _INDEXED - 1]
                 at += 1
             elif _SIZE_UPDATE <= first < _ADDED_LITERAL:
-                size_bytes, at = _read_number(block, at, 5)
+                size_bytes, at = _read_number(block, at, _SIZE_UPDATE_BITS)
                 if fields or size_bytes > HeaderTable.DEFAULT_SIZE:
                     raise HPACKDecodingError("the table's size is too large, or is changed after a field")
                 table.maxsize = size_bytes
@@ -61,12 +68,12 @@ def _read_field(block: bytes, at: int, table: HeaderTable) -> tuple[Field, int]:
     """Return the field at an offset, and the offset after it."""
     first = block[at]
     if first >= _INDEXED:
-        index, at = _read_number(block, at, 7)
+        index, at = _read_number(block, at, _INDEXED_BITS)
         return table.get_by_index(index), at
     is_added = first >= _ADDED_LITERAL
-    index, at = _read_number(block, at, 6 if is_added else 4)
+    index, at = _read_number(block, at, _ADDED_LITERAL_BITS if is_added else _OTHER_LITERAL_BITS)
     if index:
-        name = table.get_by_index(index)[0]
+        name, _ = table.get_by_index(index)
     else:
         name, at = _read_string(block, at)
     value, at = _read_string(block, at)
@@ -76,6 +83,7 @@ def _read_field(block: bytes, at: int, table: HeaderTable) -> tuple[Field, int]:
 
 
 def _read_number(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
+    """Return the number that begins in the lowest `prefix_bits` at an offset, and the offset after it."""
     mask = (1 << prefix_bits) - 1
     if block[at] & mask < mask:
         return block[at] & mask, at + 1
@@ -84,8 +92,11 @@ def _read_number(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
 
 
 def _read_string(block: bytes, at: int) -> tuple[bytes, int]:
-    size_bytes, start = _read_number(block, at, 7)
+    """Return the string at an offset, and the offset after it."""
+    size_bytes, start = _read_number(block, at, _STRING_SIZE_BITS)
     text = block[start : start + size_bytes]
     if len(text) < size_bytes:
         raise HPACKDecodingError("the block is incomplete")
-    return decode_huffman(text) if block[at] & _HUFFMAN else text, start + size_bytes
+    if block[at] & _HUFFMAN:
+        text = decode_huffman(text)
+    return text, start + size_bytes

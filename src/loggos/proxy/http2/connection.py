@@ -60,11 +60,12 @@ if TYPE_CHECKING:
     from loggos.proxy.server import Proxy
 
 STREAMS_MAX: Final = 128  # at a time. RFC 9113, section 6.5.2, advises at least 100.
-BUSY_MAX: Final = 32
+BUSY_MAX: Final = 32  # busy streams of one connection
 CROWDED_BUSY_MAX: Final = 6  # while the busy streams of all connections fill their share of the memory
 TURN_S: Final = 0.002  # after which the rest of the input waits for other clients
 OVERHEAD_FRAMES_MAX: Final = 1000  # at once. A browser that leaves a page resets all of its streams.
 OVERHEAD_FRAMES_PER_S: Final = 100
+_FRAME_SETTING_MAX: Final = 2**24 - 1  # the largest frame size that a client may announce (RFC 9113, section 6.5.2)
 _NO_TABLE: Final = b"\x20"  # sets the dynamic table's size to 0, which suits any limit of the client (RFC 7541, section 6.3)
 _SETTINGS: Final = {SettingsFrame.MAX_CONCURRENT_STREAMS: STREAMS_MAX, SettingsFrame.MAX_HEADER_LIST_SIZE: BLOCK_BYTES_MAX}
 
@@ -134,9 +135,13 @@ class Http2Connection(ClientConnection):
         return False
 
     def _read_frames(self) -> None:
+        """Handle frames for one turn. If input is left after it, stop reading, and continue in a later callback."""
         end_s = monotonic() + TURN_S
         try:
-            while not self._is_closing and (frame := self._reader.next_frame()) is not None:
+            while not self._is_closing:
+                frame = self._reader.next_frame()
+                if frame is None:
+                    break
                 self._handle(frame)
                 if self._reader.input and monotonic() > end_s and not self._is_closing:
                     self._is_paused = True
@@ -168,6 +173,7 @@ class Http2Connection(ClientConnection):
                 self.send(RstStreamFrame(frame.stream_id, error.code))
 
     def _count_overhead(self) -> None:
+        """Count a frame that serves no request against a token bucket. Raises Http2Error if that is empty."""
         now_s = monotonic()
         self._overhead_until_s = max(self._overhead_until_s, now_s) + 1 / OVERHEAD_FRAMES_PER_S
         if self._overhead_until_s > now_s + OVERHEAD_FRAMES_MAX / OVERHEAD_FRAMES_PER_S:
@@ -175,7 +181,7 @@ class Http2Connection(ClientConnection):
 
     def _stream_of(self, frame: Frame) -> Stream | None:
         """Return a frame's stream, or None if that is closed. Raises Http2Error."""
-        if frame.stream_id > self._last_id or frame.stream_id % 2 == 0:
+        if frame.stream_id > self._last_id or frame.stream_id % 2 == 0:  # A client's streams have odd ids.
             raise Http2Error("a frame belongs to a stream that has not begun")
         return self._streams.get(frame.stream_id)
 
@@ -188,7 +194,8 @@ class Http2Connection(ClientConnection):
         if self._streams:
             self.deadline_s = inf
         is_last = "END_STREAM" in frame.flags
-        if frame.stream_id > self._last_id and frame.stream_id % 2:
+        begins_stream = frame.stream_id > self._last_id and frame.stream_id % 2 == 1
+        if begins_stream:
             self._open(frame.stream_id, fields, has_body=not is_last)
             return
         are_trailers = is_last and not any(name.startswith(b":") for name, _ in fields)
@@ -205,7 +212,9 @@ class Http2Connection(ClientConnection):
         if len(self._streams) >= STREAMS_MAX:
             raise StreamError(f"more than {STREAMS_MAX} streams are open", ErrorCode.REFUSED_STREAM)
         head, size_bytes = request_head(fields, has_body=has_body)
-        stream = Stream(self, stream_id, head, size_bytes if has_body else size_bytes or 0)
+        if size_bytes is None and not has_body:
+            size_bytes = 0
+        stream = Stream(self, stream_id, head, size_bytes)
         if not has_body:
             stream.content_received(b"", 0, is_last=True)
         self._streams[stream_id] = stream
@@ -238,7 +247,9 @@ class Http2Connection(ClientConnection):
             if self._send_window > NUMBER_MAX:
                 raise Http2Error("the connection's window is too large", ErrorCode.FLOW_CONTROL_ERROR)
             self.advance()
-        elif (stream := self._stream_of(frame)) and not stream.change_window(frame.window_increment):
+            return
+        stream = self._stream_of(frame)
+        if stream and not stream.change_window(frame.window_increment):
             raise StreamError("the stream's window is too large", ErrorCode.FLOW_CONTROL_ERROR)
 
     def _on_settings(self, frame: SettingsFrame) -> None:
@@ -246,7 +257,7 @@ class Http2Connection(ClientConnection):
         if "ACK" in frame.flags:
             return
         frame_bytes = frame.settings.get(frame.MAX_FRAME_SIZE, FRAME_BYTES_MAX)
-        if frame.settings.get(frame.ENABLE_PUSH, 0) > 1 or not FRAME_BYTES_MAX <= frame_bytes < 1 << 24:
+        if frame.settings.get(frame.ENABLE_PUSH, 0) > 1 or not FRAME_BYTES_MAX <= frame_bytes <= _FRAME_SETTING_MAX:
             raise Http2Error("a setting is out of range")
         window = frame.settings.get(frame.INITIAL_WINDOW_SIZE, self.stream_window)
         if window > NUMBER_MAX or not all(each.change_window(window - self.stream_window) for each in self._streams.values()):
@@ -272,11 +283,15 @@ class Http2Connection(ClientConnection):
 
     def send_block(self, stream_id: int, block: bytes, *, is_last: bool) -> None:
         """In a stream's turn, send a field block, which ends its stream if it `is_last`."""
-        block, self._block_start = self._block_start + block, b""
-        kind, flags = HeadersFrame.type, END_STREAM if is_last else 0
+        block = self._block_start + block
+        self._block_start = b""
+        kind = HeadersFrame.type
+        flags = END_STREAM if is_last else 0
         while len(block) > FRAME_BYTES_MAX:
             self._output += frame_header(FRAME_BYTES_MAX, kind, flags, stream_id) + block[:FRAME_BYTES_MAX]
-            kind, flags, block = ContinuationFrame.type, 0, block[FRAME_BYTES_MAX:]
+            block = block[FRAME_BYTES_MAX:]
+            kind = ContinuationFrame.type
+            flags = 0
         self._output += frame_header(len(block), kind, flags | END_HEADERS, stream_id) + block
 
     def send_data(self, stream_id: int, content: memoryview, *, is_last: bool) -> None:
@@ -345,7 +360,8 @@ class Http2Connection(ClientConnection):
 
     def _flush(self) -> None:
         if self._output:
-            output, self._output = self._output, bytearray()
+            output = self._output
+            self._output = bytearray()
             self.transport.write(memoryview(output))
 
     # --- the end ----------------------------------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ _ENCODER: Final = Encoder()  # it indexes nothing, and so has no state
 
 def request_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tuple[bytes, int | None]:
     """Return a request's head, and its Content-Length. A body without one counts as chunked. Raises StreamError."""
-    single: dict[bytes, bytes] = {}
+    single: dict[bytes, bytes] = {}  # the fields that may occur only once
     lines = []
     cookies = []
     is_past_pseudo = False
@@ -63,6 +63,7 @@ def request_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> tu
         lines.append(CHUNKED)
     lines = [*_first_lines(single), *lines, b"\r\n"]
     head = b"".join(lines)
+    # Each line has added one CR and one LF, so any further one comes from the client.
     if not head.count(b"\n") == head.count(b"\r") == len(lines):
         raise StreamError("a field's value has a line break")
     return head, size_bytes
@@ -84,7 +85,8 @@ def _first_lines(fields: dict[bytes, bytes]) -> tuple[bytes, bytes]:
 def response_block(head: bytes) -> bytes:
     """Return the field block for a head that the proxy has built, without its empty line."""
     lines = head.split(b"\r\n")
-    lines[0] = b":status: " + lines[0].split(b" ", 2)[1]
+    status = lines[0].split(b" ", 2)[1]  # as in "HTTP/1.1 200 OK"
+    lines[0] = b":status: " + status
     return b"".join([_cached_field(line) if len(line) <= _CACHED_LINE_BYTES_MAX else _field(line) for line in lines])
 
 

@@ -1,4 +1,4 @@
-"""One request of an HTTP/2 connection. Its two windows do what TCP's do for a connection of HTTP/1.1.
+"""One request of an HTTP/2 connection. Its two flow-control windows give it the backpressure that TCP gives to HTTP/1.1.
 
 Output is only queued here. The connection takes it in a later callback, so a stream never closes under its exchange.
 """
@@ -72,7 +72,8 @@ class Stream(Client):
 
     def _take_request(self, now_s: float) -> Request:
         """Parse the head. Raises BadMessageError."""
-        head, self._head = self._head, b""
+        head = self._head
+        self._head = b""
         request = Request(head[: find_head_end(head)])
         request.version = b"2.0"
         request.waited_s = now_s - self._arrived_s
@@ -156,15 +157,18 @@ class Stream(Client):
 
     def take_turn(self, allowed_bytes: int) -> bool:
         """Send the heads and up to `allowed_bytes` of the body. Return whether the stream needs another turn."""
-        connection, output = self._connection, self._output
+        connection = self._connection
+        output = self._output
         is_empty = self._is_complete and not output
         heads = self._heads.split(b"\r\n\r\n")[:-1]
         self._heads = b""
         for number, head in enumerate(heads, 1):
             connection.send_block(self.id, response_block(head), is_last=is_empty and number == len(heads))
-        size_bytes = max(min(len(output), allowed_bytes, self._send_window, BUFFER_BYTES_MAX), 0)
+        size_bytes = min(len(output), allowed_bytes, self._send_window, BUFFER_BYTES_MAX)
+        size_bytes = max(size_bytes, 0)  # A window is negative if the client's settings have reduced it.
         is_last = self._is_complete and size_bytes == len(output)
-        if size_bytes or (is_empty and not heads):
+        needs_empty_frame = is_empty and not heads  # to end the stream
+        if size_bytes or needs_empty_frame:
             self._send_window -= size_bytes
             connection.send_data(self.id, memoryview(output)[:size_bytes], is_last=is_last)
             del output[:size_bytes]
@@ -173,7 +177,9 @@ class Stream(Client):
             self.close(None if self._has_input_ended else ErrorCode.NO_ERROR)
         elif self.is_blocked and not output:
             self.resume_writing()
-        return bool(self._send_window > 0 if output else self._is_complete) and not self.is_aborted
+        if self.is_aborted:
+            return False
+        return self._send_window > 0 if output else self._is_complete
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 
