@@ -13,8 +13,11 @@ TYPES: Final = "m?js|css|wasm|woff2?|[ot]tf|eot|svg|png|jpe?g|gif|webp|avif|ico|
 _VARIANTS: Final = r"(?:\.map)?(?:\.gz|\.br|\.zst)?"
 _ASSET: Final = re.compile(rf"\.(?:{TYPES}){_VARIANTS}\Z", re.IGNORECASE)
 _HEXADECIMAL: Final = re.compile(r"(?:\A|[._~-])(?=[0-9]*[a-f])[0-9a-f]{8,}[._]")  # digits alone may be a date
+# Django puts 12 hexadecimal digits before the extension, also of other types: "app.0a1b2c3d4e5f.css".
 _OF_DJANGO: Final = re.compile(rf"\.[0-9a-f]{{12}}\.(?:{TYPES}|json|html|txt|xml|pdf){_VARIANTS}\Z")
+# Eight characters or a long number before the extension, where a short hash would be, as in "index-BxT3k_9a.js".
 _SHORT: Final = re.compile(rf"(?:\A|[.-])([A-Za-z0-9_-]{{8}}|[0-9]{{9,}})(?:\.chunk|\.bundle|\.min)?\.(?:{TYPES}){_VARIANTS}\Z")
+# Text that reads as words and numbers, such as "settings" or "v2-final", and so is probably no hash.
 _WORDS: Final = re.compile(r"(?:[_-]?(?:[A-Za-z][a-z]{2,}|[0-9]+)|(?:\A|[_-])[a-z][a-z0-9]?(?![^_-]))+")
 # Next.js, SvelteKit and Astro keep only hashed files here, and in some of them the hash is in a folder's name.
 _IMMUTABLE: Final = re.compile(r"(?:\A|/)(?:[._]next/static|_app/immutable|_astro)/")
@@ -22,7 +25,7 @@ _IMMUTABLE: Final = re.compile(r"(?:\A|/)(?:[._]next/static|_app/immutable|_astr
 
 def is_hashed(path: str) -> bool:
     """Return whether a file's path clearly is that of an asset with a hash."""
-    name = path.rpartition("/")[2]
+    _, _, name = path.rpartition("/")
     if _IMMUTABLE.search(path) or _OF_DJANGO.search(name) or (_ASSET.search(name) and _HEXADECIMAL.search(name)):
         return True
     short = _SHORT.search(name)
@@ -31,7 +34,8 @@ def is_hashed(path: str) -> bool:
 
 def may_be_hashed(path: str) -> bool:
     """Return whether a path is hashed, or has a word or a number where a hash would be."""
-    return _SHORT.search(path.rpartition("/")[2]) is not None or is_hashed(path)
+    _, _, name = path.rpartition("/")
+    return _SHORT.search(name) is not None or is_hashed(path)
 
 
 def is_asset(path: str) -> bool:

@@ -1,4 +1,7 @@
-"""What an agent tells a proxy about a service's password, which the proxy itself never has (docs/decisions/proxy.md)."""
+"""The digest of the password that protects a service's site (docs/decisions/proxy.md).
+
+A node's agent sends the proxy only this digest, never the password. The proxy computes the same of what a visitor enters.
+"""
 
 from __future__ import annotations
 

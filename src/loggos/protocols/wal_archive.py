@@ -6,6 +6,9 @@ ARCHIVE_PREFIX: Final = "postgres."  # of the bucket with a database's archive
 
 
 def is_archived_wal(bucket: str, key: str) -> bool:
-    """Return whether an object is a WAL file, whose upload lets PostgreSQL remove a larger one."""
+    """Return whether an object is an archived file of PostgreSQL's write-ahead log, with a key such as "3/wals/NAME".
+
+    Such an upload frees space, because PostgreSQL can then remove the larger original.
+    """
     generation, _, rest = key.partition("/")
     return bucket.startswith(ARCHIVE_PREFIX) and generation.isdecimal() and rest.startswith("wals/")

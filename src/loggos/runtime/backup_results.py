@@ -1,4 +1,8 @@
-"""Records on the log how users' backup commands and drills have ended."""
+"""Records on the replicated log how users' backup commands and drills (trial restores of a database) have ended.
+
+Each repository of backups, which is named by its `location`, has one `Status` among the cluster's settings. A failure in it is
+shown as a problem until a later success of the same step.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +36,9 @@ async def record_result(node: RunningNode, location: str, step: Step, result: Re
 async def record_drill(node: RunningNode, location: str, database: str, drill: Drill) -> None:
     """Record a drill that a user has run on one of this cluster's backups. Raises the same errors as `Proposer.propose`."""
     drill = replace(drill, wall_ms=node.env.clock.wall_ms())
-    for found in node.backups.destinations():
-        is_own = found.status.location == location and any(row.name == drill.backup for row in found.backups)
-        if is_own and database in found.databases:
+    for destination in node.backups.destinations():
+        is_own_backup = destination.status.location == location and any(row.name == drill.backup for row in destination.backups)
+        if is_own_backup and database in destination.databases:
             await _change(node, location, lambda status: replace(status, drills=after_drill(status.drills, database, drill)))
 
 
@@ -44,6 +48,7 @@ def _status_of(node: RunningNode, location: str) -> Status:
 
 
 async def _change(node: RunningNode, location: str, change: Callable[[Status], Status], attempts: int = _ATTEMPTS) -> None:
+    """Apply `change` to a repository's status by compare-and-set. To add a status, drop the oldest unscheduled one if need be."""
     settings = node.settings
     name = row_name(location)
     row = settings.machine.rows.get((STATUS, name))

@@ -34,7 +34,8 @@ def may_use_logs(principal: Principal, operation: Operation, resource: ResourceT
     application = name.removeprefix(LOG_TOPIC_PREFIX)
     if resource is ResourceType.TOPIC:
         return operation in _TOPIC_OPERATIONS and _may_read_all_logs(principal, application)
-    return is_granted or (operation in _GROUP_OPERATIONS and _may_read_all_logs(principal, application.partition(".")[0]))
+    group_application, _, _ = application.partition(".")
+    return is_granted or (operation in _GROUP_OPERATIONS and _may_read_all_logs(principal, group_application))
 
 
 def _may_read_all_logs(principal: Principal, application: str) -> bool:

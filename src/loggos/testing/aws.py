@@ -26,7 +26,7 @@ from loggos.testing.cluster import ENDED_S3_ENDPOINTS, ClusterFailure
 
 _SECRET: Final = "unchecked"
 _NO_FILES: Final = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
-_SCOPES: Final = ("session", "package", "module", "class", "function")
+_SCOPES: Final = ("session", "package", "module", "class", "function")  # from the widest to the narrowest
 
 
 class _Refusal:
@@ -72,9 +72,14 @@ class AwsRedirect:
         """Lead clients to the active fixture of the narrowest scope that a test has requested."""
         names = getattr(item, "fixturenames", ())
         self._is_requested = "loggos_aws" in names
-        used = {_SCOPES.index(request.scope): url for url, request in self._active.items() if request.fixturename in names}
-        if used and used[max(used)] != self._endpoint:
-            self._switch(used[max(used)])
+        by_narrowness = {
+            _SCOPES.index(request.scope): endpoint for endpoint, request in self._active.items() if request.fixturename in names
+        }
+        if not by_narrowness:
+            return
+        narrowest = by_narrowness[max(by_narrowness)]
+        if narrowest != self._endpoint:
+            self._switch(narrowest)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_call(self, item: pytest.Item) -> None:
@@ -86,6 +91,7 @@ class AwsRedirect:
         self._is_requested = False
 
     def _switch(self, endpoint: str) -> None:
+        """Lead clients to an endpoint, and clear the caches in which boto3 and s3fs remember the former one."""
         self._endpoint = endpoint
         os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ENDPOINT_URL_S3=endpoint)
         boto3: Any = sys.modules.get("boto3")
@@ -98,6 +104,7 @@ class AwsRedirect:
                 each.invalidate_cache()  # its listings are those of another cluster
 
     def _add_hooks(self) -> None:
+        """Register the three hooks with botocore, for later clients and for those that exist already."""
         for partition in import_module("botocore.loaders").Loader().load_data("partitions")["partitions"]:
             self._amazon_domains |= {partition["outputs"]["dnsSuffix"], partition["outputs"]["dualStackDnsSuffix"]}
         handlers = import_module("botocore.handlers")
@@ -122,11 +129,15 @@ class AwsRedirect:
         return getattr(stubber, "enabled", False) and not has_fixture
 
     def _resolve(self, builtins: dict[str, Any], context: dict[str, Any], event_name: str, **_: Any) -> None:
-        own = builtins.get("SDK::Endpoint")
+        """The hook that gives an S3 client the fixture's endpoint, unless the client has a usable local one."""
+        configured = builtins.get("SDK::Endpoint")
         if self._is_left_to_moto():
-            if own in self._active:  # moto answers only for Amazon's URLs. What it leaves unanswered is refused.
+            if configured in self._active:  # moto answers only for Amazon's URLs. What it leaves unanswered is refused.
                 builtins["SDK::Endpoint"] = None
-        elif event_name.endswith(".s3") and self._endpoint and (not own or own in ENDED_S3_ENDPOINTS or self._is_amazon(own)):
+            return
+        if not (event_name.endswith(".s3") and self._endpoint):
+            return
+        if not configured or configured in ENDED_S3_ENDPOINTS or self._is_amazon(configured):
             builtins.update({"SDK::Endpoint": self._endpoint, "AWS::S3::ForcePathStyle": True})
             builtins.update(dict.fromkeys(("AWS::UseFIPS", "AWS::UseDualStack", "AWS::S3::Accelerate"), False))
             context["loggos_redirected"] = True
@@ -141,10 +152,12 @@ class AwsRedirect:
             request.context.setdefault("signing", {})["request_credentials"] = credentials(process_user(), _SECRET)
 
     def _refuse(self, request: Any, event_name: str, **_: Any) -> _Refusal | None:
+        """The hook that stops a request to Amazon, or one for another service than S3 to a fixture."""
         if not (self._endpoint or self._is_requested):
             return None
         service, operation = event_name.split(".")[-2:]
-        origin = "://".join(urlsplit(request.url)[:2])
+        url = urlsplit(request.url)
+        origin = f"{url.scheme}://{url.netloc}"
         if service == "s3" and self._is_amazon(origin):
             advice = "The S3 fixture does not cover this request: make the fixture that sends it depend on the S3 fixture"
         elif service != "s3" and (self._is_amazon(origin) or origin in self._active or origin in ENDED_S3_ENDPOINTS):
@@ -164,6 +177,7 @@ def redirect_of(config: pytest.Config) -> AwsRedirect:
 
 
 def _replace_variables(variables: dict[str, str]) -> dict[str, str]:
+    """Replace all AWS_ variables of this process, and return the earlier ones."""
     earlier = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
     os.environ.update(variables)
     return earlier

@@ -26,6 +26,7 @@ from loggos.testing.cluster import TESTING_START_TIMEOUT_MS, ClusterFailure
 
 _TIMEOUT_S: Final = TESTING_START_TIMEOUT_MS / 1000
 _POLL_S: Final = 0.01
+_LOG_LINES_SHOWN: Final = 10  # of a server that has not started
 _ENVIRONMENT: Final = {"LC_ALL": "C", "TZ": "UTC"}  # without the developer's PG* variables
 _LOCALE: Final = "en_US.UTF-8" if sys.platform == "darwin" else "C.UTF-8"
 _SETTINGS: Final = ("--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--fsync=off", "--full_page_writes=off")
@@ -101,15 +102,17 @@ def _supervise(programs: Path, folder: Path, account: dict[str, Any], connection
                 try:
                     if _becomes_ready(server, folder / "data" / "postmaster.pid"):
                         connection.sendall(f"ready {port} {password}\n".encode())
-                        connection.recv(1)
+                        connection.recv(1)  # returns when the test process closes the connection
                         return
                 finally:
                     server.send_signal(signal.SIGQUIT)  # an immediate shutdown
         log.seek(0)
-        connection.sendall(" ".join(log.read().splitlines()[-10:]).encode() + b"\n")
+        last_lines = log.read().splitlines()[-_LOG_LINES_SHOWN:]
+        connection.sendall(" ".join(last_lines).encode() + b"\n")
 
 
 def _becomes_ready(server: subprocess.Popen[Any], pid_file: Path) -> bool:
+    """Wait until the server writes "ready" at the end of its pid file. Return False if it exits or takes too long."""
     deadline = time.monotonic() + _TIMEOUT_S
     while server.poll() is None and time.monotonic() < deadline:
         with suppress(FileNotFoundError):

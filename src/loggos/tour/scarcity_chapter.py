@@ -1,4 +1,4 @@
-"""The chapter on what runs out. It overloads a service, fills its node's disk, and follows the printed remedy.
+"""The chapter of `loggos tour` on what runs out. It overloads a service, fills its node's disk, and follows the printed remedy.
 
 The node's disk is a small tmpfs in a mount namespace of its own, which needs Linux but not root, and vanishes with the node.
 """
@@ -110,6 +110,7 @@ class ScarcityChapter:
 
     # --- the overload ---
     async def _overload(self) -> None:
+        """Measure what the replica can serve, send it a multiple of that, and record how it fares and recovers."""
         load = self.history.overload
         began_s = time.monotonic()
         for _ in range(CALM_REQUESTS):
@@ -118,15 +119,18 @@ class ScarcityChapter:
         load.sent_per_s = OVERLOAD_FACTOR * load.capacity_per_s
         self._event(f"a replica serves {load.capacity_per_s:.0f} requests a second, and is sent {load.sent_per_s:.0f}", "red")
         load.verdict, answers = await self._send(load.sent_per_s)
-        load.served_per_s = load.sent_per_s * fmean(answers[len(answers) // 2 :])
+        second_half = answers[len(answers) // 2 :]
+        load.served_per_s = load.sent_per_s * fmean(second_half)
         ended_s = time.monotonic()
         await asyncio.to_thread(self._wait, self._is_served, "a response after the overload")
         load.recovery_s = time.monotonic() - ended_s
         tasks = json.loads(self._loggos("fleet", "show", "site.web", "--json"))["tasks"]
-        load.restarts = len(tasks) - 1 + sum(task["restarts"] for task in tasks)
+        replacements = len(tasks) - 1
+        load.restarts = replacements + sum(task["restarts"] for task in tasks)
         self._event("the overload has ended, and the service answers at once", "green")
 
     def _first_wait(self) -> str:
+        """Return the first thing that `loggos fleet why` says requests wait for, with its remedy, or "" if there is none yet."""
         waits = json.loads(self._loggos("fleet", "why", "site", "--json", codes=(0, 1)))["waits"]
         return f"{waits[0]['what']}; {waits[0]['remedy']}" if waits else ""
 
@@ -134,13 +138,14 @@ class ScarcityChapter:
         """Start visits at a fixed rate until `fleet why` has a verdict. Return that, and whether each visit was served."""
         began_s = time.monotonic()
         visits: list[asyncio.Task[bool]] = []
-        verdict: Future[str] | None = None
+        visits_min = OVERLOAD_S * per_s
+        verdict: Future[str] | None = None  # It is requested halfway through.
         with ThreadPoolExecutor(1) as thread:
             async with asyncio.TaskGroup() as group:
-                while len(visits) < OVERLOAD_S * per_s or verdict is None or not verdict.done():
+                while len(visits) < visits_min or verdict is None or not verdict.done():
                     await asyncio.sleep(began_s + len(visits) / per_s - time.monotonic())
                     visits.append(group.create_task(self._visit(PATIENCE_S)))
-                    if verdict is None and len(visits) >= OVERLOAD_S * per_s / 2:
+                    if verdict is None and len(visits) >= visits_min / 2:
                         verdict = thread.submit(self._wait, self._first_wait, "a verdict of `loggos fleet why`")
         return verdict.result(), [each.result() for each in visits]
 
@@ -159,6 +164,7 @@ class ScarcityChapter:
 
     # --- the full disk ---
     def _fill_disk(self) -> None:
+        """Upload files until the disk is full, run the command that the problem suggests, and wait until uploads work again."""
         disk = self.history.disk = FullDisk()
         files = LoggosFileSystem(self._cluster.hosts, profile=False)
         video = os.urandom(VIDEO_MIB << 20)
@@ -178,7 +184,8 @@ class ScarcityChapter:
         self._event(f"`loggos status`: {problem['what']}. {problem['remedy']}")
         disk.is_serving = self._wait(self._is_served, "a response from the site") and files.cat_file("/videos/0.mp4") == video
         disk.remedy = re.findall("`(loggos .*?)`", problem["remedy"])[0]
-        self._loggos(*shlex.split(disk.remedy)[1:])
+        _, *arguments = shlex.split(disk.remedy)
+        self._loggos(*arguments)
         freed_s = time.monotonic()
         self._wait(lambda: not refusal_of("later.mp4"), "an upload after the remedy")
         disk.recovery_s = time.monotonic() - freed_s

@@ -76,6 +76,5 @@ def scarcity_body(history: ScarcityHistory, checks: Sequence[CheckResult]) -> st
     if history.disk:
         intro += " Then uploads filled the disk of its node."
     events = table(("at", "what"), [(f"{at_s:.1f} s", what) for at_s, what in history.events], (1,))
-    return f'<h1>When something runs out</h1><p class="soft">{escape(intro)}</p>{check_section(checks)}' + section(
-        "What happened", "", events
-    )
+    heading = f'<h1>When something runs out</h1><p class="soft">{escape(intro)}</p>'
+    return heading + check_section(checks) + section("What happened", "", events)

@@ -1,4 +1,7 @@
-"""Shortens a default horizon to what a history supports. A horizon that the user has chosen is never shortened."""
+"""Shortens a forecast's default horizon, which is how far it looks ahead, to what the length of the history supports.
+
+A forecast may be at most HORIZON_FACTOR_MAX times as long as its history. A horizon that the user has chosen is never shortened.
+"""
 
 from __future__ import annotations
 
@@ -37,27 +40,31 @@ def supported_horizon(series: Series, default: Horizon) -> Horizon:
     if steps <= HORIZON_FACTOR_MAX * len(history.values):
         return default
     if default.ahead_s <= limit_s:
-        return Horizon(default.ahead_s, 0.0)
+        return Horizon(default.ahead_s, lead_s=0.0)
     unit_s, _ = _unit(limit_s)
-    ahead_s = limit_s // unit_s * unit_s
+    ahead_s = limit_s // unit_s * unit_s  # rounded down to whole units
     reason = (
         f"The forecast ends after {format_span(ahead_s)}, not {format_span(default.ahead_s)}, "
         f"because the history covers only {format_span(history_s)}."
     )
     if history_s < DAY_S:
         reason += " It may lack the day's peak."
-    return Horizon(ahead_s, 0.0, reason)
+    return Horizon(ahead_s, lead_s=0.0, reason=reason)
 
 
 def format_span(seconds: float) -> str:
     """Return a length of time in whole months if it is that, and otherwise in whole days, hours, minutes or seconds."""
     months = seconds / MONTH_S
-    if months >= 1 and abs(months - round(months)) < 1e-6:
+    is_whole = abs(months - round(months)) < 1e-6
+    if months >= 1 and is_whole:
         return counted(round(months), "month")
     unit_s, unit = _unit(seconds)
     return counted(round(seconds / unit_s), unit)
 
 
 def _unit(seconds: float) -> tuple[float, str]:
-    units = ((DAY_S, "day"), (HOUR_S, "hour"), (60.0, "minute"))
-    return next((each for each in units if seconds >= 2 * each[0]), (1.0, "second"))
+    """Return the length and the name of the largest unit of which a span has at least two."""
+    for unit_s, name in ((DAY_S, "day"), (HOUR_S, "hour"), (60.0, "minute")):
+        if seconds >= 2 * unit_s:
+            return unit_s, name
+    return 1.0, "second"

@@ -16,13 +16,14 @@ from loggos.planner.types import Series
 
 CPU_WORDS: Final = frozenset(("cpu", "cpuutilization", "processor"))
 PERCENT_WORDS: Final = frozenset(("percent", "percentage", "pct", "utilization", "utilisation", "util", "cpuutilization"))
+# These words say nothing about a mode.
 _NEUTRAL_WORDS: Final = CPU_WORDS | PERCENT_WORDS | {"usage", "busy", "time", "value"}
 _MODES: Final = frozenset(
     ("user", "usr", "system", "sys", "nice", "iowait", "steal", "stolen", "irq", "irqs", "softirq", "guest")
 )
 _NAMED_IDLE: Final = re.compile(r"\bcpu (?:free|available)\b|\b(?:free|available) cpu\b")
 _NAMED_NOT_IDLE: Final = re.compile(r"\bno[nt] idle\b")
-_EXCLUDES_IDLE: Final = re.compile(r"""![=~]\s*["'][^"']*idle""")
+_EXCLUDES_IDLE: Final = re.compile(r"""![=~]\s*["'][^"']*idle""")  # as in mode!="idle"
 _MODE_FILTER: Final = re.compile(r"""\bmode\s*=\s*["'](\w+)["']""")
 _SELECTOR: Final = re.compile(r"\{[^{}]*\}")
 # "100 - …" and "(1 - …", but not the hosts in "ip-10-0-1-5" and "web-1 - idle".
@@ -41,7 +42,9 @@ def is_idle(series: Series) -> bool:
     phrase = " ".join(words_of(title))
     formula = _SELECTOR.sub("", title)
     is_negated = parse_query(title) is not None and _NEGATION.search(formula) is not None
-    if is_negated or _FROM_WHOLE.search(formula) or _EXCLUDES_IDLE.search(title) or _NAMED_NOT_IDLE.search(phrase):
+    subtracts_idle = is_negated or _FROM_WHOLE.search(formula) is not None
+    leaves_out_idle = _EXCLUDES_IDLE.search(title) is not None or _NAMED_NOT_IDLE.search(phrase) is not None
+    if subtracts_idle or leaves_out_idle:
         return False
     return "idle" in all_words(series) or _NAMED_IDLE.search(phrase) is not None
 
@@ -49,7 +52,8 @@ def is_idle(series: Series) -> bool:
 def is_one_mode(series: Series) -> bool:
     """Return whether a series has only the time in one mode, as "%user" has, and unlike that of a host called "user-api".
 
-    So has a query that leaves out the idle time without adding up the other modes: their average is a seventh of the use.
+    This is also true of a query that leaves out the idle time without adding up the other modes, since their average is only a
+    seventh of the use.
     """
     title = title_of(series)
     words = set(words_of(_subject(series).replace("system.cpu", "cpu"))) - _NEUTRAL_WORDS
@@ -67,12 +71,13 @@ def may_be_inverted(idle: Series, others: Iterable[Series]) -> bool:
 
 def iowait_of(idle: Series, others: Iterable[Series]) -> Series | None:
     """Return the series of the same CPU that has its idle time during a wait for I/O, which Linux counts separately."""
-    rest = all_words(idle) - _NEUTRAL_WORDS - {"idle"}
-    waits = [each for each in others if all_words(each) - _NEUTRAL_WORDS == rest | {"iowait"}]
+    cpu_words = all_words(idle) - _NEUTRAL_WORDS - {"idle"}  # those that identify the host or the core
+    waits = [series for series in others if all_words(series) - _NEUTRAL_WORDS == cpu_words | {"iowait"}]
     return waits[0] if len(waits) == 1 else None
 
 
 def _subject(series: Series) -> str:
+    """Return a series' title, or for a query only the names of its metrics."""
     title = title_of(series)
     query = parse_query(title)
     return title if query is None else " ".join(query.metrics)

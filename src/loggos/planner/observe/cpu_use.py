@@ -1,7 +1,13 @@
 """Derives the mean CPU use of a group of machines, in percent, from the series in a file or query result.
 
 The data have one series for the whole group, or one for each host. Series of other things, such as memory, are left out. If the
-data leave the unit or the choice of series open, the error asks for it.
+data leave the unit or the choice of series open, the error asks for it. The steps:
+
+1. `_select` chooses the series that measure the whole use or the idle share, one for each host.
+2. `_busy_percent` converts each to the percentage in use.
+3. `_mean_of_hosts` averages them.
+
+What was assumed on the way is reported to the user as *findings*.
 """
 
 from __future__ import annotations
@@ -32,7 +38,9 @@ PERCENT_MAX: Final = 101.0  # exporters report a full CPU as 100.2 %
 RATIO_MAX: Final = 2.0  # a ratio passes 1 on a machine that may burst
 UNEVEN_PERCENT: Final = 20.0  # by which a host's peak may exceed that of the mean, which is the headroom that a plan leaves
 AVERAGED_S_MAX: Final = 3_600.0  # a mean over a longer period hides the daily peak
+LATE_GAPS: Final = 2  # A host whose samples end within this many gaps of the others' still runs; its last ones may be late.
 
+# A series with one of these words measures something else than the share of the CPU.
 _OTHER_WORDS: Final = frozenset((
     "mem", "memory", "memused", "ram", "swap", "disk", "filesystem", "network", "gpu", "error", "errors", "latency", "credit",
     "credits", "temp", "temperature", "throttled", "pressure", "cores", "millicores", "uptime", "availability",
@@ -69,7 +77,7 @@ def cpu_use(observation: Observation, name: str | None, machines: int) -> CpuUse
         finding_log.add(FindingKind.FORMAT, Severity.NOTE, what, source, "select others with --series")
     highest = max(float(series.values.max()) for series in selected)
     hosts = [_busy_percent(series, highest, observation, finding_log) for series in selected]
-    mean = hosts[0] if len(hosts) == 1 else _mean_of_hosts(hosts, machines, name is not None, finding_log)
+    mean = hosts[0] if len(hosts) == 1 else _mean_of_hosts(hosts, machines, finding_log, is_named=name is not None)
     is_of_maxima = not _MAXIMA.isdisjoint(_statistic_words(selected[0]))
     if _step_s(mean) > GAP_STEPS * AVERAGED_S_MAX and not is_of_maxima:
         what = f"each value covers {format_duration(_step_s(mean))}: if it is a mean, the busiest hour has more"
@@ -80,6 +88,7 @@ def cpu_use(observation: Observation, name: str | None, machines: int) -> CpuUse
 
 
 def _select(observation: Observation, name: str | None) -> list[Series]:
+    """Return the series called `name`, or else choose: idle shares first, then series with a word for CPU, then any others."""
     if name is not None:
         called = [series for series in observation.series if is_called(series, name)] or [observation.one(name)]
         return with_remarks_in_names(called)
@@ -89,7 +98,7 @@ def _select(observation: Observation, name: str | None) -> list[Series]:
             f"{observation.series[0].source} has no CPU percentages, but {listed(map(label_of, observation.series))}. To plan "
             "from requests, add --peak-cpu with the CPU percentage at their peak. Or name the CPU's series with --series"
         )
-    idle = [series for series in possible if is_idle(series)]  # the rest of it covers every mode
+    idle = [series for series in possible if is_idle(series)]  # What is not idle covers every busy mode.
     named = [series for series in possible if not CPU_WORDS.isdisjoint(all_words(series))]
     if unclear := [series for series in idle if may_be_inverted(series, possible)]:
         raise InputError(
@@ -109,6 +118,7 @@ def _select(observation: Observation, name: str | None) -> list[Series]:
 
 
 def _may_be_cpu(series: Series, observation: Observation) -> bool:
+    """Return whether a series is named after the CPU, or at least has no name or unit of something else."""
     query = parse_query(title_of(series))
     words = set(words_of(title_of(series) if query is None else " ".join(query.metrics)))
     if not _OTHER_WORDS.isdisjoint(words):
@@ -120,7 +130,7 @@ def _may_be_cpu(series: Series, observation: Observation) -> bool:
 
 
 def _statistic_words(series: Series) -> set[str]:
-    """Return a series' words, in which a minimum or a maximum is that of the use."""
+    """Return a series' words. For an idle share, "min" and "max" are exchanged, so that they refer to the use."""
     words = all_words(series)
     return {_OPPOSITES.get(word, word) for word in words} if is_idle(series) else words
 
@@ -130,7 +140,11 @@ def _is_of_all_cores(series: Series) -> bool:
 
 
 def _without_statistics(candidates: list[Series]) -> list[Series]:
-    """Return the hosts without a total beside them, or the means among several statistics. Raises InputError for a minimum."""
+    """Return the series that best show the mean use, if an export has several statistics or totals side by side.
+
+    The order of preference: totals over all cores, series without a statistic, means, maxima, and other totals. Raises InputError
+    if only statistics such as a minimum are left.
+    """
     if whole := [series for series in candidates if _is_of_all_cores(series)]:
         return whole
     hosts = [series for series in candidates if _statistic_words(series).isdisjoint(_TOTALS | _MAXIMA | _OTHER_STATISTICS)]
@@ -198,12 +212,17 @@ def _step_s(series: Series) -> float:
     return float(np.median(np.diff(series.times_s))) if len(series.times_s) > 1 else 0.0
 
 
-def _mean_of_hosts(hosts: Sequence[Series], machines: int, is_named: bool, finding_log: FindingLog) -> Series:
-    """Return the hosts' total use, divided by the number of those that still run at the end."""
+def _mean_of_hosts(hosts: Sequence[Series], machines: int, finding_log: FindingLog, *, is_named: bool) -> Series:
+    """Return the hosts' total use, divided by the number of those that still run at the end.
+
+    `is_named` says that the user has chosen the series. Raises InputError if series that the user has not chosen do not look like
+    hosts, and are not as many as `machines`.
+    """
     source = hosts[0].source
     step_s = max(map(_step_s, hosts))
     end_s = max(host.times_s[-1] for host in hosts)
-    running = sum(host.times_s[-1] >= end_s - 2 * GAP_STEPS * step_s for host in hosts)  # the last samples may be late
+    running_from_s = end_s - LATE_GAPS * GAP_STEPS * step_s
+    running = sum(host.times_s[-1] >= running_from_s for host in hosts)
     names = listed(map(label_of, hosts))
     if running != machines:
         are_hosts = len({without_host(title_of(host)) for host in hosts}) == 1
@@ -230,10 +249,12 @@ def _mean_of_hosts(hosts: Sequence[Series], machines: int, is_named: bool, findi
 
 
 def _saturation(hosts: Sequence[Series]) -> str:
-    full = [(host, host.times_s[host.values >= FULL_PERCENT]) for host in hosts if host.values.max() >= FULL_PERCENT]
+    """Return a clause on the host whose CPU was full most recently, or "" if none ever was."""
+    full = [host for host in hosts if host.values.max() >= FULL_PERCENT]
     if not full:
         return ""
-    host, times = max(full, key=lambda pair: pair[1][-1])
+    host = max(full, key=lambda each: each.times_s[each.values >= FULL_PERCENT][-1])
+    times = host.times_s[host.values >= FULL_PERCENT]
     which = "the CPU" if len(hosts) == 1 else f"the CPU of {label_of(host)}"
     highest = f"{host.values.max():.0f} %"
     return f"{which} reached {highest}, and was about full in {counted(len(times), 'sample')}, last at {format_time(times[-1])}"

@@ -52,10 +52,11 @@ def read_datadog(path: Path) -> Observation:
     source = str(path)
     builder = SeriesBuilder(source, finding_log)
     response = decode_json(read_json_document(path), _Response, source, "response of Datadog's API")
-    for one in response.series:
-        unit = "/".join(_UNITS.get(part.name, part.name) for part in one.unit or () if part is not None)
-        key = SeriesKey(one.expression or f"{one.metric}{{{one.scope}}}", unit, ())
-        for time_ms, value in one.pointlist:
+    for result in response.series:
+        unit = "/".join(_UNITS.get(part.name, part.name) for part in result.unit or () if part is not None)
+        name = result.expression or f"{result.metric}{{{result.scope}}}"
+        key = SeriesKey(name, unit, ())
+        for time_ms, value in result.pointlist:
             builder.add(key, time_ms / 1_000, math.nan if value is None else value, 0)
     series = builder.series()
     if not series:

@@ -21,7 +21,8 @@ from loggos.planner.types import Series
 GENERIC_NAMES: Final = ("value", "values", "_value", "sum", "average", "minimum", "maximum")
 METRIC_LABELS: Final = ("query", "metric", "metric_name", "metricname", "__name__", "series", "_measurement", "_field")
 
-# Words for other quantities. A name with a word of the last group may still count requests, as "users_api_requests" does.
+# Words which show that a series is not a number of requests. One of _FAILURES always does. One of _MEASURES does unless the
+# series is a rate of requests. One of _SUBJECTS does unless the name also has a word for requests, as "users_api_requests" has.
 _FAILURES: Final = frozenset((
     "error", "errors", "failure", "failures", "failed", "timeouts", "throttles", "throttled", "blocked", "rejected", "denied",
     "dropped", "slow",
@@ -37,6 +38,7 @@ _SUBJECTS: Final = frozenset((
     "usage", "depth", "lag", "revenue",
 ))  # fmt: skip
 _BYTES: Final = re.compile(r"[kKMG]i?B\b|\bB/")
+# The end of a histogram's count, as in "request_duration_seconds_count".
 _OBSERVATIONS: Final = re.compile(r"(?:[_.](?:duration|latency|time|size|seconds|milliseconds|ms|bytes))+[_.]count$")
 _STATISTIC: Final = re.compile(r"\b(?:average|avg|mean|median|min|minimum|max|maximum|peak|p\d+|sample ?count|rate)\b")
 _SCALED: Final = re.compile(r"\b(?:thousands?|millions?|k|[km]req|mio|x?1?000s?|x ?\d+)\b")
@@ -63,8 +65,9 @@ class Form(Enum):
 class Quantity:
     """What a series measures. A RATE is divided by `period_s` for events per second.
 
-    `doubt` says why the form is OPEN, and `other` why the series is not a number of requests; both follow the series' name in a
-    message. `is_requests` is true if the name or the unit has a word for requests.
+    `doubt` says why the form is OPEN, and `other` why the series is not a number of requests. Both are fragments that follow the
+    series' name in a message to the user, and "" if they do not apply. `is_requests` is true if the name or the unit has a word
+    for requests.
     """
 
     form: Form
@@ -98,14 +101,16 @@ def quantity_of(series: Series, observation: Observation) -> Quantity:
     if (series.name, title) in observation.stated:
         return replace(_of_unit(series.unit), is_requests=is_requests)
     by_unit = _of_unit(series.unit)
-    found = _with_form(series, observation, by_unit, query)
+    quantity = _with_form(series, observation, by_unit, query)
     other = by_unit.other or _other_by_name(series, query)
-    if found.form is Form.COUNT and not is_requests:
-        found = Quantity(Form.OPEN, doubt="is a count, but its name does not say that it counts requests")
-    if found.form is Form.RATE and (word := _ambiguous_rate(subject, series.unit)):
-        found = Quantity(Form.OPEN, doubt=f"is in {word}, but its name does not say that it counts requests")
-        is_requests = False
-    return replace(found, other=other, is_requests=is_requests)
+    if quantity.form is Form.COUNT and not is_requests:
+        quantity = Quantity(Form.OPEN, doubt="is a count, but its name does not say that it counts requests")
+    elif quantity.form is Form.RATE:
+        word = _ambiguous_rate(subject, series.unit)
+        if word:
+            quantity = Quantity(Form.OPEN, doubt=f"is in {word}, but its name does not say that it counts requests")
+            is_requests = False
+    return replace(quantity, other=other, is_requests=is_requests)
 
 
 def _ambiguous_rate(name: str, unit: str) -> str:
@@ -114,10 +119,13 @@ def _ambiguous_rate(name: str, unit: str) -> str:
     ambiguous = _AMBIGUOUS_RATES.intersection(words)
     neutral = {*ambiguous, *GENERIC_NAMES, *_BRACKETED_STATISTICS}
     subject = " ".join(word for word in words if word not in neutral and len(word) > 1)
-    return min(ambiguous) if ambiguous and subject and not units.names_load(subject) else ""
+    if ambiguous and subject and not units.names_load(subject):
+        return min(ambiguous)  # any of them, but always the same
+    return ""
 
 
 def _of_unit(unit: str) -> Quantity:
+    """Return what a unit alone says."""
     if period_s := units.rate_period_s(unit):
         return Quantity(Form.RATE, period_s)
     if unit.lower() in (units.COUNT, "#", "number", "sum"):
@@ -132,6 +140,7 @@ def _of_unit(unit: str) -> Quantity:
 
 
 def _with_form(series: Series, observation: Observation, by_unit: Quantity, query: Query | None) -> Quantity:
+    """Decide the form: from a rate in the unit, or else from the name or the query, or else from the values."""
     title = title_of(series)
     if series.unit.lower() in _BRACKETED_STATISTICS:
         title += f" {series.unit}"
@@ -144,7 +153,8 @@ def _with_form(series: Series, observation: Observation, by_unit: Quantity, quer
         return by_unit
     if by_unit.other:
         return Quantity(Form.COUNTER) if _is_counter(series, observation, query) else by_unit
-    if query is None and (doubt := _doubt_of_name(title, by_name)):
+    doubt = _doubt_of_name(title, by_name) if query is None else ""
+    if doubt:
         return Quantity(Form.OPEN, doubt=doubt)
     if by_name.form is not Form.OPEN:
         return by_name
@@ -175,6 +185,7 @@ def _doubt_of_name(title: str, by_name: Quantity) -> str:
 
 
 def _of_name(title: str) -> Quantity:
+    """Return what a name such as "requests per minute" or "daily requests" says."""
     if period_s := units.period_in_name_s(title):
         return Quantity(Form.RATE, period_s)
     periods = [word for word in units.words_of(title) if word in units.PERIOD_WORDS]
@@ -189,6 +200,7 @@ def _of_query(query: Query) -> Quantity:
 
 
 def _is_counter(series: Series, observation: Observation, query: Query | None) -> bool:
+    """Return whether a series is a running total. A query's result can be one only if the query leaves the values raw."""
     if query is None:
         return observation.is_counter(replace(series, name=title_of(series)))
     is_declared = bool(query.metrics) and all(name.endswith(("_total", "_count")) for name in query.metrics)
@@ -206,6 +218,7 @@ def _is_named_count(series: Series, observation: Observation) -> bool:
 
 
 def _of_counts(series: Series) -> Quantity:
+    """Return COUNT for a series that is called a count, unless its name or its values raise a doubt."""
     name = units.spaced(title_of(series))
     if any(map(units.unit_seconds, _DURATION.findall(name))):
         return Quantity(Form.OPEN, doubt="may count the requests of another period than that of its rows")
@@ -214,13 +227,14 @@ def _of_counts(series: Series) -> Quantity:
     if series.values.max(initial=0) == 1:  # `get-metric-data` does not say which statistic it returns
         return Quantity(Form.OPEN, doubt="is never above 1, like CloudWatch's Average of a count: export its Sum if it is that")
     steps = np.diff(series.values)
-    never_falls = len(series.values) >= _POINTS_MIN and bool(steps.min() >= 0 < steps.max())
+    never_falls = len(series.values) >= _POINTS_MIN and steps.min() >= 0 and steps.max() > 0
     if never_falls:
         return Quantity(Form.OPEN, doubt="never falls, so it may be a running total")
     return Quantity(Form.COUNT)
 
 
 def _other_by_name(series: Series, query: Query | None) -> str:
+    """Return `Quantity.other` for a series whose name shows that it is not a number of requests, or else ""."""
     title = title_of(series)
     names = [title] if query is None else query.metrics
     subject = " ".join(_OBSERVATIONS.sub("", name) for name in names)  # a histogram's _count counts what it has timed

@@ -14,11 +14,19 @@ from typing import Final, NamedTuple
 from loggos.planner.observe.promql_windows import windows_s
 from loggos.planner.observe.units import COUNT, rate_unit
 
+# Strings, selectors such as {job="web"}, and groupings such as "by (host)". None of them affects the unit.
 _FILTERS: Final = re.compile(r'"(?:[^"\\]|\\.)*"|\{(?:"(?:[^"\\]|\\.)*"|[^{}"])*\}|\b(?:by|without)\s*\([^()]*\)')
 _CALL: Final = re.compile(r"(\w+)\s*\(")
+# A name that is no function's, and no part of a range such as [5m].
 _METRIC: Final = re.compile(r"(?<![\w\[])[A-Za-z_][\w.:]*+(?!\s*\()")
 _NAME_LABEL: Final = re.compile(r'__name__="([^"]*)"')
 _DATADOG_AGGREGATOR: Final = re.compile(r"\b(?:sum|avg|min|max):")
+_DATADOG_METHOD: Final = re.compile(r"\.\w+\([^()]*\)")  # as in ".as_count()"
+_ARITHMETIC: Final = re.compile(r"[*/%^]")
+_SUM_ROLLUP: Final = re.compile(r"\.rollup\(\s*sum")
+_OTHER_ROLLUP: Final = re.compile(r"\.rollup\(\s*(?!sum|\d)")  # one that names another method than the sum
+_SUBQUERY_RANGE: Final = re.compile(r"\[[^][:]*:[^][]*\]")  # as in "[1h:5m]"
+# The end of a recording rule's name, as in "job:requests:rate5m".
 _RECORDED_RATE: Final = re.compile(r":(?:\w+_)?i?rate(?:\d+[smhd])?(?::sum)?$")
 _OF_ONE_HOST: Final = re.compile(r"(?:avg|min|max)\s*(?::|\(|by\b|without\b)")
 _SETS_UNIT: Final = {  # Datadog's per_… come first, because they may enclose as_count()
@@ -47,25 +55,34 @@ class Query(NamedTuple):
 
 def parse_query(text: str) -> Query | None:
     """Return what a query says about its result, or None if the text is an ordinary name."""
-    bare = _FILTERS.sub(" ", text)
-    calls = set(_CALL.findall(bare))
     has_call = any(f"{name}(" in text for name in FUNCTIONS)
     if not has_call and "{" not in text and not _RECORDED_RATE.search(text):
         return None
-    operands = re.sub(r"\.\w+\([^()]*\)", " ", _DATADOG_AGGREGATOR.sub("", bare))
-    metrics = [name for name in _METRIC.findall(operands) if name not in ("by", "or", "offset")] + _NAME_LABEL.findall(text)
-    if "histogram_count" in calls or 'le="+Inf"' in text:  # either gives the number of observations
-        metrics = [f"{name.removesuffix('_bucket')}_count" for name in metrics]
-    is_understood = calls <= FUNCTIONS - {"histogram_quantile"} and not re.search(r"[*/%^]|\.rollup\(\s*(?!sum|\d)", bare)
+    bare = _FILTERS.sub(" ", text)
+    calls = set(_CALL.findall(bare))
+    metrics = _metrics(text, bare, calls)
+    has_known_calls = calls <= FUNCTIONS - {"histogram_quantile"}
+    is_understood = has_known_calls and not _ARITHMETIC.search(bare) and not _OTHER_ROLLUP.search(bare)
     unit = _unit(bare, calls, metrics) if is_understood else ""
-    is_summed_over_time = re.search(r"\.rollup\(\s*sum", bare) is not None
+    is_summed_over_time = _SUM_ROLLUP.search(bare) is not None
     is_raw = is_understood and calls <= _KEEPS_UNIT and not unit and not is_summed_over_time
-    return Query(metrics, unit, is_raw, _OF_ONE_HOST.match(text) is not None)
+    return Query(metrics, unit, is_raw, is_of_one_host=_OF_ONE_HOST.match(text) is not None)
+
+
+def _metrics(text: str, bare: str, calls: set[str]) -> list[str]:
+    """Return the names of the metrics in a query. `bare` is its text without filters, and `calls` are its functions."""
+    operands = _DATADOG_METHOD.sub(" ", _DATADOG_AGGREGATOR.sub("", bare))
+    metrics = [name for name in _METRIC.findall(operands) if name not in ("by", "or", "offset")]
+    metrics += _NAME_LABEL.findall(text)
+    if "histogram_count" in calls or 'le="+Inf"' in text:  # either gives the number of observations
+        return [f"{name.removesuffix('_bucket')}_count" for name in metrics]
+    return metrics
 
 
 def _unit(bare: str, calls: set[str], metrics: list[str]) -> str:
-    if "increase" in calls:
-        windows = set(windows_s(re.sub(r"\[[^][:]*:[^][]*\]", "", bare)))  # without the ranges of subqueries
+    """Return the unit that a query's functions or recorded rates give to its result, or "" if they give none."""
+    if "increase" in calls:  # It counts the events in its window, so the window is the period of the rate.
+        windows = set(windows_s(_SUBQUERY_RANGE.sub("", bare)))
         is_uniform = len(windows) == 1 and not calls & _SETS_UNIT.keys()
         return rate_unit(windows.pop()) if is_uniform else ""
     if metrics and all(map(_RECORDED_RATE.search, metrics)):

@@ -19,6 +19,7 @@ from loggos.planner.types import Series
 
 _TOTALS: Final = ("aggregated", "total", "all", "sum")
 _LISTED_CHARS_MAX: Final = 400
+_CLARITY_BY_FORM: Final = {Form.RATE: 2, Form.COUNT: 1}
 _LABEL_VALUE: Final = re.compile(r'(?<!__name__)="(?:[^"\\]|\\.)*"|:[^,{}"]*(?=[^{}"]*\})')  # of Prometheus, and of Datadog
 # The id of a Kubernetes pod or of an EC2 instance, a number, or a last letter as in "web-a".
 _HOST_ID: Final = re.compile(r"(?:-[0-9a-f]{8,10})?-[bcdfghj-np-tv-xz24-9]{5}$|\bi-[0-9a-f]{8,}|\d+|(?<=[-_])[a-z]$")
@@ -64,17 +65,14 @@ def which_series_error(candidates: Sequence[Series]) -> InputError:
 
 def is_called(series: Series, name: str) -> bool:
     """Return whether a series has this name, with or without its labels or its unit. A "*" in `name` stands for any text."""
-    spellings = (
-        series.name,
-        title_of(series),
-        series_label(series.name, series.labels),
-        f"{series.name} ({series.unit})",
-        f"{series.name} [{series.unit}]",
-    )
-    if name in spellings or not _is_pattern(name):
-        return name in spellings
+    without_unit = (series.name, title_of(series), series_label(series.name, series.labels))
+    with_unit = (f"{series.name} ({series.unit})", f"{series.name} [{series.unit}]")
+    if name in without_unit or name in with_unit:
+        return True
+    if not _is_pattern(name):
+        return False
     pattern = re.compile(".*".join(map(re.escape, name.split("*"))))
-    return any(map(pattern.fullmatch, spellings[:3]))
+    return any(map(pattern.fullmatch, without_unit))
 
 
 def _is_pattern(name: str) -> bool:
@@ -98,6 +96,7 @@ def total_or_all(parts: tuple[Series, ...]) -> tuple[Series, ...]:
 def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[Series]]:
     """Group the series that are parts of the same load. A total joins the hosts that it is the total of."""
     groups: dict[str, list[Series]] = {}
+    # Only numbers of requests are added up over hosts. `other` is set for a series that measures something else.
     summable = {without_host(title_of(series)) for series in candidates if not quantity_of(series, observation).other}
     for series in candidates:
         title = title_of(series)
@@ -108,22 +107,29 @@ def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[
         groups.setdefault(key + "".join(overlapping), []).append(series)
     totals = [key for key in groups if key.lower() in _TOTALS]
     others = [group for key, group in groups.items() if key not in totals]
-    if len(totals) == len(others) == 1 and len(set(map(title_of, others[0]))) > 1:
+    is_total_with_its_hosts = len(totals) == len(others) == 1 and len(set(map(title_of, others[0]))) > 1
+    if is_total_with_its_hosts:
         return [list(candidates)]
     return list(groups.values())
 
 
 def _likeliest(loads: list[list[Series]], observation: Observation) -> list[list[Series]]:
     """Return the loads that count requests, and among several those that say so most clearly."""
-    described = [(load, quantity_of(load[0], observation)) for load in loads]
-    ranked = [(_clarity(load[0], quantity), load) for load, quantity in described if quantity.is_requests and not quantity.other]
+    ranked = []
+    for load in loads:
+        first = load[0]  # It stands for all series of its load.
+        quantity = quantity_of(first, observation)
+        if quantity.is_requests and not quantity.other:
+            ranked.append((_clarity(first, quantity), load))
     best = max((clarity for clarity, _ in ranked), default=None)
     return [load for clarity, load in ranked if clarity == best]
 
 
-def _clarity(series: Series, quantity: Quantity) -> tuple[bool, bool]:
-    is_named_requests = title_of(series).lower().startswith(("req", "http_req", "hits"))
-    return is_named_requests and quantity.form is Form.RATE, is_named_requests and quantity.form is Form.COUNT
+def _clarity(series: Series, quantity: Quantity) -> int:
+    """Rank a series: a rate whose name begins with a word for requests is clearest, and then such a count."""
+    if not title_of(series).lower().startswith(("req", "http_req", "hits")):
+        return 0
+    return _CLARITY_BY_FORM.get(quantity.form, 0)
 
 
 def without_host(title: str) -> str:

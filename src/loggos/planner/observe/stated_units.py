@@ -37,12 +37,17 @@ def with_units(observation: Observation, units: Mapping[str, str], unread: Colle
         series=tuple(series if unit is None else replace(series, unit=unit) for series, unit in pairs),
         stated=frozenset((series.name, title_of(series)) for series, unit in pairs if unit is not None),
     )
-    conflicts: dict[Finding, None] = {}
-    for before, after in zip(observation.series, result.series, strict=True):
-        if _is_overridden(quantity_of(before, observation), quantity_of(after, result)):
+    return replace(result, findings=(*result.findings, *_conflicts(observation, result)))
+
+
+def _conflicts(as_read: Observation, as_stated: Observation) -> list[Finding]:
+    """Return a warning for each series whose data state one rate, and for which the user has stated another unit."""
+    conflicts: dict[Finding, None] = {}  # without repetitions
+    for before, after in zip(as_read.series, as_stated.series, strict=True):
+        if _is_overridden(quantity_of(before, as_read), quantity_of(after, as_stated)):
             what = f"{title_of(before)} is read in {after.unit} as --csv says, although the data state another unit"
             conflicts[Finding(FindingKind.FORMAT, Severity.WARNING, what, before.source)] = None
-    return replace(result, findings=(*result.findings, *conflicts))
+    return list(conflicts)
 
 
 def with_remarks_in_names(all_series: Iterable[Series]) -> list[Series]:
@@ -58,6 +63,11 @@ def with_remarks_in_names(all_series: Iterable[Series]) -> list[Series]:
 
 
 def _stated_unit(series: Series, observation: Observation, units: Mapping[str, str]) -> str | None:
+    """Return the unit that the user has given for a series, or None.
+
+    A unit without a name applies only where it can fit: a share to series without another unit, and any other unit to series that
+    may count requests.
+    """
     for name, unit in units.items():
         if name != EVERY_LOAD and is_called(series, name):
             return unit

@@ -31,8 +31,8 @@ _LOAD_WORDS: Final = ("load", "throughput", "traffic", "arrivals", "rate", "rpc"
 _OTHER_EVENTS: Final = re.compile(r"(?!.*(?:bytes?|bits?)$)[^\W\d]{5,}")
 _MULTIPLES: Final = {"k": 1e3, "K": 1e3, "thousand": 1e3, "thousands": 1e3, "M": 1e6, "million": 1e6, "millions": 1e6}
 _MULTIPLE: Final = re.compile(r"(thousands?|millions?|[kKM])(?:\b|(?=req))")
-_PER: Final = r"(?:/|\b(?:per|pro|par|por)\b)\s*(\d+)?\s*([a-z]+)"
-_RATE: Final = re.compile(rf"(.*?){_PER}\.?")
+_PER: Final = r"(?:/|\b(?:per|pro|par|por)\b)\s*(?P<count>\d+)?\s*(?P<unit>[a-z]+)"  # as in "/5min" and "per day"
+_RATE: Final = re.compile(rf"(?P<events>.*?){_PER}\.?")
 _RATE_IN_NAME: Final = re.compile(rf"{_PER}(?![\w/])")
 _WORD_START: Final = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z]{2})")
 
@@ -83,9 +83,12 @@ def rate_period_s(unit: str) -> float | None:
     if text in _RATES:
         return _RATES[text] / factor
     match = _RATE.fullmatch(text)
-    if match is None or not (names_events(match[1]) or _OTHER_EVENTS.fullmatch(match[1].strip())):
+    if match is None:
         return None
-    period_s = _period_s(match[2], match[3])
+    events = match["events"]
+    if not (names_events(events) or _OTHER_EVENTS.fullmatch(events.strip())):
+        return None
+    period_s = _period_s(match["count"], match["unit"])
     return period_s / factor if period_s else None
 
 
@@ -97,15 +100,17 @@ def is_load_unit(unit: str) -> bool:
 def period_in_name_s(name: str) -> float | None:
     """Return the period in a name such as "requests_per_minute" or "peak rps", or None if it has none."""
     for match in _RATE_IN_NAME.finditer(spaced(name)):
-        labels_duration = match[0].startswith("/") and match[2] == "ms"  # as in "latency/ms"
-        if not labels_duration and (period_s := _period_s(match[1], match[2])):
+        labels_duration = match[0].startswith("/") and match["unit"] == "ms"  # as in "latency/ms"
+        if labels_duration:
+            continue
+        if period_s := _period_s(match["count"], match["unit"]):
             return period_s
     return next((REQUEST_RATES[word] for word in words_of(name) if word in REQUEST_RATES), None)
 
 
 def without_period(name: str) -> str:
     """Return a name in the form of `spaced`, without a period such as "per second"."""
-    return _RATE_IN_NAME.sub(lambda match: " " if unit_seconds(match[2]) else match[0], spaced(name))
+    return _RATE_IN_NAME.sub(lambda match: " " if unit_seconds(match["unit"]) else match[0], spaced(name))
 
 
 def _period_s(count: str | None, unit: str) -> float | None:

@@ -16,7 +16,7 @@ from loggos.planner.plan.quick_intent import quick_intent
 from loggos.planner.types import Estimate
 
 MACHINES_MAX: Final = 1_000  # leaves room for growth within the planner's limit on members
-_PERCENTAGE: Final = re.compile(r"\s*(\d+(?:[.,]\d+)?|\.\d+)\s*(%)?\s*", re.ASCII)
+_PERCENTAGE: Final = re.compile(r"\s*(?P<number>\d+(?:[.,]\d+)?|\.\d+)\s*(?P<sign>%)?\s*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +42,10 @@ def check_count(count: int) -> None:
 def parse_percentage(text: str) -> float:
     """Return the number in "60" or "60%". Raises InputError, also for a bare number such as 0.6, which may be a ratio."""
     found = _PERCENTAGE.fullmatch(text)
-    percent = float(found[1].replace(",", ".")) if found else 0.0
+    percent = float(found["number"].replace(",", ".")) if found else 0.0
     if found is None or not 0 < percent <= 100:
         raise InputError(f"--peak-cpu {text}: write the machines' mean CPU use, above 0 and at most 100 %, such as 60%")
-    if percent <= 1 and not found[2]:
+    if percent <= 1 and not found["sign"]:
         ways = f"--peak-cpu {100 * percent:g}% or --peak-cpu {percent:g}%"
         raise InputError(f"--peak-cpu {text}: this may be a ratio or a percentage: write {ways}")
     return percent
@@ -60,7 +60,9 @@ def plan_machines(machines: Machines, months: float, forecast: Estimate | None =
     expected = Estimate(peak, peak, peak)
     if forecast is not None:
         expected = Estimate(max(forecast.value, peak), max(forecast.low, peak), max(forecast.high, peak), forecast.level)
-    intent = quick_intent(100 / machines.count, 1.0 if machines.price is None else machines.price, months, lead_days=0)
+    capacity_percent = 100 / machines.count  # of one machine
+    price = 1.0 if machines.price is None else machines.price  # Without a price, the cheapest plan has the fewest machines.
+    intent = quick_intent(capacity_percent, price, months, lead_days=0)
     plan = plan_text(intent, "--machines", expected, source or "the stated peak")
     assert isinstance(plan, Plan), "enough machines serve any load"
     return plan

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from loggos.base.plurals import counted
 from loggos.lib.charts.charts import ReferenceLine
+from loggos.planner.forecast.history import DAY_S
 from loggos.planner.forecast.horizon import MONTH_S, format_span
 from loggos.planner.plan.formatting import format_number
 from loggos.planner.plan.machines import Machines
@@ -157,7 +158,7 @@ def to_dict(answer: MachinesAnswer) -> dict[str, Any]:
         "plan": {"nodes": best.nodes, "cost_per_month": cost, "utilisation": estimate_to_dict(best.utilisation)},
         "machines": answer.machines.count,
         "is_lower_bound": bool(answer.machines.saturation),
-        "horizon_days": round(answer.plan.intent.horizon_months * MONTH_S / 86_400, 2) if has_forecast else 0,
+        "horizon_days": round(answer.plan.intent.horizon_months * MONTH_S / DAY_S, 2) if has_forecast else 0,
         "peaks": [peak._asdict() for peak in peaks(answer)],
         "notes": caveats(answer),
     }

@@ -1,4 +1,8 @@
-"""Compares the flags and deadlines that spare a consensus engine repeated checks with the results of those checks."""
+"""Checks in the simulator that a consensus engine's cached conclusions are never stale.
+
+To save work, an engine keeps flags such as `has_status_changed` and `must_save`, and a time before which it need not check its
+quorum. The code that changes the underlying state must update them. This module computes each conclusion afresh, and compares.
+"""
 
 from __future__ import annotations
 

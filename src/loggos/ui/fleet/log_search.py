@@ -1,4 +1,8 @@
-"""The search of an application's or a workload's logs. It shows what `loggos fleet logs` prints, and follows as `-f` does."""
+"""The web console's search of an application's or a workload's logs. It shows what `loggos fleet logs` prints.
+
+A request gets one of three results: the last lines, a page from a start time on, or with a cursor the lines written since. The
+last is the *feed*, which the browser polls in order to follow the logs as `-f` does.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class Found(NamedTuple):
 def search_logs(request: Request, name: str) -> Found:
     """Search the logs of "APP." or of a workload, or with the parameter `cursor` read what has been written since."""
     wanted = _filter(request)
-    before = _decode(request.text("cursor", ""))
+    before = _decode(request.text("cursor", ""))  # where the previous poll has ended, or None if this is no poll
     stream = request.text("stream", "both")
     deadline_s = time.monotonic() + DEADLINE_S
 
@@ -66,7 +70,8 @@ def search_logs(request: Request, name: str) -> Found:
             entries, later = _page(request, search)
         else:
             entries = search.last(LAST_LINES)
-            search.notes += ["earlier lines are not shown: give a start time to see them"] * search.is_cut
+            if search.is_cut:
+                search.notes.append("earlier lines are not shown: give a start time to see them")
     if not search.facts.is_current:
         request.mark_stale("State", NO_QUORUM)
     following = msgspec.msgpack.encode(Feed(search.cursor, search.notes if before else []))
@@ -78,13 +83,16 @@ def search_logs(request: Request, name: str) -> Found:
 
 def _page(request: Request, search: LogSearch) -> tuple[list[Entry], str]:
     """Return a page, and the URL of the next. That begins at `from_us`, after the `skip` entries of that very time."""
-    from_us, skip = request.number("from_us", 0), min(request.number("skip", 0), SKIP_MAX)
+    from_us = request.number("from_us", 0)
+    skip = min(request.number("skip", 0), SKIP_MAX)
     remaining = (entry for entry in search.entries() if entry.time_us >= from_us)
     entries = list(islice(remaining, skip, skip + ENTRIES_MAX + 1))
     if len(entries) <= ENTRIES_MAX:
         return entries, ""
     next_us = entries.pop().time_us
-    shown = sum(entry.time_us == next_us for entry in entries) + (skip if next_us == from_us else 0)
+    shown = sum(entry.time_us == next_us for entry in entries)  # with the same time as the next page's first entry
+    if next_us == from_us:  # Earlier pages have shown entries of that time too.
+        shown += skip
     return entries, request.link(from_us=next_us, skip=shown)
 
 
@@ -92,7 +100,8 @@ def _filter(request: Request) -> Filter:
     text = request.text("search", "")
     if len(text) > TEXT_CHARS_MAX:
         raise InputError(f"the text to search for has more than {TEXT_CHARS_MAX:,} characters: shorten it")
-    since, until = _time(request, "since"), _time(request, "until")
+    since = _time(request, "since")
+    until = _time(request, "until")
     if since and until and since >= until:
         raise InputError("the start time is not before the end time: correct one of them")
     return Filter(
@@ -106,7 +115,8 @@ def _filter(request: Request) -> Filter:
 
 def _time(request: Request, name: str) -> datetime | None:
     """Return a parameter's time. Unless it has an offset, it is in the parameter `zone`, which the browser fills in."""
-    text, zone = request.text(name, ""), request.text("zone", "UTC")
+    text = request.text(name, "")
+    zone = request.text("zone", "UTC")
     try:
         moment = datetime.fromisoformat(text) if text else None
         return moment.replace(tzinfo=ZoneInfo(zone)) if moment and moment.tzinfo is None else moment
@@ -119,7 +129,7 @@ def _time(request: Request, name: str) -> datetime | None:
 
 
 def _microseconds(moment: datetime) -> int:
-    return max(round(moment.timestamp() * 1e6), 1)
+    return max(round(moment.timestamp() * 1e6), 1)  # 0 would mean that no time was given
 
 
 def _decode(cursor: str) -> Feed | None:
@@ -130,8 +140,13 @@ def _decode(cursor: str) -> Feed | None:
 
 
 def _command(request: Request, name: str, wanted: Filter) -> str:
-    words = ["loggos", "fleet", "logs", name.removesuffix("."), *(["--task", str(wanted.task)] if wanted.task else [])]
+    """Return the command that makes the same search in a terminal."""
+    words = ["loggos", "fleet", "logs", name.removesuffix(".")]
+    if wanted.task:
+        words += ["--task", str(wanted.task)]
     for option in ("since", "until"):
         if moment := _time(request, option):
             words += [f"--{option}", moment.isoformat()]
-    return shlex.join(words + [word for text in wanted.texts for word in ("-i", f"--grep={text}")])
+    for text in wanted.texts:
+        words += ["-i", f"--grep={text}"]
+    return shlex.join(words)

@@ -1,4 +1,7 @@
-"""What the overview's tiles and table of nodes show that contradicts "All is well"."""
+"""Finds what the web console's overview shows in its tiles and table of nodes that contradicts "All is well".
+
+Each such *doubt* is a clause, which the overview adds to its verdict when no check has reported a problem.
+"""
 
 from __future__ import annotations
 
