@@ -84,7 +84,8 @@ class LatencyLimit:
         self._ends_s = 0.0
         self._young_until_s = 0.0
         self._tested: dict[Hashable, _Mean] = {}  # the requests that filled the limit, with the samples of their phase
-        self._low_samples, self._high_samples = _Mean(), _Mean()
+        self._low_samples = _Mean()
+        self._high_samples = _Mean()
 
     @property
     def is_full(self) -> bool:
@@ -157,7 +158,8 @@ class LatencyLimit:
     def _set(self, limit: float) -> None:
         """Change the limit, and begin its test again."""
         self._high = max(limit, LIMIT_MIN)
-        self._low_samples, self._high_samples = _Mean(), _Mean()
+        self._low_samples = _Mean()
+        self._high_samples = _Mean()
         self._enter(is_low=self._is_low)
 
     def _enter(self, *, is_low: bool) -> None:
