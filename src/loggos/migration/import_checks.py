@@ -50,7 +50,9 @@ def check_import(config: NodeConfig, on_unreadable: Callable[[str], None]) -> No
 def check_no_other_members(config: NodeConfig) -> None:
     """Raise ConfigError if the node's secrets directory lists other members. After `loggos join`, each would start alone."""
     records = record_store(config)
-    record = None if records is None else records.read()
+    if records is None:
+        return
+    record = records.read()
     if record is None:
         return
     if any(member.node != config.id for member in record.members):
