@@ -39,7 +39,8 @@ class BufferPool:
         A small buffer, or any buffer while the pool is exhausted, comes from the normal allocator.
         """
         count = -(-size_bytes // _UNIT_BYTES)
-        if count < 2 or (first := self._units.find(_FREE * count)) < 0:
+        first = self._units.find(_FREE * count) if count >= 2 else -1
+        if first < 0:
             return memoryview(bytearray(size_bytes))
         self._was_used = self._is_resident = True
         self._mark(first, count, _TAKEN)

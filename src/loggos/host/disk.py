@@ -159,10 +159,9 @@ class HostFile:
     def _read_uncached(self, offset: int, buffer: memoryview) -> Buffer:
         """Read with direct I/O if possible. Otherwise fall back to a buffered read, which reports any real error."""
         size_bytes = len(buffer)
-        if (
-            direct_io.fits_bulk(offset, size_bytes)
-            and (descriptor := self._disk.calls.open_direct(self._descriptor)) != direct_io.NONE
-        ):
+        fits = direct_io.fits_bulk(offset, size_bytes)
+        descriptor = self._disk.calls.open_direct(self._descriptor) if fits else direct_io.NONE
+        if descriptor != direct_io.NONE:
             try:
                 with suppress(OSError):
                     aligned = buffer if is_page_aligned(buffer) else self._disk.direct_buffer.view(size_bytes)

@@ -53,7 +53,12 @@ class HandshakeQueue:
 
     def add(self, step: Callable[[], None], *, is_node: bool, has_begun: bool = False) -> None:
         """Queue `step`, a step of a TLS handshake, for a later event loop iteration. Either flag moves it ahead of others."""
-        (self._nodes if is_node else self._begun if has_begun else self._clients).append(step)
+        if is_node:
+            self._nodes.append(step)
+        elif has_begun:
+            self._begun.append(step)
+        else:
+            self._clients.append(step)
         if self._next is None or (is_node and len(self._nodes) == 1):
             self._schedule()
 

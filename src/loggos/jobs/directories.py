@@ -104,7 +104,8 @@ class FsDirectory:
         On Loggos's file system, a file with `is_intermediate`, such as map output, has only 2 replicas, because it can be
         computed again. Where possible, a missing parent directory is not created, so that a killed job's directory stays deleted.
         """
-        options = {"create_parent": False, "replication": 2 if is_intermediate else None} if self._is_loggos else {}
+        replication = 2 if is_intermediate else None
+        options = {"create_parent": False, "replication": replication} if self._is_loggos else {}
         with self.fs.open(self.path_of(name), "wb", **options) as file:
             yield file
         if self._is_local:

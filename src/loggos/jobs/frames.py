@@ -66,7 +66,8 @@ def verify(secret: bytes, data: bytes) -> memoryview:
 
 def dumps(secret: bytes, value: object) -> bytes:
     """Pickle a value, and prefix it with its HMAC-SHA256 under `secret`."""
-    pickler = pickle.Pickler(out := io.BytesIO(), 5)
+    out = io.BytesIO()
+    pickler = pickle.Pickler(out, 5)
     pickler.fast = True  # Pickling without the memo is several times faster.
     try:
         pickler.dump(value)

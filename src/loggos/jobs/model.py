@@ -47,9 +47,10 @@ class Job:
 
     def _functions(self) -> tuple[FunctionStep, ...]:
         steps = [step for stage in self.stages for step in stage.steps]
-        if len(found := tuple([step for step in steps if isinstance(step, FunctionStep)])) < len(steps):
+        functions = tuple([step for step in steps if isinstance(step, FunctionStep)])
+        if len(functions) < len(steps):
             raise JobError("only jobs of @loggos.job can be chained: run a sort or a command on the output of the other")
-        return found
+        return functions
 
     def then(self, other: Job) -> Job:
         """Return a job that runs this job, and then runs `other` on its output records."""
@@ -97,7 +98,8 @@ class Job:
         """
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
-            if names and (file := getattr(module, "__file__", None)):
+            file = getattr(module, "__file__", None) if names else None
+            if file:
                 return (f"{os.path.abspath(file)}:{names[0]}",)
         return ()
 

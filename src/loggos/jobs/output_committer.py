@@ -55,7 +55,8 @@ class OutputCommitter:
         for folder in sorted({posixpath.dirname(prefix + name) for name in (SUCCESS, *[made.name for made in self._made])}):
             to.make(folder)
         for made in self._made:
-            if not to.exists(name := prefix + made.name):
+            name = prefix + made.name
+            if not to.exists(name):
                 self._work.move(made.file, to, name)
                 is_right = to.fs.size(to.path_of(name)) == made.size
             else:

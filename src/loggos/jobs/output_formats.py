@@ -223,7 +223,9 @@ def plain_lines(keys: Sequence[Any], values: Sequence[Any]) -> bytes:
 
 def _text(items: list[Any]) -> bytes:
     """Encode each record as one line, with tabs between the fields of a tuple."""
-    if {*map(type, items)} == {tuple} and {*map(len, items)} == {2} and (text := plain_lines(*zip(*items, strict=True))):
+    are_pairs = {*map(type, items)} == {tuple} and {*map(len, items)} == {2}
+    text = plain_lines(*zip(*items, strict=True)) if are_pairs else None
+    if text:
         return text
     return "\n".join([*map(_field, items), ""]).encode(errors="surrogateescape")
 
@@ -265,7 +267,11 @@ class _Csv:
         elif not isinstance(item, tuple | list):
             item = _plain(item) if _is_array(item) else (item,)
         if self._is_for_spreadsheet:
-            return [f"'{cell}" if FORMULA.match(cell := _field(each)) and not isinstance(each, float) else cell for each in item]
+            cells = []
+            for value in item:
+                cell = _field(value)
+                cells.append(f"'{cell}" if FORMULA.match(cell) and not isinstance(value, float) else cell)
+            return cells
         return list(map(_field, item))
 
 

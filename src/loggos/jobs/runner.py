@@ -66,7 +66,10 @@ def backend_for(job: str, cluster: str, profile_path: str = "") -> LedgerBackend
     """
     check_id(job)
     local = LocalBackend()
-    if local.read(job, 0) or not (cluster := cluster or local.cluster_jobs().get(job, "")):
+    if local.read(job, 0):
+        return local
+    cluster = cluster or local.cluster_jobs().get(job, "")
+    if not cluster:
         return local
     from loggos.jobs.ledger.cluster import ClusterBackend
 
@@ -118,7 +121,8 @@ def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], set
         requested = msgspec.convert({**settings, "side_files": side}, JobSettings)
     except msgspec.ValidationError as error:
         raise JobError(f"{error}: the settings of a job are {', '.join(JobSettings.__struct_fields__)}") from None
-    if not inputs or not (output := output.rstrip("/")):
+    output = output.rstrip("/")
+    if not inputs or not output:
         raise JobError("a job needs an input, and an output directory that does not exist yet")
     if ledger.length:
         spec = ledger.state.spec

@@ -52,7 +52,8 @@ class TaskScheduler:
         unassigned = list(free)
         while unassigned:
             wanted = {host for name in self._waiting for host in self._hosts[name]}
-            unassigned.remove(slot := next((each for each in unassigned if not wanted.isdisjoint(each[1])), unassigned[0]))
+            slot = next((each for each in unassigned if not wanted.isdisjoint(each[1])), unassigned[0])
+            unassigned.remove(slot)
             if (task := self.next(slot[1], now_s)) is None:
                 return
             yield task, slot[0]

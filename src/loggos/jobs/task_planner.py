@@ -88,7 +88,8 @@ class TaskPlanner:
         plan = StepPlan(
             step_splits, reducers, step.bounds(InputReader(format, settings.encoding, self._secret), step_splits, reducers)
         )
-        with self._work.open_for_write(name := f"{instance.number + 1}.{secrets.token_hex(6)}.plan") as file:
+        name = f"{instance.number + 1}.{secrets.token_hex(6)}.plan"
+        with self._work.open_for_write(name) as file:
             file.write(frames.sign(self._secret, msgspec.msgpack.encode(plan)))
         return StepPlanned(instance.number, step.name, name, len(step_splits), reducers)
 
@@ -168,7 +169,8 @@ class TaskPlanner:
         """
         commits = self._state.commits
         planned = self._state.plans[step]
-        files = {(name := task_name(step, MAP, number)): commits[name].shuffle for number in range(planned.maps)}
+        map_names = [task_name(step, MAP, number) for number in range(planned.maps)]
+        files = {name: commits[name].shuffle for name in map_names}
         maps = [name for name, own in files.items() if own == file or (own and not self._work.exists(own))]
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 

@@ -62,7 +62,8 @@ def _has_etag(listed: str, etag: str) -> bool:
 def _is_modified_since(text: str | None, modified_ms: int) -> bool | None:
     """Return None for a missing or invalid date, which HTTP ignores."""
     try:
-        return modified_ms // 1000 > mktime_tz(parsed) if text and (parsed := parsedate_tz(text)) else None
+        parsed = parsedate_tz(text) if text else None
+        return modified_ms // 1000 > mktime_tz(parsed) if parsed else None
     except (ValueError, OverflowError):
         return None
 

@@ -74,7 +74,8 @@ async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
     """Return the response to GetObject or HeadObject for this version of the object."""
     headers = {"ETag": f'"{info.etag}"', "Last-Modified": http_headers.date(info.modified_ms // 1000), "Accept-Ranges": "bytes"}
     headers.update(info.headers)
-    if (tags := dict(info.stored_headers).get(TAGS_HEADER)) and call.who.by is not ANYONE:
+    tags = dict(info.stored_headers).get(TAGS_HEADER)
+    if tags and call.who.by is not ANYONE:
         headers["x-amz-tagging-count"] = str(tags.count("&") + 1)
     for name, value in call.parameters.items():
         if name in _OVERRIDES:

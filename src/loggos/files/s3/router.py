@@ -80,7 +80,12 @@ def _sandbox(content_type: str) -> str:
 
 def _find_route(call: S3Call) -> Route:
     """Return a request's operation. Raises S3Error if it is not supported."""
-    name = f"{call.request.method} {'/bucket/key' if call.key else '/bucket' if call.bucket else '/'}"
+    if call.key:
+        name = f"{call.request.method} /bucket/key"
+    elif call.bucket:
+        name = f"{call.request.method} /bucket"
+    else:
+        name = f"{call.request.method} /"
     subresources = [each for each in call.parameters if f"{name}?{each}" in ROUTES and " " not in each]
     name += "".join([f"?{each}" for each in subresources]) + (" copy" if copy_operations.SOURCE in call.headers else "")
     if (route := ROUTES.get(name)) is None:
@@ -197,8 +202,10 @@ class S3Server:
             await self._check_addressing(call)
             if not call.who.is_verified:
                 await self._check_origin(call)
-            elif public_reads.lacks_own_right(call, route) and (response := await self._serve_anyone(call, route)):
-                return response
+            elif public_reads.lacks_own_right(call, route):
+                response = await self._serve_anyone(call, route)
+                if response:
+                    return response
             return await _authorize_and_run(call, route)
         except NotSignedError:
             if (response := await self._serve_anyone(call, route)) is None:
@@ -231,8 +238,10 @@ class S3Server:
         headers = call.request.headers
         host = headers.get("host", "")
         # A bucket's name is as safe as its endpoint's, unless that is one label, which may be a top-level domain.
-        if call.host_bucket and "." in (endpoint := host[len(call.host_bucket) + 1 :]).partition(":")[0].rstrip("."):
-            host = endpoint
+        if call.host_bucket:
+            endpoint = host[len(call.host_bucket) + 1 :]
+            if "." in endpoint.partition(":")[0].rstrip("."):
+                host = endpoint
         if reason := self._origins.rejection_reason(host, None, None):
             raise access_denied(reason)
         is_other_site = self._origins.rejection_reason(host, headers.get("origin"), headers.get("sec-fetch-site"))
@@ -247,7 +256,8 @@ class S3Server:
         if not call.bucket:
             return HttpResponse()  # a probe of the port
         self.calls["Preflight"] += 1
-        if "origin" not in call.headers or not (method := call.headers.get("access-control-request-method")):
+        method = call.headers.get("access-control-request-method")
+        if "origin" not in call.headers or not method:
             raise S3Error(400, "BadRequest", "The preflight is incomplete: send Origin and Access-Control-Request-Method")
         if not (headers := await self._cors_headers(call, method)):
             raise S3Error(403, "AccessForbidden", "No CORS rule of the bucket allows this request: add one with PutBucketCors")
@@ -255,8 +265,13 @@ class S3Server:
 
 
 async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
-    is_new = route.name == "CreateBucket"
-    path = object_path(call.bucket, call.key) if call.key else bucket_path(call.bucket, is_new) if call.bucket else "/"
+    if call.key:
+        path = object_path(call.bucket, call.key)
+    elif call.bucket:
+        is_new = route.name == "CreateBucket"
+        path = bucket_path(call.bucket, is_new)
+    else:
+        path = "/"
     cannot_overwrite = route.rights == WRITES and call.headers.get("if-none-match") == "*"
     if cannot_overwrite:
         await call.who.require(route.name, path, Operation.CREATE)
@@ -268,8 +283,10 @@ async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
         if expected := call.headers.get("x-amz-expected-bucket-owner"):
             await call.check_owner(call.bucket, expected)
         response = await route.handler(call)
-        if route.name in lifecycle_operations.ANNOUNCING and (expiration := lifecycle_operations.expiration_header(call)):
-            return replace(response, headers=response.headers + expiration)
+        if route.name in lifecycle_operations.ANNOUNCING:
+            expiration = lifecycle_operations.expiration_header(call)
+            if expiration:
+                return replace(response, headers=response.headers + expiration)
         return response
     except FilesError as error:
         if error.kind is ErrorKind.ACCESS_DENIED:

@@ -227,8 +227,10 @@ class S3Authenticator:
             await self._files.read_barrier()
             node = self._files.machine.tree.resolve([bucket]).node
             seed = b"" if node is None else xattr(node, BUCKET_SEED)
-            if seed and signature.matches(secret := derived_secret(seed, signature.key_id)):
-                return secret
+            if seed:
+                secret = derived_secret(seed, signature.key_id)
+                if signature.matches(secret):
+                    return secret
         advice = "sign it in a workload that names this bucket, or secure the cluster and use an access key"
         raise access_denied(f"The request came through a proxy, and has no valid signature of a task: {advice}")
 

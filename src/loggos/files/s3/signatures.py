@@ -281,7 +281,10 @@ def _parse_v2(
     lines = [method, fields["content-md5"], fields["content-type"], time]
     lines += [f"{name}:{text}" for name, text in sorted(fields.items()) if name.startswith("x-amz-")]
     signed = sorted([pair for pair in query if V2_SIGNED_PARAMETERS.fullmatch(pair[0])], key=lambda pair: pair[0])
-    resource = "?" * bool(signed) + "&".join([f"{name}={text}" if text else name for name, text in signed])
-    spellings = _spellings(path) + [f"{path}/"] * (path.count("/") == 1)  # a bucket is signed with a final slash
+    signed_query = "&".join([f"{name}={text}" if text else name for name, text in signed])
+    resource = f"?{signed_query}" if signed else ""
+    spellings = _spellings(path)
+    if path.count("/") == 1:  # a bucket is signed with a final slash
+        spellings = [*spellings, f"{path}/"]
     texts = ["\n".join([*lines, spelling + resource]).encode("latin-1") for spelling in spellings]
     return Signature(key_id, value, tuple(texts), fields, is_presigned)

@@ -78,8 +78,8 @@ def verify(block: int, piece: int, first: int, wanted: int, stored: Buffer) -> l
     """
     view = memoryview(stored)
     size = piece - SUM_BYTES
-    found = [
-        payload if crc32c(payload := view[end - size : end], seed & _U32) == _SUM.unpack_from(view, end)[0] else None
-        for seed, end in enumerate(range(size, min(wanted, len(view) // piece) * piece, piece), block * _SPREAD + first)
-    ]
+    found: list[memoryview | None] = []
+    for seed, end in enumerate(range(size, min(wanted, len(view) // piece) * piece, piece), block * _SPREAD + first):
+        payload = view[end - size : end]
+        found.append(payload if crc32c(payload, seed & _U32) == _SUM.unpack_from(view, end)[0] else None)
     return found + [None] * (wanted - len(found))

@@ -96,11 +96,13 @@ class BlockReader:
         try:
             for first, count in strides:
                 stored, next_response = await next_response, next(responses, next_response)
-                if isinstance(stored, BlockRequestError) or not all(
-                    found := self._verify_and_report(node, block, first, count, stored)
-                ):
+                if isinstance(stored, BlockRequestError):
                     break
-                yield (packet := _trim(cast("list[memoryview]", found), first, start, end))
+                chunks = self._verify_and_report(node, block, first, count, stored)
+                if not all(chunks):
+                    break
+                packet = _trim(cast("list[memoryview]", chunks), first, start, end)
+                yield packet
                 start += sum(map(len, packet))
         finally:
             self._scans -= 1

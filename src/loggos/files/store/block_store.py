@@ -153,7 +153,8 @@ class BlockStore:
         file.keep_cached = False
         try:
             async for chunks in packets:
-                self._reserve_space(size := sum(map(len, chunks)))
+                size = sum(map(len, chunks))
+                self._reserve_space(size)
                 await self.write_durably(file, offset, chunks)
                 offset += size
             await self._disk.rename(part, path_of(block))

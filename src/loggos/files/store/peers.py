@@ -111,7 +111,10 @@ class BlockPeers:
     def _link(self, node: int) -> PeerClient | None:
         link = self._links.get(node)
         if link is None or link.has_ended:
-            if self._is_down(node) or not (address := address_of(self._context, node, BLOCKS)):
+            if self._is_down(node):
+                return None
+            address = address_of(self._context, node, BLOCKS)
+            if not address:
                 return None
             link = self._links[node] = PeerClient(self._context.env, parse_address(address), self._hello(node).encode())
         return link

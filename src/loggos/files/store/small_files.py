@@ -65,7 +65,8 @@ class SmallFilePacker:
         until_s = self._loop.time() + PLACEMENT_TIMEOUT_MS / 1000
         tries = 0
         while True:
-            self._queue.append(small := _SmallFile(chunks, size, make_change, self._loop.create_future()))
+            small = _SmallFile(chunks, size, make_change, self._loop.create_future())
+            self._queue.append(small)
             self._has_work.set()
             sent = await small.sent
             tries += 1

@@ -167,7 +167,8 @@ async def balance(call: WebHdfsCall) -> HttpResponse:
             and block.length
             and len(placement.in_service_holders(block, stores)) == block.target_replication
         )
-        if is_settled and (move := plan.plan_move(block)):
+        move = plan.plan_move(block) if is_settled else None
+        if move:
             await call.files.sender.submit(MoveReplica(block.id, *move))
             moving.append(block)
     return json({"Balance": {"moving": len(moving), "bytes": sum([block.length for block in moving])}})

@@ -77,7 +77,8 @@ def _acl(edit: AclEdit, call: WebHdfsCall) -> UserChange:
     if edit in (AclEdit.REMOVE_ALL, AclEdit.REMOVE_DEFAULT):
         return EditAcl(call.by, call.path, edit)
     spec = call.required("aclspec")
-    for entry in (entries := tuple(spec.split(","))):
+    entries = tuple(spec.split(","))
+    for entry in entries:
         if not _ACL_ENTRY.fullmatch(entry):
             raise outside_domain("aclspec", spec, f"^{_ACL_DOMAIN}(,{_ACL_DOMAIN})*$")
         if entry.endswith(":") != (edit is AclEdit.REMOVE):
@@ -150,7 +151,8 @@ async def restore_object_metadata(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _xattrs(call: WebHdfsCall) -> dict[str, bytes]:
-    checks.check_access(call.by, node := await call.require_inode(), call.path, checks.READ)
+    node = await call.require_inode()
+    checks.check_access(call.by, node, call.path, checks.READ)
     return {name: value for name, value in node.xattrs if may_access_xattr(call.by, name)}
 
 

@@ -159,8 +159,10 @@ class WebHdfsCall:
             raise invalid_parameter(
                 name, f'Failed to parse "{text}" as a radix-{radix} {"long" if maximum > SHORT_MAX else "short"} integer.'
             )
-        if not minimum <= (value := int(text, radix)) <= maximum:
-            bound = f"< {minimum}" if value < minimum else f"> {maximum:{'o' if radix == 8 else 'd'}}"
+        value = int(text, radix)
+        if not minimum <= value <= maximum:
+            digits = "o" if radix == 8 else "d"
+            bound = f"< {minimum}" if value < minimum else f"> {maximum:{digits}}"
             raise invalid_parameter(name, f"Invalid parameter range: {name} = {text} {bound}")
         return value
 

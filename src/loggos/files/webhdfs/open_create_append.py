@@ -165,8 +165,10 @@ async def open_file(call: WebHdfsCall) -> HttpResponse:
     start = call.number("offset", 0)
     end = start + call.number("length", LONG_MAX)
     await call.files.read_barrier()
-    if "version" in call.params and (response := await _open_version(call, start, end)) is not None:
-        return response
+    if "version" in call.params:
+        response = await _open_version(call, start, end)
+        if response is not None:
+            return response
     file = _readable(call, call.lookup())
     if start > file.length:
         raise _offset_out_of_range(call, start, file)
@@ -187,13 +189,14 @@ async def _open_version(call: WebHdfsCall, start: int, end: int) -> HttpResponse
         if seconds:
             files.pins.pin(key.user, key.path, file, seconds)
         response = await respond_with_range(files, call.path, file, start, end)
-    elif (pinned := files.pins.renew(key, seconds)) is not None and end <= pinned.file.length:
+    else:
+        pinned = files.pins.renew(key, seconds)
+        if pinned is None or end > pinned.file.length:
+            return None
         try:
             response = await respond_with_range(files, call.path, pinned.file, start, end, pinned.blocks)
         except FilesError:  # Its blocks are gone, so the client must not retry.
             return None
-    else:
-        return None
     return replace(response, headers=f"X-Loggos-Version: {key.version}\r\n")
 
 

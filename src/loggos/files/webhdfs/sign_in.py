@@ -51,7 +51,12 @@ class WebHdfsSessions(Sessions):
         connection = call.request.connection
         token = call.text("delegation")
         header = call.request.headers.get("authorization", "")
-        credentials = (f"token {token}" if token else f"header {header}" if header else "").encode()
+        if token:
+            credentials = f"token {token}".encode()
+        elif header:
+            credentials = f"header {header}".encode()
+        else:
+            credentials = b""
         if not credentials and self._access.is_enforced:
             raise FilesError(ErrorKind.AUTHENTICATION, f"Authentication required: {_HOW_TO_SIGN_IN}")
         session = self.find(connection, credentials)

@@ -41,7 +41,8 @@ async def take(call: WebHdfsCall) -> HttpResponse:
 
 async def rename(call: WebHdfsCall) -> HttpResponse:
     """RENAMESNAPSHOT: rename a snapshot."""
-    _path(call, name := call.required("snapshotname"))
+    name = call.required("snapshotname")
+    _path(call, name)
     await call.files.sender.submit(RenameSnapshot(call.by, call.path, call.required("oldsnapshotname"), name))
     return EMPTY
 

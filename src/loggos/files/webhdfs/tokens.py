@@ -60,7 +60,8 @@ async def issue(call: WebHdfsCall) -> HttpResponse:
     credential = next((each for each in user.credentials if each.id == principal.credential), None) if user else None
     if call.text("delegation") or credential is None or access.secrets is None:  # Otherwise a token could prolong itself.
         raise FilesError(ErrorKind.ACCESS_DENIED, "A delegation token is issued only for a user's secret: sign in by HTTP Basic")
-    if len((renewer := call.text("renewer")).encode()) > NAME_BYTES_MAX:
+    renewer = call.text("renewer")
+    if len(renewer.encode()) > NAME_BYTES_MAX:
         raise invalid_parameter("renewer", f"A name has at most {NAME_BYTES_MAX} bytes.")
     lifetime_s = call.number("lifetime", LIFETIME_S, 1, LIFETIME_S_MAX)
     now_ms = call.files.env.clock.wall_ms()

@@ -62,7 +62,12 @@ async def rename(call: WebHdfsCall) -> HttpResponse:
         await _check_deletable(call)
     if call.flag("ascreate"):
         await _check_overwritable(call, target)
-    onto = RenameMode.OVERWRITE if "OVERWRITE" in options else RenameMode.REFUSE if options else RenameMode.MOVE_INTO
+    if "OVERWRITE" in options:
+        onto = RenameMode.OVERWRITE
+    elif options:
+        onto = RenameMode.REFUSE
+    else:
+        onto = RenameMode.MOVE_INTO
     is_done = await call.files.sender.submit(Rename(call.by, call.path, target, onto))
     return EMPTY if options else boolean(is_done)
 
@@ -73,7 +78,8 @@ async def _check_overwritable(call: WebHdfsCall, path: str) -> None:
     A client may publish an upload by renaming it onto `path`. This applies the checks of an overwriting CREATE to that rename.
     """
     await call.files.read_barrier()
-    if isinstance(file := checks.resolve_for_write(call.machine.tree, call.by, path).node, File):
+    file = checks.resolve_for_write(call.machine.tree, call.by, path).node
+    if isinstance(file, File):
         call.machine.leases.check_not_leased(file, path, "CREATE_FILE")
         checks.check_access(call.by, file, path, checks.WRITE)
 

@@ -65,7 +65,10 @@ def require(access: AccessControl, call: Call, right: FleetRight, name: str | No
     user, operation = call.principal.name, right.name.lower()
     access.record_denial(call.principal, f"{operation} fleet", name or "*", call.client)
     what = name[:_QUOTED_CHARS_MAX] if name else "anything in the fleet"
-    target = f"application {scope_of(what)}" if _APPLICATION.fullmatch(scope_of(what)) else f"fleet {what if name else 'PREFIX'}"
+    if _APPLICATION.fullmatch(scope_of(what)):
+        target = f"application {scope_of(what)}"
+    else:
+        target = f"fleet {what}" if name else "fleet PREFIX"
     grant = f"loggos grant {user} {target} --op {operation}"
     refused = f"{action}, which needs the right {operation}" if action else f"{_VERBS[right]} {what}"
     if not action and right is FleetRight.SUBMIT and allows(call.principal, FleetRight.DEPLOY, name):

@@ -33,7 +33,8 @@ class Hold(msgspec.Struct, frozen=True):
 async def holds_of(context: Agent, names: Sequence[str]) -> dict[str, Hold]:
     """Return the holds by service. It sends no message unless one of the named workloads is autoscaled."""
     machine = context.machine
-    scaled = [name for name in names if not (row := machine.workloads[name]).is_stopped and machine.spec_of(row).autoscale]
+    rows = [machine.workloads[name] for name in names]
+    scaled = [row.name for row in rows if not row.is_stopped and machine.spec_of(row).autoscale]
     live = [(node.epoch, node.node) for node in machine.nodes if node.is_live]
     if not scaled or not live:
         return {}

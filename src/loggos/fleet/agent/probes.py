@@ -174,7 +174,8 @@ class NetworkProbe:
                 return f"the response to {method} {check.target} lacks {check.text}"
             if not re.match(check.steady_pattern.encode(), body):
                 return UNSTEADY
-            if status // 100 != 3 or (following := _redirected(check, head, first.target)) is None:
+            following = _redirected(check, head, first.target) if status // 100 == 3 else None
+            if following is None:
                 break
             check = following
         return ""
@@ -202,7 +203,8 @@ def is_refusal(problem: str) -> bool:
 
 def _redirected(check: Check, head: bytes, prefix: str) -> Check | None:
     """Return the check that follows a redirect to HTTPS, as behind a balancer that ends TLS, or one to a page under `prefix`."""
-    if (location := _LOCATION.search(head)) is None or not check.scheme:
+    location = _LOCATION.search(head)
+    if location is None or not check.scheme:
         return None
     try:
         url = urlsplit(urljoin(f"{check.scheme}://{check.host}{check.target}", location[1].decode()))

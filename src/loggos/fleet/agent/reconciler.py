@@ -186,7 +186,8 @@ class Reconciler:
         if report == known:
             return None
         is_urgent = report.has_ended or (known.is_ready and not report.is_ready)
-        if not is_urgent and (wait_s := tracked.budget.wait_s(self.agent.env.clock.monotonic())):
+        wait_s = 0.0 if is_urgent else tracked.budget.wait_s(self.agent.env.clock.monotonic())
+        if wait_s:
             self._wake_within(wait_s)
             return None
         return self._proposal(report, task, tracked)

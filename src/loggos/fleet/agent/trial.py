@@ -60,7 +60,9 @@ async def keep_trying(context: Agent, probe: Probe, task_id: int, health: Health
     """Try one start of a replica until it has passed. After a failure it gets another trial, unless it is reverted."""
     may_repeat = True
     excused_s = 0.0  # the length of the trials that were repeated for starvation, on the replica's clock
-    while (task := context.machine.tasks.get(task_id)) is not None and task.is_on_trial and task.is_active:
+    while (task := context.machine.tasks.get(task_id)) is not None:
+        if not task.is_on_trial or not task.is_active:
+            break
         if not task.is_ready or not health.is_ready:
             await context.changed(ROUND_S)
             continue

@@ -183,6 +183,7 @@ def _warning(machine: FleetStateMachine, release: AppRelease) -> str:
     numbers = [str(each) for each in restored.commands_since if each <= release.number]
     if not numbers:
         return ""
-    which = f"release{'s' * (len(numbers) > 1)} {', '.join(numbers)}"
+    noun = "releases" if len(numbers) > 1 else "release"
+    which = f"{noun} {', '.join(numbers)}"
     step = "start" if release.starts else "revert"
     return f"A {step} undoes no migration: whatever the release command did for {which} stays in effect."

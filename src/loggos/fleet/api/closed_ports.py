@@ -23,7 +23,8 @@ _ADVICE: Final = "Free the port, or choose another. The proxy keeps trying."
 async def with_closed_ports(context: Agent, statuses: Sequence[Status]) -> tuple[Status, ...]:
     """Return the statuses with a finding for each closed port. This sends no message unless one of them has a TCP route."""
     machine = context.machine
-    specs = [machine.spec_of(row) for status in statuses if (row := machine.workloads.get(status.name)) and not row.is_stopped]
+    rows = [machine.workloads.get(status.name) for status in statuses]
+    specs = [machine.spec_of(row) for row in rows if row and not row.is_stopped]
     services = {port: spec.name for spec in specs for route in spec.routes if (port := split_route(route).port)}
     if not services:
         return tuple(statuses)

@@ -306,7 +306,8 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             known = (each[1:] for each in _START_FAILURES if exit.detail.startswith(each[0]))
             kind, advice = next(known, (kind, "Correct that, then apply again."))
             what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
-            if kind == "missing_program" and "install" in (missing := missing_program(exit.detail)):
+            missing = missing_program(exit.detail) if kind == "missing_program" else ""
+            if "install" in missing:
                 advice = f"The program {missing}."
         case Cause.OUT_OF_MEMORY:
             what = f"It ran out of memory, and was killed at its limit of {spec.resources.memory_mib:,} MiB."

@@ -31,9 +31,10 @@ def status_of(rows: WorkloadRows, wall_ms: int) -> Status:
     has_result = not rows.is_service and not spec.cron and state in ("succeeded", "failed") and not live
     if workload.is_stopped and not has_result:
         state = "stopping" if live else "stopped"
+    batch_kind = "schedule" if spec.cron else "task"
     return Status(
         name=workload.name,
-        kind="service" if rows.is_service else "schedule" if spec.cron else "task",
+        kind="service" if rows.is_service else batch_kind,
         state=state,
         revision=workload.revision,
         ready=ready,
@@ -76,11 +77,17 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
     wanted = 0 if workload.is_stopped else workload.replicas
     if rows.spec.is_on_every_node and not workload.is_stopped:
         wanted, unknown = len(rows.open_nodes() | {task.node for task in published if not rows.is_cut_off(task)}), 0
+    if ready >= wanted:
+        health = "ready"
+    elif ready + unknown >= wanted:
+        health = "unknown"
+    else:
+        health = "degraded"
     states = {
         RolloutState.ROLLING: "rolling",
         RolloutState.REVERTING: "reverting",
         RolloutState.FAILED: "failed" if workload.revision == workload.failed else "reverted",
-        RolloutState.DONE: "ready" if ready >= wanted else "unknown" if ready + unknown >= wanted else "degraded",
+        RolloutState.DONE: health,
     }
     return states[workload.rollout], ready, wanted
 

@@ -98,7 +98,9 @@ def run_build(
 
     def relay(output: IO[bytes]) -> None:
         with output:
-            while (raw := output.readline(LINE_BYTES_MAX)) and not has_ended.is_set():
+            while raw := output.readline(LINE_BYTES_MAX):
+                if has_ended.is_set():
+                    break
                 line = raw.decode(errors="replace").rstrip()
                 log(line)
                 if line and not _AFTER_CAUSE.match(line):
@@ -109,7 +111,8 @@ def run_build(
         process = subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     except OSError as error:
         cause = f"the build command cannot run {command[0]!r}: {error.strerror}"
-        raise InputError(f"{cause} ({missing})" if (missing := missing_program(cause)) else cause) from None
+        missing = missing_program(cause)
+        raise InputError(f"{cause} ({missing})" if missing else cause) from None
     reader = threading.Thread(target=relay, args=(process.stdout,), daemon=True)
     reader.start()
     try:

@@ -49,7 +49,7 @@ class _Rules(NamedTuple):
     def verdict(self, path: Path, is_folder: bool) -> bool | None:
         """Return True if the path is ignored, False if it is included again, and None if no pattern matches it."""
         name = os.fsencode(path.relative_to(self.base).as_posix()).decode(errors="replace")  # RE2 takes only valid UTF-8.
-        return self.patterns.check_file(name + "/" * is_folder).include
+        return self.patterns.check_file(f"{name}/" if is_folder else name).include
 
 
 def list_folder(

@@ -94,9 +94,10 @@ def _hint(lock: Lock, output: str) -> str:
         return " (check the secrets with the index's credentials)"
     if "Hash mismatch" in output:
         return " (a file is not the one that was locked)"
-    if "The build backend returned an error" in output and "install" in (missing := missing_program(output)):
-        return f" ({missing})"
     if "The build backend returned an error" in output:
+        missing = missing_program(output)
+        if "install" in missing:
+            return f" ({missing})"
         return " (a package has no wheel: install its build dependencies on the nodes, or set `python` to a version with one)"
     if re.search(_NOT_DELIVERED, output):
         return " (if the nodes cannot reach the index, apply with --vendor)"

@@ -162,7 +162,8 @@ def installs_itself(requirements: Requirements) -> bool:
         return False
     path = folder / "pyproject.toml"
     for tool, key in (("uv", "package"), ("poetry", "package-mode"), ("pdm", "distribution")):
-        if key in (table := toml_table(path, "tool", tool)):
+        table = toml_table(path, "tool", tool)
+        if key in table:
             return bool(table[key])
     return "build-system" in toml_table(path) or re.search("setuptools|distutils", optional_text(folder / "setup.py")) is not None
 

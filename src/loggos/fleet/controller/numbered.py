@@ -95,7 +95,8 @@ def next_to_update(step: Step, replicas: Replicas) -> Task | None:
 def update_obstacle(step: Step, task: Task) -> str:
     """Return why a replica must not stop for a successor, or ""."""
     machine = step.machine
-    if task.is_published and (down := replicas_down(machine, step.workload)):
+    down = replicas_down(machine, step.workload) if task.is_published else None
+    if down:
         waits = why_waiting(machine, step.workload)
         return ". ".join([f"replica {task.number} is not stopped while replica {down[0]} is down", *waits[:1]]).removesuffix(".")
     node = machine.nodes[task.node]

@@ -166,7 +166,8 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         is_gone = step.workload.is_removed and not step.tasks
         busy = {task.run for task in step.tasks}
         runs = [run.id for run in _oldest_runs(machine.runs_of(name), 0 if is_gone else ENDED_RUNS_KEPT) if run.id not in busy]
-        kept = 0 if is_gone else max(ENDED_TASKS_KEPT, step.spec.count if step.spec.kind is Kind.TASK else 0)
+        task_count = step.spec.count if step.spec.kind is Kind.TASK else 0
+        kept = 0 if is_gone else max(ENDED_TASKS_KEPT, task_count)
         tasks = {task for run in runs for task in machine.tasks_by_run.of(run)}
         if machine.tasks_by_workload.count(name) - len(step.tasks) > kept:
             needed = {task.id for run in machine.active_runs_of(name) for task in latest_attempts(machine, run).values()}

@@ -51,7 +51,9 @@ def plan_application(tables: FleetTables, application: Application) -> Command |
     # The current release goes first: if it has finished, it must become the good one before the pending one supersedes it.
     for number in filter(None, (application.current, application.pending)):
         release = tables.releases[name, number]
-        if (decide := _DECISIONS.get(release.state)) and (transition := decide(tables, release)):
+        decide = _DECISIONS.get(release.state)
+        transition = decide(tables, release) if decide else None
+        if transition:
             return AdvanceRelease(name, application.term, number, *transition)
     return None
 

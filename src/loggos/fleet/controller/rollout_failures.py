@@ -24,7 +24,9 @@ def first_failure(step: Step, replicas: Replicas) -> str:
 
 
 def _stray_replica(step: Step, replicas: Replicas) -> str:
-    if step.spec.is_exclusive and not replicas.good and (stray := step.stray_task()):
+    if not step.spec.is_exclusive or replicas.good:
+        return ""
+    if stray := step.stray_task():
         advice = "start or remove that node, and apply again"
         return f"it cannot become a singleton while task {stray.id} may still run on the silent node {stray.node}: {advice}"
     return ""

@@ -30,11 +30,13 @@ class RolloutPlanner:
         match workload.rollout:
             case RolloutState.ROLLING if self.is_only_rescaled(step, replicas):
                 return FinishRollout(workload.name, workload.term)
-            case RolloutState.ROLLING if failure := self.rollout_failure(step, replicas):
-                return FailRollout(workload.name, workload.term, failure)
-            case RolloutState.REVERTING if failure := held_by_volume(step, replicas):
-                return FailRollout(workload.name, workload.term, failure)
-        return None
+            case RolloutState.ROLLING:
+                failure = self.rollout_failure(step, replicas)
+            case RolloutState.REVERTING:
+                failure = held_by_volume(step, replicas)
+            case _:
+                return None
+        return FailRollout(workload.name, workload.term, failure) if failure else None
 
     def settled_end(self, step: Step, replicas: Replicas) -> FinishRollout | FailRollout | None:
         """Apply the other rows, once nothing is left to replace."""
@@ -44,8 +46,9 @@ class RolloutPlanner:
         match workload.rollout:
             case RolloutState.ROLLING | RolloutState.REVERTING if self.is_rolled_out(step, replicas):
                 return FinishRollout(workload.name, workload.term)
-            case RolloutState.REVERTING if failure := self.rollout_failure(step, replicas):
-                return FailRollout(workload.name, workload.term, failure)  # the autoscaler waits for the revert's end
+            case RolloutState.REVERTING:
+                if failure := self.rollout_failure(step, replicas):
+                    return FailRollout(workload.name, workload.term, failure)  # the autoscaler waits for the revert's end
             case RolloutState.FAILED if workload.failed == workload.revision and self.is_rolled_out(step, replicas):
                 return FinishRollout(workload.name, workload.term)
         return None

@@ -81,7 +81,8 @@ class RunPlanner:
             self.plan_session(step, run, latest[0])
             return
         if is_release_command(spec):
-            if latest and (failure := self.release_failure(step, latest[0])):
+            failure = self.release_failure(step, latest[0]) if latest else ""
+            if failure:
                 step.commands.append(EndRun(run.id, failure))
                 return
         elif self.is_superseded(step, run, list(latest.values())):
@@ -91,7 +92,8 @@ class RunPlanner:
         new += self.restart_gang(step, list(latest.values())) if spec.is_gang else self.retries(step, list(latest.values()))
         if not new or not self.may_run(step, run, earlier):
             return
-        if spec.is_exclusive and (stray := step.stray_task()):
+        stray = step.stray_task() if spec.is_exclusive else None
+        if stray:
             problem = f"it must not overlap, but task {stray.id} may still run on the silent node {stray.node}"
             step.commands.append(EndRun(run.id, f"{problem}: start or remove that node"))
         else:

@@ -103,7 +103,9 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         """Keep the wanted number of replicas, with `surge` more while old ones are being replaced."""
         wanted = step.workload.replicas
         # Both replicas of a move are good, so `scale_down` would see a surplus, and end the successor before it is ready.
-        if len(replicas.good) + len(replicas.old) > wanted and (moves := moves_among(replicas.good)):
+        has_surplus = len(replicas.good) + len(replicas.old) > wanted
+        moves = moves_among(replicas.good) if has_surplus else []
+        if moves:
             self.finish_move(step, replicas, *moves[0])
             return
         self.scale_down(step, replicas.good)
@@ -247,8 +249,10 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
             step.end(predecessor, f"moved to node {successor.node} to balance the nodes")
         elif replicas.old or len(replicas.good) != step.workload.replicas + 1:
             step.end(successor, "the service changed while it was being moved")
-        elif successor.holds_room and (failure := start_failure(step, successor)):
-            step.end(successor, f"it {failure}")
+        elif successor.holds_room:
+            failure = start_failure(step, successor)
+            if failure:
+                step.end(successor, f"it {failure}")
 
     def end_misdirected(self, step: Step, replicas: Replicas) -> None:
         """End the pending replicas that wait in vain for the node of a move, or for one on which they have not failed."""

@@ -25,8 +25,12 @@ def manifests(spec: WorkloadSpec, template: Manifest, *, has_tls: bool, is_used:
     if spec.kind is Kind.TASK:
         job = _job(spec, template)
         return [_cron_job(spec, job) if spec.cron else _object("batch/v1", "Job", spec, job)]
-    controller = _stateful_set if spec.volumes else _daemon_set if spec.is_on_every_node else _deployment
-    objects = [controller(spec, template)]
+    if spec.volumes:
+        objects = [_stateful_set(spec, template)]
+    elif spec.is_on_every_node:
+        objects = [_daemon_set(spec, template)]
+    else:
+        objects = [_deployment(spec, template)]
     if spec.volumes:
         objects.append(_object("v1", "Service", spec, {"clusterIP": "None", "selector": selector(spec)}, _headless_name(spec)))
     if takes_requests(spec) or is_used or spec.ports:
@@ -104,7 +108,8 @@ def _ingress(spec: WorkloadSpec, routes: list[str], *, has_tls: bool) -> Manifes
 
 
 def _autoscaler(spec: WorkloadSpec, autoscale: Autoscale) -> Manifest:
-    target = {"type": "AverageValue", "averageValue": f"{autoscale.target}{'m' * (autoscale.signal is Signal.CPU)}"}
+    unit = "m" if autoscale.signal is Signal.CPU else ""
+    target = {"type": "AverageValue", "averageValue": f"{autoscale.target}{unit}"}
     share = {"type": "Utilization", "averageUtilization": CPU_PERCENT}
     group = {"matchLabels": {"consumergroup": autoscale.group if is_label_value(autoscale.group) else "unknown"}}
     metrics = {

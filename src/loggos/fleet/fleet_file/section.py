@@ -106,6 +106,8 @@ class Section:
         """Return the table under a key of this table itself, which is empty if the key is not set."""
         values = self.values.get(key, {})
         if not isinstance(values, dict):
-            header = ".".join((*self.path, key)) if self.path else f"{key}.NAME" if key in _NAMED_TABLES else key
+            header = ".".join((*self.path, key))
+            if not self.path and key in _NAMED_TABLES:
+                header += ".NAME"
             raise self.error(key, f"expected a table, not {shown(values)}: write its keys under {shown(f'[{header}]')}")
         return dataclasses.replace(self, path=(*self.path, key), values=values, defaults=defaults)

@@ -75,7 +75,7 @@ def parse_flag(value: object) -> bool:
 def parse_integer(value: object, low: int, high: int) -> int:
     """Return a whole number from `low` to `high`."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-        hint = ": write it without quotes" * isinstance(value, str)
+        hint = ": write it without quotes" if isinstance(value, str) else ""
         raise InputError(f"{shown(value)} is not a whole number from {low:,} to {high:,}{hint}")
     return value
 

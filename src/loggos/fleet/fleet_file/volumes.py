@@ -56,6 +56,11 @@ def _parse_path(value: object) -> str:
 
 def volume_words(volume: VolumeSpec) -> str:
     """Return a volume's name with its settings."""
-    size = f"{volume.size_mib:,} MiB" if volume.size_mib else ""
-    details = ", ".join(filter(None, (size, volume.path and f"at {volume.path}", "backed up" * volume.is_backed_up)))
-    return volume.name + (details and f" ({details})")
+    details = []
+    if volume.size_mib:
+        details.append(f"{volume.size_mib:,} MiB")
+    if volume.path:
+        details.append(f"at {volume.path}")
+    if volume.is_backed_up:
+        details.append("backed up")
+    return f"{volume.name} ({', '.join(details)})" if details else volume.name

@@ -147,7 +147,10 @@ class Recorder:
         at_s = context.env.clock.monotonic()
         machine = context.machine
         held = {task.id: task for task in machine.tasks_on(node)}
-        held.update({one.task: task for one in usage or () if (task := machine.tasks.get(one.task)) and task.node == node})
+        for used in usage or ():
+            task = machine.tasks.get(used.task)
+            if task and task.node == node:
+                held[used.task] = task
         tasks = [(task, machine.spec_of(task)) for task in held.values()]
         row = machine.nodes.get(node)
         readings = Readings(at_s, row.offer if row else None, tasks, usage, traffic, None, self._data())

@@ -195,7 +195,10 @@ class ImageArchive:
             manifest = self._json(_blob_name(digest), digest)
             if "manifests" in manifest:
                 yield from self._oci_images(manifest, depth + 1)
-            elif _is_known(manifest["config"]) and _blob_name(named := manifest["config"]["digest"]) in self._members:
+            elif _is_known(manifest["config"]):
+                named = manifest["config"]["digest"]
+                if _blob_name(named) not in self._members:
+                    continue
                 configuration = self._json(_blob_name(named), named)
                 if configuration.get("os", "unknown") != "unknown":  # not a signature or an attestation
                     yield _image(configuration, [(_blob_name(blob["digest"]), blob["digest"]) for blob in manifest["layers"]])

@@ -92,7 +92,8 @@ def _signal_number(name: str) -> int:
     """Return the signal that is written like SIGQUIT, QUIT, 3 or SIGRTMIN+3."""
     number = int(name) if name.isdecimal() else 0
     found = re.fullmatch(r"(?:SIG)?(\w+)([+-]\d+)?", name.upper())
-    if found and (base := signal.Signals.__members__.get(f"SIG{found[1]}")):
+    base = signal.Signals.__members__.get(f"SIG{found[1]}") if found else None
+    if found and base:
         number = base + int(found[2] or 0)
     if number not in signal.valid_signals():
         raise ImageError(f"its STOPSIGNAL {name!r} is not a signal")
@@ -121,7 +122,14 @@ def _account(root: RootFileSystem, named: str) -> dict[str, Any]:
     account = next((row for row in _table(root, "/etc/passwd") if len(row) >= 6 and user in (row[0], row[2])), None)
     if account is None and not user.isdecimal() and user != "root":
         raise ImageError(f"its user {user!r} is not in its /etc/passwd")
-    uid, gid, home = (account[2], account[3], account[5]) if account else (user if user.isdecimal() else "0", "0", "/")
+    if account:
+        uid = account[2]
+        gid = account[3]
+        home = account[5]
+    else:
+        uid = user if user.isdecimal() else "0"
+        gid = "0"
+        home = "/"
     if group.isdecimal():
         gid = group
     elif group:

@@ -80,7 +80,9 @@ def _skopeo(reference: Reference, platform: str, verb: str, *arguments: str) -> 
         command.append("--src-tls-verify=false" if verb == "copy" else "--tls-verify=false")
     timeout_s = COPY_S if verb == "copy" else INSPECT_S
     done = _run(reference, [*command, *arguments], timeout_s)
-    if done.returncode and _REFUSAL.search(done.stderr.decode(errors="replace")) and (store := _docker_store()):
+    is_refused = done.returncode != 0 and _REFUSAL.search(done.stderr.decode(errors="replace"))
+    store = _docker_store() if is_refused else ""
+    if store:
         with tempfile.TemporaryDirectory() as scratch:  # skopeo ignores credsStore, but asks a helper that is named for a host.
             logins = Path(scratch, "auth.json")
             logins.write_text(json.dumps({"credHelpers": {reference.host: store}}))

@@ -126,7 +126,10 @@ class RootFileSystem:
         elif entry.islnk():
             os.link(self._locate(entry.linkname), path, follow_symlinks=False)
             return
-        elif entry.isreg() and (content := layer.extractfile(entry)):
+        elif entry.isreg():
+            content = layer.extractfile(entry)
+            if not content:
+                return
             with path.open("xb") as file:
                 shutil.copyfileobj(content, file)
         else:
@@ -135,8 +138,10 @@ class RootFileSystem:
 
     def _make_parents(self, path: Path) -> None:
         missing = []
-        while (path := path.parent) not in self._in_layer or not _is_directory(path):
+        path = path.parent
+        while path not in self._in_layer or not _is_directory(path):
             missing.append(path)
+            path = path.parent
         for parent in reversed(missing):
             self._in_layer.add(parent)
             if not _is_directory(parent):
@@ -149,6 +154,7 @@ class RootFileSystem:
             with suppress(OSError):  # in a user namespace, the owner may have no id
                 os.chown(path, entry.uid, entry.gid, follow_symlinks=False)
         if not entry.issym():
-            needed = 0 if self._is_root else stat.S_IRWXU if entry.isdir() else stat.S_IRUSR  # by later layers, and by runc
+            owner_rights = stat.S_IRWXU if entry.isdir() else stat.S_IRUSR
+            needed = 0 if self._is_root else owner_rights  # by later layers, and by runc
             path.chmod(entry.mode & 0o1777 | needed)
             os.utime(path, (entry.mtime, entry.mtime))  # Python compares it with that in a .pyc file

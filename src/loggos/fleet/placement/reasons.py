@@ -128,7 +128,8 @@ class Reasons:
             return Obstacle("size", reason, "Reserve less, or add a node that is large enough.")
         if any(self._shortage(state, node, False) == f"port {spec.port} is in use" for node in usable):
             return Obstacle("port", reason, "Remove the fixed `port`, or have a node for each replica.")
-        return Obstacle("room", reason, f"Reserve less, or add a node{' that meets its constraints' * bool(spec.constraints)}.")
+        new_node = "a node that meets its constraints" if spec.constraints else "a node"
+        return Obstacle("room", reason, f"Reserve less, or add {new_node}.")
 
     def _volume_wait(self, job: str) -> str:
         """Return why volumes leave a replica no node, whatever is free, or ""."""

@@ -200,7 +200,8 @@ class Service:
 
     async def _confirm_primary(self) -> None:
         """Check the primary again. A client often reconnects because of a switchover, and the old primary would reject it."""
-        if (primary := self._primary) is not None and monotonic() - primary.checked_s > URGENT_CHECK_S:
+        primary = self._primary
+        if primary is not None and monotonic() - primary.checked_s > URGENT_CHECK_S:
             if primary.asked_s <= primary.checked_s:  # so that one slow check does not delay every connection
                 primary.asked_s = monotonic()
             primary.ask_for_check()
@@ -230,7 +231,10 @@ class Service:
 
     async def _until_due(self, replica: _Replica) -> None:
         """Wait for a replica's next check, for at least URGENT_CHECK_S."""
-        while not replica.wants_check and (left_s := self._due_s(replica) - monotonic()) > 0:
+        while not replica.wants_check:
+            left_s = self._due_s(replica) - monotonic()
+            if left_s <= 0:
+                break
             await _wait(replica.wakes, left_s)
         if (left_s := replica.checked_s + URGENT_CHECK_S - monotonic()) > 0:
             await asyncio.sleep(left_s)

@@ -184,7 +184,8 @@ def read_pod(row: TraceRow, name: str) -> Pod:
     begun_s = row.time_s("scheduled_time")
     if ended_s is not None and ended_s < max(created_s, begun_s or 0.0):
         raise row.error(f"pod {name} ended at {ended_s:g} s, before it began")
-    runtime_s = None if ended_s is None else max(1.0, ended_s - (begun_s if begun_s is not None else created_s))
+    started_s = created_s if begun_s is None else begun_s
+    runtime_s = None if ended_s is None else max(1.0, ended_s - started_s)
     models = tuple(model for model in row.text("gpu_spec").split("|") if model)
     constraints = (Constraint(MODEL, Match.ONE_OF, models),) if models else ()
     amounts = {"cpu_milli": row.integer("cpu_milli"), "memory_mib": row.integer("memory_mib")}

@@ -38,13 +38,14 @@ def uses_problems(tables: FleetTables, given: Mapping[str, WorkloadSpec], releas
         prefixes: dict[str, str] = {}
         for used in spec.uses:
             prefix = variable_prefix(spec, used)
+            role = dict(spec.used_roles).get(used)
             if used not in specs:
                 near = get_close_matches(used[:80], [name for name in given if scope_of(name) == scope_of(used)], 1, 0.85)
                 advice = f"did you mean {near[0]}?" if near else "add it to the fleet file, or apply it first"
                 yield spec.name, f"there is no service or database {used[:80]!r}: {advice}"
             elif specs[used].kind is not Kind.SERVICE:
                 yield spec.name, f"{used} is a task, and only a service has an address: remove it from uses"
-            elif (role := dict(spec.used_roles).get(used)) and role not in dict(specs[used].database_roles):
+            elif role and role not in dict(specs[used].database_roles):
                 yield spec.name, f"{used} has no role {role[:80]!r}: only a role that a database's `roles` declares can be used"
             elif prefixes.setdefault(prefix, used) != used or prefix == "LOGGOS":
                 yield spec.name, f"the variable {prefix}_HOST of {used} is taken: rename that service"

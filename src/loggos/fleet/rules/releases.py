@@ -58,7 +58,8 @@ def needs_command(tables: FleetTables, command: WorkloadSpec) -> bool:
     releases = tables.releases_of(application.name)
     proven = [each for each in releases if each.number == application.good or each.state is ReleaseState.ROLLING]
     last = next((each for each in reversed(releases) if each.run), None)
-    if last and (run := tables.runs.get(last.run)) and run.state is RunState.SUCCEEDED:
+    run = tables.runs.get(last.run) if last else None
+    if last and run and run.state is RunState.SUCCEEDED:
         proven.append(last)
     earlier = (command_of(tables, each) for each in proven if not each.is_withdrawn)
     return all(_SEEN_BY_COMMAND(each) != _SEEN_BY_COMMAND(command) for each in earlier if each)

@@ -40,13 +40,15 @@ def claims(tables: FleetTables) -> Iterator[tuple[WorkloadSpec, bool]]:
     """Yield each specification whose routes are in use or may come back, and whether its workload is running."""
     for workload in tables.workloads:
         for number in () if workload.is_removed else dict.fromkeys((workload.stable, workload.revision)):
-            if (revision := tables.revisions.get((workload.name, number))) and (revision.spec.routes or revision.spec.bucket_url):
+            revision = tables.revisions.get((workload.name, number))
+            if revision and (revision.spec.routes or revision.spec.bucket_url):
                 yield revision.spec, not workload.is_stopped
     for application in tables.applications:
         for number in () if application.is_removed else (application.good, application.current, application.pending):
             release = tables.releases.get((application.name, number))
             for member in release.members if release else ():
-                if (revision := tables.revisions.get(member)) and (revision.spec.routes or revision.spec.bucket_url):
+                revision = tables.revisions.get(member)
+                if revision and (revision.spec.routes or revision.spec.bucket_url):
                     yield revision.spec, False
 
 

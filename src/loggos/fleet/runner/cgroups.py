@@ -196,7 +196,8 @@ class CgroupV2(Cgroup):
 
     def limit(self, launch: Launch) -> None:
         _write(self.path / "memory.max", launch.memory_mib << 20)
-        if (swap := self.path / "memory.swap.max").exists():
+        swap = self.path / "memory.swap.max"
+        if swap.exists():
             _write(swap, 0)
         if launch.cpu_limit_milli:
             _write(self.path / "cpu.max", f"{_quota_us(launch)} {QUOTA_PERIOD_US}")
@@ -227,7 +228,8 @@ class CgroupV1(Cgroup):
 
     def limit(self, launch: Launch) -> None:
         _write(self.directories["memory"] / "memory.limit_in_bytes", launch.memory_mib << 20)
-        if (with_swap := self.directories["memory"] / "memory.memsw.limit_in_bytes").exists():
+        with_swap = self.directories["memory"] / "memory.memsw.limit_in_bytes"
+        if with_swap.exists():
             _write(with_swap, launch.memory_mib << 20)
         else:
             _write(self.directories["memory"] / "memory.swappiness", 0)

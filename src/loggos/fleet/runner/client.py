@@ -237,7 +237,9 @@ class RunnerClient:
 
     async def _helper_exit(self, task: int) -> LastExit:
         version = (await self.status()).version
-        while (values := await self._call("helper", task=task)) and values["phase"] != "ended":
+        while values := await self._call("helper", task=task):
+            if values["phase"] == "ended":
+                break
             version = (await self.status(version, HELPER_WAIT_MS)).version
         await self.forget(task)
         return (values and status_from_json(values).exit) or LastExit("lost", detail="the runner was restarted")
@@ -261,7 +263,10 @@ class RunnerClient:
                 connection.connect(address)
             async with asyncio.timeout(SESSION_WAIT_S):
                 await loop.sock_sendall(connection, encode(request))
-                while not received.endswith(b"\n") and (data := await loop.sock_recv(connection, 1 << 18)):
+                while not received.endswith(b"\n"):
+                    data = await loop.sock_recv(connection, 1 << 18)
+                    if not data:
+                        break
                     received += data
         return dict(json.loads(received)) if received.endswith(b"\n") else None
 
@@ -298,7 +303,8 @@ class RunnerClient:
 
         def check(again: Callable[..., None]) -> None:  # naming itself would make a reference cycle
             nonlocal timer
-            if not (self._may_start and IS_LINUX and (process := read_process(peer_of(connection)[0]))):
+            process = read_process(peer_of(connection)[0]) if self._may_start and IS_LINUX else None
+            if not process:
                 return
             if self._detector.pid != process.pid:
                 self._detector = HangDetector(process.pid, self._hang_s)

@@ -62,7 +62,8 @@ _Mount = tuple[str, str, str, list[str]]  # destination, type, source and option
 def find_runc() -> str | None:
     """Return the path of runc, if it is installed."""
     directories = [*SYSTEM_PATH.split(":"), *os.get_exec_path()]
-    return next((path for directory in directories if os.access(path := f"{directory}/runc", os.X_OK)), None)
+    paths = [f"{directory}/runc" for directory in directories]
+    return next((path for path in paths if os.access(path, os.X_OK)), None)
 
 
 def mount_point(volume: VolumeMount) -> str:

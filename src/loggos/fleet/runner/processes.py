@@ -73,7 +73,7 @@ def _listed_children(parent: int) -> list[Process]:
     except OSError:
         return []
     pids = [int(pid) for thread in threads for pid in read_proc(f"/proc/{parent}/task/{thread}/children").split()]
-    return [child for pid in pids if (child := read_process(pid)) and child.parent == parent]
+    return [child for child in map(read_process, pids) if child and child.parent == parent]
 
 
 def _children_finder() -> Callable[[int], list[Process]]:
@@ -83,7 +83,8 @@ def _children_finder() -> Callable[[int], list[Process]]:
     elif os.path.exists("/proc/thread-self/children"):
         return _listed_children
     else:
-        everything = [process for name in os.listdir("/proc") if name.isdigit() and (process := read_process(int(name)))]
+        pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+        everything = [process for process in map(read_process, pids) if process]
     children = defaultdict(list)
     for process in everything:
         children[process.parent].append(process)

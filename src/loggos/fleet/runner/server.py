@@ -174,13 +174,15 @@ class Server:
             self._supervisor.check_shims()
             self._supervisor.relay.advance()
             self._advance_logs()
-            if (owner := self._polled_owner) and getattr(read_process(owner.pid), "started", None) != owner.started:
+            owner = self._polled_owner
+            if owner and getattr(read_process(owner.pid), "started", None) != owner.started:
                 self._shutdown.hurry(ABANDONED_MS)
             for connection, (version, due_ms) in list(self._waiting.items()):
                 if version != self._supervisor.version or due_ms <= now_ms():
                     self._agent_gone_ms = now_ms() + ATTACHED_MS
                     self._answer(self._calls[connection], {"result": asdict(self._supervisor.status())})
-            if (interval_s := self._notifier.watchdog_interval_s) and self._ping_at_ms <= now_ms():
+            interval_s = self._notifier.watchdog_interval_s
+            if interval_s and self._ping_at_ms <= now_ms():
                 self._ping_at_ms = now_ms() + int(interval_s * 1000)
                 self._notifier.send("WATCHDOG=1")
         for connection in self._calls:

@@ -194,7 +194,10 @@ class Shim:
         for descriptor, _ in self._poller.poll(wait_ms):
             if descriptor in self._handlers:
                 self._handlers[descriptor]()
-        while self._timers and self._timers[action := min(self._timers, key=self._timers.__getitem__)] <= now_ms():
+        while self._timers:
+            action = min(self._timers, key=self._timers.__getitem__)
+            if self._timers[action] > now_ms():
+                break
             del self._timers[action]
             action()
 

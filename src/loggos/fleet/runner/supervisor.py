@@ -263,7 +263,9 @@ class Supervisor:
         """Stop a task, or record an unknown one as ended."""
         if number not in self._tasks:
             self._end(self._add(number), "stopped", "it was stopped before it started")
-        elif (task := self._live.get(number)) and not task.is_stopped:
+            return
+        task = self._live.get(number)
+        if task and not task.is_stopped:
             task.is_stopped = True
             self._send(task, {"stop": "stopped", "detail": "", "grace_ms": sys.maxsize})
 
@@ -316,7 +318,8 @@ class Supervisor:
     def forget(self, number: int) -> None:
         """Drop a task if it has ended."""
         if number in self._tasks and number not in self._live:
-            if (usage := self._usage_of(self._tasks.pop(number))).run_ms:
+            usage = self._usage_of(self._tasks.pop(number))
+            if usage.run_ms:
                 self._forgotten.append(usage)
             remove_tree(self._layout.task(number))
             self.version += 1
@@ -436,9 +439,11 @@ class Supervisor:
                 task.cpu_ms = max(task.cpu_ms, message["cpu_ms"])
             elif "status" not in message:
                 self.log_calls.on_report(task.status.task, message)
-            elif (status := replace(status_from_json(message["status"]), ports=task.status.ports)).phase == "ended":
-                task.final = status
             else:
+                status = replace(status_from_json(message["status"]), ports=task.status.ports)
+                if status.phase == "ended":
+                    task.final = status
+                    continue
                 task.status = status
                 if status.phase == "running" and not task.started_ns:
                     task.started_ns = time.time_ns()

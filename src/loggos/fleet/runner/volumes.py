@@ -138,7 +138,8 @@ def kill_marked(layout: Layout) -> bool:
     if not IS_LINUX or not layout.volumes.exists():
         return False
     mark = b" %d " % _mark_of(layout)
-    living = [process for name in os.listdir("/proc") if name.isdigit() and (process := read_process(int(name)))]
+    pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+    living = [process for process in map(read_process, pids) if process]
     marked = [process for process in living if not process.has_exited and mark in read_proc(f"/proc/{process.pid}/limits")]
     for process in marked:
         send_signal(process, signal.SIGKILL)

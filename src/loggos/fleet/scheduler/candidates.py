@@ -80,8 +80,10 @@ class CandidateHeap:
                 continue
             if accept is None or accept(node_state, choice.devices):
                 found.append((node_state, choice))
-            elif accept is not None and self.shape.gpus and (other := self._best_accepted(node_state, accept)):
-                found.append((node_state, other))
+            elif accept is not None and self.shape.gpus:
+                other = self._best_accepted(node_state, accept)
+                if other:
+                    found.append((node_state, other))
             if len(found) < count:
                 popped.append(heapq.heappop(heap))
         for choice in popped:
@@ -100,8 +102,10 @@ class CandidateHeap:
                 continue
             if accept is None or accept(node_state, choice.devices):
                 found.append((node_state, choice))
-            elif self.shape.gpus and (other := self._best_accepted(node_state, accept)):
-                found.append((node_state, other))
+            elif self.shape.gpus:
+                other = self._best_accepted(node_state, accept)
+                if other:
+                    found.append((node_state, other))
         return found
 
     def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:

@@ -46,6 +46,9 @@ def _in_domains(fleet: Fleet, on_nodes: dict[str, int], key: str) -> Counter[str
     counts: Counter[str | None] = Counter()
     if key:
         for name, count in on_nodes.items():
-            if count and (node := fleet.by_name[name].node).open:
+            if not count:
+                continue
+            node = fleet.by_name[name].node
+            if node.open:
                 counts[node.labels.get(key)] += count
     return counts

@@ -122,12 +122,12 @@ class GitCommit(Record, frozen=True):
     @property
     def label(self) -> str:
         """The value of $LOGGOS_COMMIT."""
-        return self.digest + "-dirty" * self.is_dirty
+        return f"{self.digest}-dirty" if self.is_dirty else self.digest
 
     @property
     def short(self) -> str:
         """Its name for people."""
-        return self.digest[:10] + "-dirty" * self.is_dirty
+        return f"{self.digest[:10]}-dirty" if self.is_dirty else self.digest[:10]
 
 
 class AppRelease(Record, frozen=True):

@@ -145,7 +145,10 @@ def _checksum(path: Path, size: int) -> int:
     """Return the checksum of a file's first `size` bytes, or -1 if it lacks those."""
     checksum = 0
     with suppress(*_VANISHED), path.open("rb") as file:
-        while size and (chunk := file.read(min(CHUNK_BYTES, size))):
+        while size:
+            chunk = file.read(min(CHUNK_BYTES, size))
+            if not chunk:
+                break
             checksum = zlib.crc32(chunk, checksum)
             size -= len(chunk)
     return -1 if size else checksum

@@ -50,7 +50,8 @@ def _attempt(task: bytes) -> AttemptResult | AttemptFailure:
 
 
 def _run_or_raise(task: TaskAttempt, runs: Iterable[list[bytes]] = ()) -> AttemptResult:
-    if isinstance(result := _supervised(replace(task, in_memory_runs=tuple(runs))), AttemptFailure):
+    result = _supervised(replace(task, in_memory_runs=tuple(runs)))
+    if isinstance(result, AttemptFailure):
         raise _Failed(result)
     return result
 

@@ -130,9 +130,10 @@ async def _serve(scheduler: str, threads: int, memory_bytes: int) -> None:
     advertised, inner = task_hosts()
     scheduler_host, scheduler_port = split_address(scheduler.removeprefix("tls://"))
     is_local = scheduler_host == advertised  # behind NAT, a machine may be unable to reach its own advertised address
+    contact_host = inner if is_local else advertised
     worker = await distributed.Worker(
         _url(inner, scheduler_port) if is_local else scheduler,
-        contact_address=None if advertised == inner else _url(inner if is_local else advertised, port),
+        contact_address=None if advertised == inner else _url(contact_host, port),
         host=host,
         port=port,
         nthreads=threads,

@@ -140,7 +140,8 @@ class LocalEngine(Engine):
     def start(self, task: TaskAttempt, worker: str) -> str:
         """Send a task attempt to an idle worker process, starting one if necessary. Return the process as "host:pid"."""
         if (idle := next((each for each in self._workers if each.task is None), None)) is None:
-            self._workers.append(idle := _Worker())
+            idle = _Worker()
+            self._workers.append(idle)
         idle.assign(task)
         return f"{self._hosts[-1]}:{idle.process.pid}"
 
@@ -155,7 +156,9 @@ class LocalEngine(Engine):
         if time.monotonic() - self._polled_s >= POLL_INTERVAL_S:
             self._polled_s = time.monotonic()
             for each, task in busy:
-                if each.connection not in ready and (reason := each.limit_violation(task, self._memory_limit_bytes)):
+                if each.connection in ready:
+                    continue
+                if reason := each.limit_violation(task, self._memory_limit_bytes):
                     self._workers.remove(each)
                     ended.append((key_of(task), each.collect_failure(task, reason)))
         return ended
@@ -198,7 +201,8 @@ def run_in_subprocess(task: TaskAttempt, memory_limit_bytes: int) -> AttemptResu
     engine.start(task, "")
     while not (ended := engine.wait(POLL_INTERVAL_S)):
         pass
-    _IDLE[ticket := (task.run_id, object())] = engine
+    ticket = (task.run_id, object())
+    _IDLE[ticket] = engine
     timer = threading.Timer(SUBPROCESS_IDLE_S, _retire, (ticket,))
     timer.daemon = True
     timer.start()

@@ -163,7 +163,8 @@ class InputReader:
     def _split(self, block: bytes) -> list[Any]:
         if size := self.record_bytes:
             return [block[at : at + size] for at in range(0, len(block), size)]
-        if self._format == "text" and isinstance(whole := _text(block), str):
+        whole = _text(block) if self._format == "text" else None
+        if isinstance(whole, str):
             self._last_valid_block = whole.split("\n")
             self._last_valid_block.pop()
             return self._last_valid_block

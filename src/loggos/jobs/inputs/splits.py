@@ -72,7 +72,8 @@ def _pin_snapshot(fs: Any, path: str, job: str) -> str:
     if top is None:
         top = own
         fs.allow_snapshots(top)
-    if not fs.exists(snapshot := posixpath.join(top, ".snapshot", job)):
+    snapshot = posixpath.join(top, ".snapshot", job)
+    if not fs.exists(snapshot):
         fs.create_snapshot(top, job)
     return snapshot + path.removeprefix(top.rstrip("/")).rstrip("/")
 
@@ -90,7 +91,8 @@ def _files(spec: JobSpec, url: str, format: str, warn: Callable[[str], None]) ->
     fs, path = resolve_url(url)
     try:
         path = _pin_snapshot(fs, path, spec.id) if spec.settings.snapshot else path
-        top = fs.info(fixed := _fixed_part(fs, path))
+        fixed = _fixed_part(fs, path)
+        top = fs.info(fixed)
     except FileNotFoundError:
         found = {}
     else:

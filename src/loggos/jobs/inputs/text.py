@@ -119,8 +119,10 @@ def lines(input_range: InputRange, encoding: str, *, is_text: bool = True) -> It
                 whole = b"".join((rest, memoryview(block)[:end]))
                 rest = block[end:]
                 yield whole.replace(b"\r\n", b"\n") if b"\r" in whole else whole
-            elif len(rest := rest + block) > RECORD_BYTES_MAX:
-                raise _too_long(input_range)
+            else:
+                rest += block
+                if len(rest) > RECORD_BYTES_MAX:
+                    raise _too_long(input_range)
         if rest:
             yield rest.removesuffix(b"\r") + b"\n"
 

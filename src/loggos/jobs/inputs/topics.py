@@ -109,7 +109,8 @@ def values(input_range: InputRange) -> Iterator[list[bytes]]:
         consumer.assign([kafka.TopicPartition(topic, int(partition), input_range.start)])
         received_s = time.monotonic()
         while time.monotonic() - received_s < CONNECT_S:
-            for message in (messages := consumer.consume(BLOCK_ROWS, 0.1)):
+            messages = consumer.consume(BLOCK_ROWS, 0.1)
+            for message in messages:
                 error = message.error()
                 if error is not None and error.name() == "GROUP_AUTHORIZATION_FAILED":
                     continue  # librdkafka looks for the coordinator of a group that this consumer never uses

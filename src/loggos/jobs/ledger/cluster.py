@@ -52,9 +52,11 @@ class SessionBackend:
         self._is_refused = False
 
     def _check_not_refused(self) -> None:
-        if self._is_refused and (task := own_task(self.cluster)):
+        if not self._is_refused:
+            return
+        if task := own_task(self.cluster):
             raise JobError(task_ended_reason(task)) from None
-        if self._is_refused and self._profile:
+        if self._profile:
             what = f"the cluster at {self.cluster} refused the secret of {self._profile.user}"
             raise JobError(f"{what}: check the profile, or ask for `loggos user rotate`") from None
 

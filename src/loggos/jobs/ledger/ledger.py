@@ -71,7 +71,8 @@ def jobs_directory() -> Path:
 
 def signing_key() -> bytes:
     """Return this user's secret key for signing job state and intermediate data, creating it atomically on first use."""
-    if not (path := jobs_directory() / "job.key").exists():
+    path = jobs_directory() / "job.key"
+    if not path.exists():
         with tempfile.NamedTemporaryFile(dir=path.parent, buffering=0) as draft, suppress(FileExistsError):
             draft.write(secrets.token_bytes(32))
             os.fsync(draft.fileno())

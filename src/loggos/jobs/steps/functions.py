@@ -76,6 +76,16 @@ def _is_table(given: object) -> bool:
     return hasattr(given, "num_columns")
 
 
+def _results(function: Callable[[Any], Any], records: Iterator[Any]) -> Iterator[Any]:
+    """Yield the items that `function` returns for each record.
+
+    The built-in `map` would mistake a StopIteration from the function for the end of the input.
+    """
+    for record in records:
+        result = function(record)
+        yield result if type(result) is list else _items(result)
+
+
 def _items(given: Any) -> Any:
     """Convert what a user's map or reduce function returned to an iterable of records, or leave it if it is an Arrow table.
 
@@ -124,9 +134,8 @@ class _FunctionTask:
         mapper = self._step.mapper
         function = getattr(self._job, mapper) if mapper else lambda record: [record]
         collector = MapOutputCollector(attempt, self._combine, getattr(self._job, "partition", None))
-        collect = (
-            self._emit if self._step.reducers == 0 else collector.collect_keys if mapper == "map_keys" else collector.collect
-        )
+        shuffle = collector.collect_keys if mapper == "map_keys" else collector.collect
+        collect = self._emit if self._step.reducers == 0 else shuffle
         for records in self._blocks():
             if mapper in ("map_block", "map_batch"):
                 tables: list[Any] = []
@@ -181,7 +190,8 @@ class _FunctionTask:
         hot = HotKeys(attempt)
         for keys, values in merge_in_passes(runs, attempt, combine, hot):
             attempt.count("loggos:keys", len(keys))
-            if is_text and (text := plain_lines(keys, values)):
+            text = plain_lines(keys, values) if is_text else None
+            if text:
                 attempt.count("loggos:output records", len(keys))
                 attempt.writer().write(text)
             else:
@@ -209,8 +219,8 @@ class _FunctionTask:
             given: Iterator[Any] = (self._call_guarded(function, record, current()[0]) for record in left)
         elif isgeneratorfunction(function):
             given = map(function, left)
-        else:  # The built-in `map` would mistake a StopIteration from the function for the end of the input.
-            given = (each if type(each := function(record)) is list else _items(each) for record in left)
+        else:
+            given = _results(function, left)
         return chain(given, self._clear_current_record())
 
     def _clear_current_record(self) -> Iterator[Any]:

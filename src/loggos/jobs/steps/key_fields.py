@@ -39,7 +39,8 @@ def field_key_function(options: str, separator: bytes) -> Callable[[bytes], list
         text = separator.join(taken)[max(skip - 1, 0) :]
         if "n" not in flags:
             return text.translate(_BACKWARD) + b"\xff" if "r" in flags else text
-        digits = match[0] if (match := _NUMBER.match(text)) else b"0"
+        match = _NUMBER.match(text)
+        digits = match[0] if match else b"0"
         return (float(digits) if b"." in digits else int(digits)) * (-1 if "r" in flags else 1)
 
     return lambda key: [part(key.split(separator), *spec) for spec in specs or [(1, 1, 0, 0, common)]]

@@ -155,7 +155,8 @@ def _sorted_rows(data: bytes, width: int, are_lines: bool) -> bytes | None:
     words = np.ndarray((count,), ">u8", data, strides=(width,)).astype(np.uint64)
     rows = np.frombuffer(data, f"S{width}")
     order = words.argsort()
-    if len(same := np.flatnonzero(np.diff(words[order]) == 0)):
+    same = np.flatnonzero(np.diff(words[order]) == 0)
+    if len(same):
         tied = np.union1d(same, same + 1)
         order[tied] = order[tied][rows[order[tied]].argsort()]
     return rows.take(order).tobytes()

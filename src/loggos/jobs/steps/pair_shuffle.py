@@ -234,7 +234,9 @@ class MapOutputCollector:
     def collect_table(self, table: Any) -> None:
         """Collect map output that is given as an Arrow table with two columns: keys and values."""
         is_fold = self._combine in arrow_combiner.FOLDS
-        if not is_fold or not arrow_combiner.can_be_folded(table := arrow_combiner.normalize(table)):
+        if is_fold:
+            table = arrow_combiner.normalize(table)
+        if not is_fold or not arrow_combiner.can_be_folded(table):
             self.collect(zip(part[0].to_pylist(), part[1].to_pylist(), strict=True) for part in table_slices(table))
         elif len(table):
             self._tables.setdefault(tuple(table.schema.types), []).append(table)
@@ -414,7 +416,8 @@ class _RunCursor:
         self._low = 0  # read the next frame when at most this many keys are left
 
     def fill(self) -> bool:
-        if len(self.keys) <= self._low and (payload := next(self._run, None)) is not None:
+        payload = next(self._run, None) if len(self.keys) <= self._low else None
+        if payload is not None:
             keys, values = frames.loads(self._secret, payload)
             if self._hot is not None:
                 self._hot.observe(keys, values)

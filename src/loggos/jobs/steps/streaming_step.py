@@ -205,7 +205,8 @@ class _CommandRunner:
     def _start(self, command: str) -> subprocess.Popen[bytes]:
         words = shlex.split(command)
         pipe = subprocess.PIPE
-        if os.path.isfile(shipped := os.path.join(self._directory, os.path.basename(words[0]))):
+        shipped = os.path.join(self._directory, os.path.basename(words[0]))
+        if os.path.isfile(shipped):
             words[0] = shipped
         try:
             return subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._directory, env=self._environment())
@@ -225,7 +226,8 @@ class _CommandRunner:
                 self._step.mapper, self._track_lines(blocks, fed) if self._attempt.task.reports_each_record else blocks
             )
         except _CommandFailed as ended:
-            if not (suspects := [each for block in fed for each in block]) or self._fails_at([]):
+            suspects = [each for block in fed for each in block]
+            if not suspects or self._fails_at([]):
                 raise
             while half := suspects[: len(suspects) // 2]:
                 suspects = half if self._fails_at(half) else suspects[len(half) :]

@@ -138,7 +138,10 @@ def sample_rows(lines: Sequence[str], dialect: Dialect) -> list[Row]:
 
 def _with_quoting(dialect: Dialect, lines: Sequence[str]) -> Dialect:
     """Detect whether a tab-separated file quotes its cells, and return `dialect` with `quoted` set if these lines show it."""
-    if dialect.quoted is not None or '"' not in (text := "".join(lines)):
+    if dialect.quoted is not None:
+        return dialect
+    text = "".join(lines)
+    if '"' not in text:
         return dialect
     with _reader(lines, dialect._replace(quoted=True, strict=False, cell_chars_max=len(text))) as reader:
         quoted = [cells for cells in reader if cells]

@@ -127,11 +127,12 @@ class RecordReader:
                 title = delimiter.join(sample[0].cells)[:80]
                 what = f"{index} row(s) above the header were left out as a title, beginning with {title!r}"
                 self._warn(f"{self._source}: {what}; if that is the header, name the delimiter, as in {_format_option(',')}")
-            elif not later_names and (mark := delimited.delimiter_below_title(group)):
-                advice = (
-                    f"if the first line is a title, put an empty line after it; {_format_option(delimiter)} avoids this warning"
-                )
-                self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
+            elif not later_names:
+                mark = delimited.delimiter_below_title(group)
+                if mark:
+                    option = _format_option(delimiter)
+                    advice = f"if the first line is a title, put an empty line after it; {option} avoids this warning"
+                    self._warn(f"{self._source} is read as one column, although its values contain {mark!r}: {advice}")
         return CsvReader(dialect._replace(strict=True), self._source), header_line
 
     def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
@@ -155,8 +156,10 @@ class RecordReader:
             if any(map(delimited.is_number_or_date, names)) and is_like_next_row:
                 advice = "if the file has no header, use --format 'csv?header=no'"
                 self._warn(f"{self._source}: the header {names[:5]} looks like a row of data; {advice}")
-        elif not self._options.quoted and (doubt := _describe_tsv_anomaly(header.cells)):
-            self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
+        elif not self._options.quoted:
+            doubt = _describe_tsv_anomaly(header.cells)
+            if doubt:
+                self._warn(f"{self._source} is read as plain TSV, but its header {doubt}; --format csv detects the layout")
         if repeated := [name for name, count in Counter(self._names).items() if count > 1]:
             advice = "give them different names, or use --format 'csv?header=no'"
             raise InputError(f"{self._source} has several columns called {repeated[0]!r}: {advice}")

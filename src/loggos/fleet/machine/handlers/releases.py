@@ -208,7 +208,8 @@ class ReleaseHandlers(WorkloadHandlers):
         spec = self.revisions[name, number].spec
         kept = kept_choices(self, spec, release.keeps)
         if release.is_applied and not any(each.is_stop for each in kept):
-            if (count := self.choices.get((name, False))) and count not in kept:
+            count = self.choices.get((name, False))
+            if count and count not in kept:
                 self.choices.put(replace(count, is_overridden=True))
             self._apply_revision(spec, self._equivalent_revision(name, number), release.user, index, stamps)
         else:

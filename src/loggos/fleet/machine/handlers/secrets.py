@@ -55,7 +55,8 @@ def _summary(command: ChangeSecrets) -> str:
     parts = []
     for verb, names in ("set", list(dict(command.sealed))), ("remove", command.removed):
         listed = ", ".join(name.removeprefix(prefix_of(command.application)) for name in names)
-        parts += [f"{verb} {listed if len(names) <= 3 else f'{len(names)} secrets'}"] if names else []
+        if names:
+            parts.append(f"{verb} {listed}" if len(names) <= 3 else f"{verb} {len(names)} secrets")
     return "; ".join(parts)
 
 

@@ -74,7 +74,8 @@ class TaskHandlers(VolumeHandlers):
         if spec.volumes and len({new.number for new in command.tasks} - self.numbers_taken(workload.name)) < count:
             raise CommandRejectedError(f"{workload.name} would have two tasks on one volume")
 
-        failed = [task for new in command.tasks if (task := self.tasks.get(new.replaces)) and task.is_node_failure]
+        replaced = [self.tasks.get(new.replaces) for new in command.tasks]
+        failed = [task for task in replaced if task and task.is_node_failure]
         is_on_trial = stamps.level >= CONDITIONS_LEVEL and needs_trial(self, workload)
         for new in command.tasks:
             predecessors = (task for task in failed if spec.is_gang or task.id == new.replaces)

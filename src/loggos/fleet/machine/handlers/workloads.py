@@ -105,7 +105,8 @@ class WorkloadHandlers(RevisionSteps):
             if parent is None or parent.kind is not Kind.TASK or parent.cron:
                 raise CommandRejectedError(f"{name}: its parent {clipped(spec.parent)!r} is not a task that is running")
         workload = self.workloads.get(name)
-        if workload is not None and (kind := self.spec_of(workload).kind) is not spec.kind:
+        kind = spec.kind if workload is None else self.spec_of(workload).kind
+        if kind is not spec.kind:
             raise CommandRejectedError(f"{name} exists as a {kind.name.lower()}: remove it first, or choose another name")
         if len(self.active_runs_of(name)) >= ACTIVE_RUNS_MAX and not spec.cron:
             raise CommandRejectedError(f"{name} has {ACTIVE_RUNS_MAX} active runs: wait for them, or stop it")
@@ -123,7 +124,8 @@ class WorkloadHandlers(RevisionSteps):
         if present is not managed_of(spec) and (present.is_database or is_database(spec)):
             raise RejectedKeyError(spec.name, "", f"it exists as a {present.noun}: remove it first, or choose another name")
         stable = self.revisions.get((spec.name, workload.stable))
-        if stable and (problem := present.change_problem(stable.spec, spec)):
+        problem = present.change_problem(stable.spec, spec) if stable else None
+        if problem:
             raise RejectedKeyError(spec.name, *problem)
 
     def _check_scope(self, spec: WorkloadSpec, released: str) -> None:
@@ -314,7 +316,8 @@ class WorkloadHandlers(RevisionSteps):
         due_wall_ms = command.due_wall_ms
         if spec.kind is not Kind.TASK or (due_wall_ms and not spec.cron):
             raise CommandRejectedError(f"{spec.name} is not a task{' with a schedule' if due_wall_ms else ''}")
-        if due_wall_ms and (earlier := self.run_due_at(spec.name, due_wall_ms)):
+        earlier = self.run_due_at(spec.name, due_wall_ms) if due_wall_ms else 0
+        if earlier:
             return earlier
         active = self.active_runs_of(spec.name)
         is_blocked = len(active) >= (1 if spec.is_exclusive else ACTIVE_RUNS_MAX)

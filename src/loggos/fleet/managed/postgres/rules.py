@@ -60,5 +60,5 @@ def version_change_problem(name: str, present: int, wanted: int) -> str:
     """Return why a fleet file cannot name the `wanted` major version for data of the `present` one, or "". 0 stands for any."""
     if not present or wanted in (0, present):
         return ""
-    upgrade = f"run `loggos db upgrade {name} --to {wanted}` first, or " * (wanted > present)
+    upgrade = f"run `loggos db upgrade {name} --to {wanted}` first, or " if wanted > present else ""
     return f"its data needs PostgreSQL {present}, not {wanted}: {upgrade}write version = {present}"
