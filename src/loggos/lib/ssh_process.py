@@ -58,6 +58,7 @@ _GREETING: Final = b"\5\1\0"  # version 5, with one method: no authentication
 _GREETING_REPLY_BYTES: Final = 2
 _CONNECT_TO_NAME: Final = b"\5\1\0\3"  # the server resolves the name, which may also be an IP address
 _CONNECT_REPLY_BYTES: Final = 10
+_SUCCEEDED: Final = 0  # in the second byte of either reply
 _OPEN_FAILED: Final = re.compile(r"open failed: (.*)")
 _CONNECT_ERRORS: Final = {  # by the text of the server's C library
     "Connection refused": errno.ECONNREFUSED,
@@ -154,8 +155,9 @@ def _private_directory() -> str:
 
 def socks_connect(socket_path: str, address: tuple[str, int], timeout_s: float | None) -> socket.socket | None:
     """Connect to `address` through the `ssh` that listens at `socket_path`. Return None if that fails, or raise TimeoutError."""
-    host = address[0].encode("idna")
-    request = _CONNECT_TO_NAME + len(host).to_bytes(1) + host + address[1].to_bytes(2)
+    host, port = address
+    name = host.encode("idna")
+    request = _CONNECT_TO_NAME + len(name).to_bytes(1) + name + port.to_bytes(2)
     connection = socket.socket(socket.AF_UNIX)
     is_open = False
     try:
@@ -175,7 +177,10 @@ def _exchange(connection: socket.socket, request: bytes, reply_bytes: int) -> No
     """Send a SOCKS request, and read its reply. Raises EOFError unless that reports success."""
     connection.sendall(request)
     reply = b""
-    while len(reply) < reply_bytes and (more := connection.recv(reply_bytes - len(reply))):
+    while len(reply) < reply_bytes:
+        more = connection.recv(reply_bytes - len(reply))
+        if not more:
+            raise EOFError
         reply += more
-    if len(reply) < reply_bytes or reply[1] != 0:
+    if reply[1] != _SUCCEEDED:
         raise EOFError

@@ -84,6 +84,7 @@ class Tunnel:
             self._discard()
 
     def _running(self) -> SshProcess:
+        """Return the running `ssh`, after starting one if needed. The destination of one that has ended is tried last."""
         with self._lock:
             if self._process is not None and not self._process.is_usable:
                 self._destinations.remove(self._process.destination)
@@ -99,7 +100,8 @@ class Tunnel:
             self._process = None
 
     def _start_any(self) -> SshProcess:
-        due = [each for each in self._destinations if self._retry_at_s.get(each, 0.0) <= self._clock()]
+        """Start `ssh` for the first destination that is not paused and that works. Raises SshError if there is none."""
+        due = [destination for destination in self._destinations if self._retry_at_s.get(destination, 0.0) <= self._clock()]
         failed: list[str] = []
         process = None
         for destination in due:
@@ -110,7 +112,8 @@ class Tunnel:
         for destination in failed:  # The pauses begin only now, or the first would have passed during the other attempts.
             self._retry_at_s[destination] = self._clock() + self._failures[destination].pause_s
         if process is None:
-            advice = max((self._failures[each] for each in self._destinations), key=lambda each: each.pause_s).advice
+            failures = [self._failures[destination] for destination in self._destinations]
+            advice = max(failures, key=lambda failure: failure.pause_s).advice  # A rejection has the most specific advice.
             raise SshError(f"the profile's SSH connection failed: {self._describe(self._destinations)}: {advice}")
         if failed:
             logging.getLogger("loggos.client").warning("using SSH to %s, not to %s", process.destination, self._describe(failed))
@@ -130,7 +133,7 @@ class Tunnel:
         return process if is_ready else None
 
     def _describe(self, destinations: Sequence[str]) -> str:
-        return ", ".join(f"{each} ({self._failures[each].reason})" for each in destinations)
+        return ", ".join(f"{destination} ({self._failures[destination].reason})" for destination in destinations)
 
 
 def _classify(destination: str, words: str) -> _Failure:

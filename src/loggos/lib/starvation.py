@@ -56,8 +56,9 @@ def starved_between(before: Threads, after: Threads, elapsed_s: float) -> float:
         is_still_waiting = then.is_runnable and now.is_runnable and now.ran_s == then.ran_s
         ran_s += max(now.ran_s - then.ran_s, 0.0)
         waited_s += elapsed_s if is_still_waiting else max(now.waited_s - then.waited_s, 0.0)
-    counted_s = max(ran_s, elapsed_s / STRETCH_MAX)
-    return max(min(waited_s, elapsed_s - counted_s), 0.0)
+    unstarved_s = max(ran_s, elapsed_s / STRETCH_MAX)
+    starved_s = min(waited_s, elapsed_s - unstarved_s)
+    return max(starved_s, 0.0)
 
 
 class StarvationMeter:

@@ -30,6 +30,7 @@ _MINIMUM_SIZE: Final = "x-amz-transition-default-minimum-object-size"  # Terrafo
 _MINIMUM_SIZES: Final = ("all_storage_classes_128K", "varies_by_storage_class")
 _ROOT: Final = "LifecycleConfiguration"
 _SIZES: Final = ("ObjectSizeGreaterThan", "ObjectSizeLessThan")
+# The XML elements that each element may contain: first those of a rule's actions, then those of all elements with children.
 _ACTIONS: Final = {
     "Expiration": ("Days", "Date", "ExpiredObjectDeleteMarker"),
     "AbortIncompleteMultipartUpload": ("DaysAfterInitiation",),
@@ -43,7 +44,11 @@ _CHILDREN: Final = {
     "Tag": ("Key", "Value"),
     **_ACTIONS,
 }
-_LEVELS: Final = 5 * [{"Transition", "NoncurrentVersionTransition", "StorageClass"}.union(*_CHILDREN.values())]
+# The names that the parser admits at each depth. Transitions get through it, so that `_check_shape` can say they are unsupported.
+_KNOWN_ELEMENTS: Final = {"Transition", "NoncurrentVersionTransition", "StorageClass"}.union(*_CHILDREN.values())
+_DEPTH_MAX: Final = 5  # below the root, as in Rule/Filter/And/Tag/Key
+_LEVELS: Final = _DEPTH_MAX * [_KNOWN_ELEMENTS]
+_RULES_PER_TURN: Final = 25  # are parsed before the event loop runs again
 
 
 def _invalid(reason: str, code: str = "InvalidArgument") -> S3Error:
@@ -51,6 +56,7 @@ def _invalid(reason: str, code: str = "InvalidArgument") -> S3Error:
 
 
 def _check_shape(parent: Element) -> None:
+    """Raise S3Error if an element, or one below it, has stray text or a child that is unknown or repeated."""
     if parent.tag in _CHILDREN and "".join([parent.text or "", *[child.tail or "" for child in parent]]).strip():
         raise malformed(f"{parent.tag} must hold only elements")
     for child in parent:
@@ -64,6 +70,7 @@ def _check_shape(parent: Element) -> None:
 
 
 def _count(rule: Element, name: str, lowest: int = 1) -> int | None:
+    """Return the number in a rule's element `name`, or None if it has none. Raises S3Error if it is below `lowest`."""
     if (text := rule.findtext(f".//{name}")) is None:
         return None
     if (value := number({name: text.strip()}, name, -1)) < lowest:
@@ -76,12 +83,15 @@ def _date_ms(text: str | None) -> int | None:
         return None
     with suppress(ValueError):
         date = datetime.fromisoformat(text.strip())
-        if not (date_ms := int(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)) % DAY_MS and date_ms >= 0:
+        date_ms = int(date.replace(tzinfo=date.tzinfo or UTC).timestamp() * 1000)
+        is_midnight = date_ms % DAY_MS == 0
+        if is_midnight and date_ms >= 0:
             return date_ms
     raise _invalid("Date must be a midnight in UTC, such as 2030-01-01T00:00:00Z")
 
 
 def _rule(element: Element) -> Rule:
+    """Parse and validate one Rule element. Raises S3Error."""
     if element.findtext("Status") not in ("Enabled", "Disabled"):
         raise malformed("a rule's Status must be Enabled or Disabled")
     # Some clients send an empty Prefix beside the filter that they mean.
@@ -93,17 +103,18 @@ def _rule(element: Element) -> Rule:
     if not any(element.findall(f"{action}/*") for action in _ACTIONS):
         raise _invalid("a rule has no action, so add one such as Expiration", "InvalidRequest")
     rule = Rule(
-        element.findtext("ID", ""),
-        "".join([each.text or "" for each in element.iter("Prefix")]),
-        _count(element, "Days"),
-        _date_ms(element.findtext("Expiration/Date")),
-        _count(element, "DaysAfterInitiation"),
-        tags.from_elements(element.iter("Tag")),
-        _count(element, "ObjectSizeGreaterThan", 0),
-        _count(element, "ObjectSizeLessThan"),
+        id=element.findtext("ID", ""),
+        prefix="".join([prefix.text or "" for prefix in element.iter("Prefix")]),
+        days=_count(element, "Days"),
+        date_ms=_date_ms(element.findtext("Expiration/Date")),
+        abort_days=_count(element, "DaysAfterInitiation"),
+        tags=tags.from_elements(element.iter("Tag")),
+        larger_than=_count(element, "ObjectSizeGreaterThan", lowest=0),
+        smaller_than=_count(element, "ObjectSizeLessThan"),
     )
+    # These two are validated, but are no part of the rule.
     _count(element, "NoncurrentDays")
-    _count(element, "NewerNoncurrentVersions", 0)
+    _count(element, "NewerNoncurrentVersions", lowest=0)
     if rule.abort_days and (rule.tags or rule.larger_than or rule.smaller_than):
         raise _invalid("filter AbortIncompleteMultipartUpload only by a prefix", "InvalidRequest")
     if rule.smaller_than and rule.smaller_than <= (rule.larger_than or 0):
@@ -117,21 +128,23 @@ def _xml(element: Element) -> str:
 
 
 async def _read(call: S3Call) -> Lifecycle:
+    """Return the rules in a request's body, both parsed and as XML. A rule without an ID gets a random one. Raises S3Error."""
     if (minimum_size := call.headers.get(_MINIMUM_SIZE, _MINIMUM_SIZES[0])) not in _MINIMUM_SIZES:
         raise _invalid(f"{_MINIMUM_SIZE} must be {' or '.join(_MINIMUM_SIZES)}")
     root = await documents.read(call.body, _ROOT, *_LEVELS, bytes_max=_BYTES_MAX)
     if not 1 <= len(root) <= _RULES_MAX:
         raise malformed(f"send 1 to {_RULES_MAX} rules")
     _check_shape(root)
-    rules: dict[str, Rule | None] = {}
-    async for element in paced(root, 25):
+    rules: dict[str, Rule | None] = {}  # by ID; None stands for a disabled rule
+    async for element in paced(root, _RULES_PER_TURN):
         [name] = element.findall("ID") or [SubElement(element, "ID")]
         name.text = name.text or call.store.files.env.entropy.token(8).hex()
         rule = _rule(element)
         if rule.id in rules or len(rule.id) > _ID_CHARACTERS_MAX:
             raise _invalid(f"give each rule its own ID of at most {_ID_CHARACTERS_MAX} characters")
         rules[rule.id] = rule if element.findtext("Status") == "Enabled" else None
-    if len((xml := "".join(map(_xml, root))).encode()) > _BYTES_MAX:
+    xml = "".join(map(_xml, root))
+    if len(xml.encode()) > _BYTES_MAX:
         raise _invalid(f"they have more than {_BYTES_MAX} bytes, so send fewer")
     author = replace(call.who.by, token=0, address="")  # The rules outlive the task or the lock of this request.
     return Lifecycle(author, tuple(filter(None, rules.values())), xml, minimum_size)
@@ -163,14 +176,17 @@ async def delete(call: S3Call) -> HttpResponse:
 def expiration_header(call: S3Call) -> str:
     """Return the header that says when the request's object expires, or "" if it does not."""
     files = call.store.files
-    if not (lifecycle := files.machine.expiry.lifecycle(call.bucket)).rules:
+    lifecycle = files.machine.expiry.lifecycle(call.bucket)
+    if not lifecycle.rules:
         return ""
     node = files.machine.objects.resolve(files.superuser, keys.key_path(call.bucket, call.key)).node
-    if node is None or (expiry := lifecycle.expiry(call.key, node)) is None or expiry.due_ms >= _YEAR_10000_MS:
+    expiry = None if node is None else lifecycle.expiry(call.key, node)
+    if expiry is None or expiry.due_ms >= _YEAR_10000_MS:
         return ""
     return f'x-amz-expiration: expiry-date="{http_headers.date(expiry.due_ms // 1000)}", rule-id="{quote(expiry.rule)}"\r\n'
 
 
+# The operations whose responses carry the `expiration_header`.
 ANNOUNCING: Final = frozenset({"GetObject", "HeadObject", "PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"})
 ROUTES: Routes = {
     "GET /bucket?lifecycle": Route("GetBucketLifecycleConfiguration", get),

@@ -25,7 +25,9 @@ def _is_from_developer(headers: Mapping[str, str], site: str) -> bool:
         return _LOCAL.fullmatch(site) is not None
     if headers.get("sec-fetch-site") == "same-site" and _LOCAL.fullmatch(headers.get("host", "")):
         return True  # Django withholds the Referer by default.
-    return (headers.get("sec-fetch-dest"), headers.get("sec-fetch-user")) == ("document", "?1")
+    is_navigation = headers.get("sec-fetch-dest") == "document"
+    is_by_user = headers.get("sec-fetch-user") == "?1"
+    return is_navigation and is_by_user
 
 
 async def is_admitted(call: S3Call) -> bool:

@@ -48,7 +48,8 @@ def _unsupported(what: str) -> S3Error:
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    if len(members := dict(pairs)) < len(pairs):
+    members = dict(pairs)
+    if len(members) < len(pairs):
         raise malformed("a name is repeated within one JSON object")
     return members
 
@@ -64,6 +65,7 @@ def _pattern(text: str) -> str:
 
 
 def _listable_prefixes(condition: dict[str, dict[str, object]]) -> list[str]:
+    """Return the patterns of the prefixes that a condition allows to be listed. Only one test of s3:prefix is supported."""
     match [(operator, key.lower(), values) for operator, tests in condition.items() for key, values in tests.items()]:
         case [] if not condition:
             return ["*"]
@@ -85,20 +87,24 @@ def _parse_statement(bucket: str, statement: _Statement) -> tuple[list[str], lis
         raise _unsupported(f"the condition {statement.condition}")
     arn = f"arn:aws:s3:::{bucket}"
     resources = _listed(statement.resource)
-    patterns = [_pattern(each.removeprefix(f"{arn}/")) for each in resources if each.startswith(f"{arn}/")]
-    is_applicable = (patterns and actions & _OBJECT_ACTIONS) or (arn in resources and actions & _BUCKET_ACTIONS)
-    if len(patterns) + resources.count(arn) < len(resources) or not is_applicable:
+    patterns = [_pattern(resource.removeprefix(f"{arn}/")) for resource in resources if resource.startswith(f"{arn}/")]
+    applies_to_objects = bool(patterns and actions & _OBJECT_ACTIONS)
+    applies_to_bucket = bool(arn in resources and actions & _BUCKET_ACTIONS)
+    has_foreign_resource = len(patterns) + resources.count(arn) < len(resources)
+    if has_foreign_resource or not (applies_to_objects or applies_to_bucket):
         raise malformed(f"the Resource must be like {arn}/PREFIX* for s3:GetObject, and {arn} for s3:ListBucket")
     reads = patterns if _READ in actions else []
-    return reads, _listable_prefixes(statement.condition) if _LIST in actions and arn in resources else []
+    lists = _listable_prefixes(statement.condition) if _LIST in actions and arn in resources else []
+    return reads, lists
 
 
 def parse(bucket: str, document: bytes) -> Rules:
     """Return the rules of a bucket's policy. Raises S3Error."""
     try:
         text = document.decode(json.detect_encoding(document))
-        found = msgspec.convert(json.loads(text, object_pairs_hook=_without_repeats), _Policy).statement
-        parsed = [_parse_statement(bucket, each) for each in (found if isinstance(found, list) else [found])]
+        written = msgspec.convert(json.loads(text, object_pairs_hook=_without_repeats), _Policy).statement
+        statements = written if isinstance(written, list) else [written]
+        parsed = [_parse_statement(bucket, statement) for statement in statements]
         reads = tuple([pattern for patterns, _ in parsed for pattern in patterns])
         lists = tuple([pattern for _, patterns in parsed for pattern in patterns])
         "".join(reads + lists).encode()  # JSON can spell half of a surrogate pair, which cannot be stored.

@@ -1,4 +1,8 @@
-"""The S3 operations that make something public or private, and say which it is: policies, ACLs and object ownership."""
+"""The S3 operations that make something public or private, and say which it is: policies, ACLs and object ownership.
+
+A bucket's public access is stored as `Rules`, one set for each source: the fleet file, the policy, the bucket's ACL, and the ACLs
+of its objects. To *publish* is to open something to anyone, which needs the right PUBLISH.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,8 @@ async def put_policy(call: S3Call) -> HttpResponse:
     if size > policies.BYTES_MAX:
         raise policies.malformed(f"shorten it to {policies.BYTES_MAX} bytes")
     policy = policies.parse(call.bucket, b"".join(chunks))
-    may_publish = (grants := call.who.grants) is None or grants.allows(Operation.PUBLISH, bucket_path(call.bucket))
+    grants = call.who.grants
+    may_publish = grants is None or grants.allows(Operation.PUBLISH, bucket_path(call.bucket))
     if may_publish or not _repeats_fleet_file(policy, await _rules(call)):
         await _replace_rules(call, "PutBucketPolicy", stored.POLICY, policy)
     return NO_CONTENT
@@ -134,7 +139,7 @@ async def upload_to_continue(call: S3Call, action: str) -> UploadInfo:
 
 
 async def admit_completion(call: S3Call) -> None:
-    """Check a completion like a part. One that is repeated finds no upload, and publishes nothing."""
+    """Require the same rights for a completion as for a part. A repeated completion finds no upload, and publishes nothing."""
     try:
         await upload_to_continue(call, "CompleteMultipartUpload")
     except FilesError as error:
@@ -247,7 +252,8 @@ def _for_writers(name: str, handler: Callable[[S3Call], Awaitable[HttpResponse]]
 
     async def admit(call: S3Call) -> HttpResponse:
         path = bucket_path(call.bucket)
-        if (grants := call.who.grants) is not None and not grants.allows(Operation.WRITE, path):
+        grants = call.who.grants
+        if grants is not None and not grants.allows(Operation.WRITE, path):
             await call.who.require(name, path, Operation.PUBLISH)
         return await handler(call)
 

@@ -21,7 +21,8 @@ _OF_BUCKETS: Final = (*_LISTINGS, "GetBucketLocation")
 
 def lacks_own_right(call: S3Call, route: Route) -> bool:
     """Return whether a signed request reads something that its user's grants neither allow nor deny."""
-    if (grants := call.who.grants) is None or route.name not in (*_DOWNLOADS, *_OF_BUCKETS):
+    grants = call.who.grants
+    if grants is None or route.name not in (*_DOWNLOADS, *_OF_BUCKETS):
         return False
     path = object_path(call.bucket, call.key) if call.key else bucket_path(call.bucket)
     if route.name in _DOWNLOADS:
@@ -50,6 +51,7 @@ async def serve(call: S3Call, route: Route) -> HttpResponse | None:
 
 
 async def _download(call: S3Call) -> HttpResponse | None:
+    """Serve a public object. That a key is missing is revealed only if anyone may read that key, or list the bucket."""
     # Nothing is awaited between finding the object and reading the rules, so both are from one state, after a read barrier.
     try:
         info = await call.store.stat(ANYONE, call.bucket, call.key)

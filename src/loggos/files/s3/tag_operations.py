@@ -17,11 +17,12 @@ from loggos.security.grants import Operation
 _BYTES_MAX: Final = 256 << 10  # 50 of the longest tags, with every character escaped
 
 
-def _document(found: Tags) -> HttpResponse:
-    return document("Tagging", element("TagSet", *[element("Tag", Key=key, Value=value) for key, value in found]))
+def _document(tag_set: Tags) -> HttpResponse:
+    return document("Tagging", element("TagSet", *[element("Tag", Key=key, Value=value) for key, value in tag_set]))
 
 
 async def _requested(call: S3Call, count_max: int) -> str:
+    """Return the tags in the request's body as they are stored, or "" if the request deletes them."""
     if call.request.method == "DELETE":
         return ""
     return tags.from_document(await documents.read(call.body, "Tagging", *tags.LEVELS, bytes_max=_BYTES_MAX), count_max)

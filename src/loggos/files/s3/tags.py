@@ -18,7 +18,7 @@ from loggos.files.s3.errors import S3Error
 OBJECT_TAGS_MAX: Final = 10
 BUCKET_TAGS_MAX: Final = 50
 _DIRECTIVE: Final = "x-amz-tagging-directive"
-LEVELS: Final = (("TagSet",), ("Tag",), ("Key", "Value"))
+LEVELS: Final = (("TagSet",), ("Tag",), ("Key", "Value"))  # the elements of a Tagging document at each depth
 _CHARACTER: Final = r"(?:[\w+=.:/@-]|[^\S\x00-\x1f\x85])"
 _KEY: Final = re.compile(f"(?!aws:){_CHARACTER}{{1,128}}")
 _VALUE: Final = re.compile(f"{_CHARACTER}{{0,256}}")
@@ -48,7 +48,9 @@ def from_document(root: Element, count_max: int = OBJECT_TAGS_MAX) -> str:
 
 def from_form(field: str) -> str:
     """Return a form's field `tagging` as the header that a PUT would have. Raises S3Error."""
-    return field and from_document(documents.parse(field.encode(), "Tagging", *LEVELS))
+    if not field:
+        return ""
+    return from_document(documents.parse(field.encode(), "Tagging", *LEVELS))
 
 
 async def to_store(call: S3Call) -> Headers:
@@ -72,4 +74,6 @@ async def for_copy(call: S3Call, source: Headers) -> Headers:
     """Return the stored header for the tags of a copy: its source's or the request's, as the directive asks. Raises S3Error."""
     if (directive := call.headers.get(_DIRECTIVE, "COPY").upper()) not in ("COPY", "REPLACE"):
         raise S3Error(400, "InvalidArgument", f"{_DIRECTIVE} is invalid: send COPY or REPLACE")
-    return tuple([each for each in source if each[0] == TAGS_HEADER]) if directive == "COPY" else await to_store(call)
+    if directive == "COPY":
+        return tuple([(name, value) for name, value in source if name == TAGS_HEADER])
+    return await to_store(call)

@@ -20,6 +20,7 @@ from loggos.files.s3.call import S3Call
 from loggos.files.s3.errors import S3Error
 from loggos.node.config import parse_ip
 
+# The query parameters that ListBuckets can have.
 _OF_LIST_BUCKETS: Final = frozenset(
     ("prefix", "continuation-token", "max-buckets", "bucket-region", "x-id", "AWSAccessKeyId", "Signature", "Expires")
 )
@@ -36,7 +37,7 @@ def fits_path_style(call: S3Call) -> bool:
 
 
 class Suspect(NamedTuple):
-    """A reading of the host name `host` as `bucket` and `endpoint`. `is_own` if that endpoint is a name of this cluster."""
+    """One way to split the host name `host` into a `bucket` and an `endpoint`. `is_own` if that endpoint names this cluster."""
 
     host: str
     bucket: str
@@ -47,7 +48,8 @@ class Suspect(NamedTuple):
         """Return whether a request whose path begins with `path_bucket` names its bucket in the host name."""
         if not self.is_own:
             return path_bucket != self.bucket and exists(self.bucket)
-        has_other_hosts = self.endpoint == "localhost" or self.endpoint.count(".") == 1
+        is_bare_domain = self.endpoint.count(".") == 1  # such as example.org
+        has_other_hosts = self.endpoint == "localhost" or is_bare_domain
         return not has_other_hosts or exists(self.bucket)
 
     def error(self) -> S3Error:
@@ -84,7 +86,8 @@ class VirtualHosts:
             return
         labels = name.split(".")
         for count in range(1, len(labels) + 1):
-            if is_bucket_name(bucket := ".".join(labels[:count])):
+            bucket = ".".join(labels[:count])
+            if is_bucket_name(bucket):
                 endpoint = ".".join(labels[count:])
                 yield Suspect(name, bucket, endpoint, self._is_own(endpoint))
 

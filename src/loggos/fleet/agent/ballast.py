@@ -1,6 +1,7 @@
 """Keeps a file that is deleted when the disk fills all the same, so that databases and their sessions can still start.
 
-Loggos's own writers stop at their thresholds, but another program or a task can take the last byte (docs/decisions/disks.md).
+Loggos's own writers stop at their thresholds of free space (the `DiskLadder`), but another program or a task can take the last
+byte (docs/decisions/disks.md).
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ if TYPE_CHECKING:
 
 FILE: Final = "ballast"  # in the agent's own directory
 CHECK_MS: Final = 2_000
-STEADY_DIVISOR: Final = 64  # of the margin. A writer that takes less between two checks needs minutes for the ballast
+# The disk has stopped filling if it loses at most the ladder's margin divided by this between two checks. So slow a writer
+# needs minutes to use up the space of the ballast.
+STEADY_DIVISOR: Final = 64
 
 logger = logging.getLogger(__name__)
 
 
 class Ballast:
-    """The file at `path`. Its methods block."""
+    """The ballast file at `path`. The methods block."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -35,12 +38,16 @@ class Ballast:
 
     def check(self, free_bytes: int, ladder: DiskLadder) -> None:
         """Create or delete the file, as the free space demands. Raises OSError."""
-        before = self._free_bytes
+        free_before = self._free_bytes
         self._free_bytes = free_bytes
         if not self._path.exists():
-            if free_bytes - ladder.ballast >= ladder.reserve + 2 * ladder.margin:  # so it never stops a writer by itself
+            # The file must leave so much space that it never stops a writer by itself.
+            if free_bytes - ladder.ballast >= ladder.reserve + 2 * ladder.margin:
                 self._create(ladder.ballast)
-        elif before is not None and free_bytes < ladder.transactions and before - free_bytes <= ladder.margin // STEADY_DIVISOR:
+            return
+        is_full = free_bytes < ladder.transactions
+        has_stopped_filling = free_before is not None and free_before - free_bytes <= ladder.margin // STEADY_DIVISOR
+        if is_full and has_stopped_filling:
             # Not earlier: a fast writer that is given the space takes it, while one that has failed usually ends.
             self.remove()
             logger.warning("the disk is full, so the ballast file was deleted", {"freed_bytes": ladder.ballast})
@@ -69,8 +76,8 @@ async def keep_ballast(agent: Agent, directory: Path) -> None:
     agent.on_change.append(has_changed.set)
 
     def has_database() -> bool:
-        workloads = (machine.workloads.get(each.workload) for each in machine.volumes if each.node == agent.config.id)
-        return any(is_database(machine.spec_of(each)) for each in workloads if each is not None)
+        workloads = (machine.workloads.get(volume.workload) for volume in machine.volumes if volume.node == agent.config.id)
+        return any(is_database(machine.spec_of(workload)) for workload in workloads if workload is not None)
 
     def check() -> None:
         disk = shutil.disk_usage(directory)
@@ -78,7 +85,7 @@ async def keep_ballast(agent: Agent, directory: Path) -> None:
 
     while not await agent.catch_up():
         pass
-    failure = ""
+    failure = ""  # the last error, which is logged only once
     may_exist = True
     while True:
         has_changed.clear()
@@ -92,4 +99,7 @@ async def keep_ballast(agent: Agent, directory: Path) -> None:
             if str(error) != failure:
                 logger.warning("the ballast file cannot be kept", {"why": str(error)})
             failure = str(error)
-        await (asyncio.sleep(seconds_until_tick(agent.env.clock, CHECK_MS)) if is_needed else has_changed.wait())
+        if is_needed:
+            await asyncio.sleep(seconds_until_tick(agent.env.clock, CHECK_MS))
+        else:
+            await has_changed.wait()

@@ -23,7 +23,7 @@ _CLOSES: Final = re.compile(rb"(?im)^connection:.*\bclose\b")
 
 
 class Exchange(NamedTuple):
-    """A request without a body. `text` is awaited in a response that states no length."""
+    """An HTTP request without a body, and how to send it. A response that states no length is read until it contains `text`."""
 
     request: bytes
     text: bytes
@@ -42,12 +42,13 @@ class CheckConnections:
     def __init__(self, host: str) -> None:
         self._host = host
         self._unused: dict[int, dict[_Connection, asyncio.TimerHandle]] = {}  # by port, each with the timer that closes it
-        self._contexts: dict[int, ResumingContext] = {}
+        self._contexts: dict[int, ResumingContext] = {}  # by port, each with the TLS session to resume
         self._needs_tls_13: set[int] = set()
 
     async def fetch(self, port: int, exchange: Exchange) -> bytes:
         """Return the response, or its beginning. Raises OSError."""
-        if exchange.keeps_connection and (kept := self._take(port)) is not None:
+        kept = self._take(port) if exchange.keeps_connection else None
+        if kept is not None:
             with suppress(OSError):  # the server may have closed it, or have restarted
                 if response := await self._send(port, kept, exchange):
                     return response
@@ -63,7 +64,10 @@ class CheckConnections:
         try:
             connection.writer.write(exchange.request)
             response = b""
-            while not _is_complete(response, exchange.text) and (piece := await connection.reader.read(RESPONSE_BYTES_MAX)):
+            while not _is_complete(response, exchange.text):
+                piece = await connection.reader.read(RESPONSE_BYTES_MAX)
+                if not piece:
+                    break
                 response += piece
             is_kept = exchange.keeps_connection and _allows_another_request(response)
             return response
@@ -88,6 +92,7 @@ class CheckConnections:
         connection.writer.transport.abort()
 
     async def _connect_with_tls(self, port: int) -> _Connection:
+        """Connect with a session that can be resumed, or else with any TLS version. Remember a port that needs that."""
         if port not in self._needs_tls_13:
             with suppress(ssl.SSLError, ConnectionResetError):  # a server may close without sending its alert
                 return await self._resume(port)

@@ -26,7 +26,7 @@ async def database_views(context: Agent, names: Collection[str]) -> dict[str, Da
     for task in tasks:
         if task.is_primary and machine.is_visible(task):
             by_node.setdefault(task.node, []).append(task.workload)
-    replies = await asyncio.gather(*(_ask(context, node, asked) for node, asked in by_node.items()))
+    replies = await asyncio.gather(*(_ask(context, node, databases) for node, databases in by_node.items()))
     return {view.name: view for views in replies for view in views}
 
 

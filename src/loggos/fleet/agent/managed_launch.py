@@ -19,7 +19,7 @@ async def complete_launch(host: Host, task: Task, spec: WorkloadSpec, launch: La
     machine = host.agent.machine
     used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
     concerned = set(map(managed_of, (spec, *used)))
-    for each in DATABASES:
-        if each in concerned:
-            launch = await launch_part(each).complete(host, task, spec, launch)
+    for database in DATABASES:
+        if database in concerned:
+            launch = await launch_part(database).complete(host, task, spec, launch)
     return launch

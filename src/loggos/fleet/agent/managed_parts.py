@@ -1,4 +1,8 @@
-"""The parts of a managed service that an agent calls, and what the agent lends to them."""
+"""The interfaces between an agent and a managed service, such as PostgreSQL or Redis.
+
+A *part* is a module with a fixed name in the service's package, and is imported on first use. Each protocol here describes one
+such module. `Host` is what the agent passes to their functions.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Host(NamedTuple):
-    """What an agent lends to a managed service. `read_znode` returns b"" for one that is absent, and raises ApiError."""
+    """What an agent offers to a managed service. `read_znode` returns b"" for an absent znode, and raises ApiError."""
 
     agent: Agent
     keys: Callable[[], Sequence[bytes]]  # the node's sealing keys, or none without security
@@ -47,7 +51,7 @@ class RotationPart(Protocol):
     """The module `rotation`, for a service that `rotates`. The fleet's `rotation_of` says which credentials are wanted."""
 
     async def enforce(self, host: Host, task: Task) -> None:
-        """Make one of this node's instances accept those, and no others. Raises LoggosError or OSError until it does."""
+        """Make an instance on this node accept only the wanted credentials. Raises LoggosError or OSError until it does."""
 
     async def written(self, host: Host, task: Task) -> int | None:
         """Return a number that changes whenever anyone changes an instance's logins, or None if that is not known."""

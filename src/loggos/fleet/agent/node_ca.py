@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 
 def trusting(launch: Launch, authorities: str) -> Launch:
-    """Return a launch whose file for Node.js also has these CAs, which are PEM."""
+    """Return the launch with the CA certificates `authorities`, which are in PEM format, added to its file for Node.js."""
     content = launch.files.get(NODE_CA_FILE, b"") + authorities.encode() + b"\n"
     return replace(launch, files={**launch.files, NODE_CA_FILE: content})
 
 
 async def name_node_ca(runner: RunnerClient, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-    """Name the file in the task's variables, unless it sets that variable itself. This is a launch step."""
+    """The launch step that sets NODE_CA_VARIABLE to the path of that file, unless the task sets the variable itself."""
     if NODE_CA_FILE not in launch.files or not has_relay_tls(spec):
         return launch
     if launch.bundle and IMAGES_NODE_CA not in await runner.features():

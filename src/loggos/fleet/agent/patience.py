@@ -48,7 +48,7 @@ def patience_s(request_timeout_ms: int) -> float:
 class _Wait:
     """A series of checks of which none has been answered in time."""
 
-    alive_s: float  # its beginning, or the last sign of life
+    alive_s: float  # when the series began, or the time of the last sign of life
     timer: asyncio.TimerHandle  # for the next late check
     late_checks: list[asyncio.Task[None]] = field(default_factory=list)
     has_timed_out: bool = False
@@ -66,7 +66,7 @@ class PatientCheck:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._wait: _Wait | None = None
-        self.has_run_out = False  # the last problem is a whole patience without a sign of life, and needs no repetition
+        self.has_run_out = False  # the replica has given no sign of life for its whole patience, so one failure is enough
 
     @property
     def silent_since_s(self) -> float | None:
@@ -91,7 +91,8 @@ class PatientCheck:
 
     def stop(self) -> None:
         """End the late checks, and forget the timeouts so far."""
-        wait, self._wait = self._wait, None
+        wait = self._wait
+        self._wait = None
         self.has_run_out = False
         if wait is not None:
             wait.timer.cancel()

@@ -1,4 +1,4 @@
-"""Adds to a listing what keeps strangers and search engines from staging and previews."""
+"""Keeps strangers and search engines from staging sites and previews, by what it adds to the listings that the proxies get."""
 
 from __future__ import annotations
 
@@ -25,13 +25,14 @@ def is_unindexed(tables: FleetTables, spec: WorkloadSpec) -> bool:
     """Return whether search engines are asked not to index a service."""
     application = tables.applications.get(spec.application)
     environment = application.environment if application else None
-    return bool(spec.password or (environment and (environment.branch or environment.name == STAGING)))
+    is_preview_or_staging = bool(environment and (environment.branch or environment.name == STAGING))
+    return bool(spec.password) or is_preview_or_staging
 
 
 def locked(agent: Agent, listing: ServiceListing) -> ServiceListing:
     """Return a service's listing with its password, if it has one, or if a revision with one still serves, as during a revert.
 
-    Its routes then move to a field that a proxy of an earlier release does not know, and that one answers them with 503.
+    The HTTP routes then move to `locked_routes`. A proxy of an earlier release does not know that field, and responds with 503.
     """
     machine = agent.machine
     workload = machine.workloads.get(listing.name)
@@ -49,10 +50,11 @@ def locked(agent: Agent, listing: ServiceListing) -> ServiceListing:
 
 def without_passwords(listings: Sequence[ServiceListing]) -> tuple[ServiceListing, ...]:
     """Return the listings for a watcher that is not the fleet's proxy. A digest would let it sign in."""
-    return tuple(replace(each, password=NOBODY) if each.password else each for each in listings)
+    return tuple(replace(listing, password=NOBODY) if listing.password else listing for listing in listings)
 
 
 def _digest(agent: Agent, spec: WorkloadSpec) -> str:
+    """Return the digest of a service's password, or NOBODY, which admits no visitor, if its secret is missing or damaged."""
     name = scoped(spec.application, spec.password)
     secret = agent.machine.secrets.get((name, agent.machine.secret_version(name)))
     if secret is None:

@@ -22,9 +22,11 @@ async def expand_variables(layout: Layout, task: Task, spec: WorkloadSpec, launc
     `layout` is the runner's, without symbolic links.
     """
     variables = launch.environment
-    written = {name: value for name, value in spec.environment if variables.get(name) == value}
+    written = {name: value for name, value in spec.environment if variables.get(name) == value}  # not overridden by another step
     if launch.volumes:
-        paths = {each.variable: mount_point(each) if launch.bundle else str(layout.volume(each.key)) for each in launch.volumes}
+        paths = {
+            volume.variable: mount_point(volume) if launch.bundle else str(layout.volume(volume.key)) for volume in launch.volumes
+        }
         written = {name: arguments.expand([value], paths)[0] for name, value in written.items()}
     if spec.uses:
         written = {name: expand(value, {**variables, **written}) for name, value in written.items()}

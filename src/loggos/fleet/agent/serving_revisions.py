@@ -1,10 +1,14 @@
-"""Which revisions of an application's service its visitors may have seen: for the proxy, and for a replica's assets."""
+"""Finds the revisions of an application's service that its visitors may have seen.
+
+A page that is still open in a browser refers to the *assets* (scripts, styles and images) of the revision that served it. So the
+proxies and new replicas keep the assets of recent revisions. Revisions that differ only in their scaling *count as* one.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.state.applications import ReleaseState
+from loggos.fleet.state.applications import AppRelease, ReleaseState
 from loggos.fleet.state.table_rows import Task, TaskState, Workload
 from loggos.protocols.routes import split_route
 
@@ -25,9 +29,12 @@ def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]
     if not spec.application or not spec.routes or all(task.revision == tasks[0].revision for task in tasks):
         return {}
     tasks.sort(key=lambda task: (task.revision == workload.revision, task.id), reverse=True)
-    rows = [tables.revisions[workload.name, number] for number in dict.fromkeys(task.revision for task in tasks)]
-    counted = {row.number: next(each.number for each in rows if row.stands_for(each)) for row in reversed(rows)}
-    return counted if len(set(counted.values())) > 1 else {}
+    latest_first = [tables.revisions[workload.name, number] for number in dict.fromkeys(task.revision for task in tasks)]
+    counts_as = {}
+    for revision in reversed(latest_first):
+        latest_twin = next(filter(revision.stands_for, latest_first))
+        counts_as[revision.number] = latest_twin.number
+    return counts_as if len(set(counts_as.values())) > 1 else {}
 
 
 def asset_keys(tables: FleetTables, workload: Workload, wall_ms: int) -> dict[int, str]:
@@ -38,10 +45,13 @@ def asset_keys(tables: FleetTables, workload: Workload, wall_ms: int) -> dict[in
     spec = tables.spec_of(workload)
     if not spec.application or not spec.routes or spec.drops_assets or workload.is_removed:
         return {}
-    rows = [tables.revisions[workload.name, each] for each in _recent_revisions(tables, workload.name, spec.application, wall_ms)]
-    keys = {row.number: f"{row.number}@{row.wall_ms}" for row in rows}
-    for number in sorted({task.revision for task in tables.open_tasks_of(workload.name)} - keys.keys()):  # as after `scale`
-        if twin := next(filter(tables.revisions[workload.name, number].stands_for, rows), None):
+    numbers = _recent_revisions(tables, workload.name, spec.application, wall_ms)
+    recent = [tables.revisions[workload.name, number] for number in numbers]
+    keys = {revision.number: f"{revision.number}@{revision.wall_ms}" for revision in recent}
+    # A running revision that is in no release, as after `scale`, shares the key of the one that it counts as.
+    running = {task.revision for task in tables.open_tasks_of(workload.name)}
+    for number in sorted(running - keys.keys()):
+        if twin := next(filter(tables.revisions[workload.name, number].stands_for, recent), None):
             keys[number] = keys[twin.number]
     return keys
 
@@ -51,16 +61,25 @@ def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, ob
     spec = tables.spec_of(task)
     if not spec.application or spec.drops_assets or all(split_route(route).port for route in spec.routes):
         return {}
-    revisions: dict[object, int] = {(spec.code, task.revision if spec.build else 0): task.revision}  # by what gives equal files
+    # Revisions with the same code have the same files, unless they are built. Only one of each such group is needed.
+    by_files: dict[object, int] = {(spec.code, task.revision if spec.build else 0): task.revision}
     for number in _recent_revisions(tables, task.workload, spec.application, wall_ms):
         other = tables.revisions[task.workload, number].spec
         if other.code is not None:
-            revisions.setdefault((other.code, number if other.build else 0), number)
-    if len(revisions) == 1:
+            by_files.setdefault((other.code, number if other.build else 0), number)
+    _, *other_revisions = by_files.values()
+    if not other_revisions:
         return {}
     disk_bytes = spec.resources.disk_mib << 20
     limit = {"bytes_max": disk_bytes // DISK_SHARE} if disk_bytes else {}
-    return {"revisions": list(revisions.values())[1:], "folders": spec.asset_folders, **limit}
+    return {"revisions": other_revisions, "folders": spec.asset_folders, **limit}
+
+
+def _has_rolled_out(release: AppRelease) -> bool:
+    """Return whether a release's rollout may have begun. One that failed in its release command had nothing to revert."""
+    if release.state is ReleaseState.FAILED and release.run:
+        return bool(release.fallback)
+    return release.state >= ReleaseState.ROLLING
 
 
 def _recent_revisions(tables: FleetTables, workload: str, application: str, wall_ms: int) -> list[int]:
@@ -69,9 +88,8 @@ def _recent_revisions(tables: FleetTables, workload: str, application: str, wall
     replaced_ms = wall_ms  # when the next release that succeeded was done
     for release in reversed(tables.releases_of(application)):
         number = dict(release.members).get(workload)
-        has_failed = release.state is ReleaseState.FAILED
-        has_rolled = bool(release.fallback) if has_failed and release.run else release.state >= ReleaseState.ROLLING
-        if number and has_rolled and wall_ms - (release.ended_wall_ms if has_failed else replaced_ms) <= ASSETS_MS:
+        served_until_ms = release.ended_wall_ms if release.state is ReleaseState.FAILED else replaced_ms
+        if number and _has_rolled_out(release) and wall_ms - served_until_ms <= ASSETS_MS:
             revisions.append(number)
             if tables.revisions[workload, number].spec.drops_assets:  # what it has withdrawn must not return
                 break

@@ -1,4 +1,8 @@
-"""Passes the shifts of live measurements to one agent's proxies, and keeps what they report until the measuring agent asks."""
+"""Passes the shifts of live measurements to one agent's proxies, and keeps what they report until the measuring agent asks.
+
+A live measurement finds the capacity of a service from its real traffic. Its *shift* asks the proxies to send more of that
+traffic to one replica, and to report how each of those requests ended.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,15 @@ if TYPE_CHECKING:
 
 
 class _Held(NamedTuple):
+    """A shift, the time at which its lease expires, and the reported requests that have not been collected."""
+
     shift: Shift
     until_s: float
     ended: deque[tuple[float, int, bool]]  # when, the latency in µs, and whether it succeeded
 
 
 class Shifts:
-    """A shift is listed until its lease expires, or its measurement has ended on the log."""
+    """One agent's shifts. Each is listed for the proxies until its lease expires, or its measurement has ended on the log."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -57,6 +63,7 @@ class Shifts:
         return ended
 
     def _current(self) -> dict[str, _Held]:
+        """Drop the shifts that have expired or whose measurement has ended, and return the others."""
         for service, held in list(self._held.items()):
             row = self._context.machine.measuring.get(service)
             if row is None or row.id != held.shift.measurement or held.until_s <= self._context.env.clock.monotonic():

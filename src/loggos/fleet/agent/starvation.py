@@ -30,7 +30,9 @@ class StarvationWatch:
         self._on_change = on_change
         self._limit_ms = 0
         self._timing: asyncio.Task[None] | None = None
-        self._measuring = read and env.spawner.spawn(self.clock.follow(partial(read, task)), f"starvation-{task}")
+        self._measuring: asyncio.Task[None] | None = None
+        if read:
+            self._measuring = env.spawner.spawn(self.clock.follow(partial(read, task)), f"starvation-{task}")
 
     def set_deadline(self, limit_ms: int) -> None:
         """Begin to follow a deadline of this length, unless that is under way. With 0, the task has none."""
@@ -54,7 +56,8 @@ class StarvationWatch:
         starved_before_s = clock.starved_s
         while (own_s := clock.monotonic() - began_s) < limit_s:
             starved_s = clock.starved_s - starved_before_s
-            self._excuse(starved_s >= STARVED_S_MIN and own_s + starved_s >= MARK_AFTER_SHARE * limit_s)
+            real_s = own_s + starved_s
+            self._excuse(starved_s >= STARVED_S_MIN and real_s >= MARK_AFTER_SHARE * limit_s)
             clock.watch()
             await asyncio.sleep(SAMPLE_S)
         self._excuse(False)

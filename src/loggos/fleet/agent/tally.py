@@ -1,4 +1,8 @@
-"""Collects what all nodes' proxies have counted of a service's replicas, for trials and health checks."""
+"""Collects what all nodes' proxies have counted of a service's replicas, for trials and health checks.
+
+Each proxy reports cumulative counts of succeeded, failed and unanswered requests. This module turns them into a `Sample`, which
+covers a period. A trial compares the sample of a new replica with that of the old ones.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from loggos.fleet.rules.trials import STALL_MS, Pace, Sample
 from loggos.fleet.state.table_rows import Task
 from loggos.protocols.service_watch import Outcomes
 
-REPLY_S: Final = 1.0
+REPLY_S: Final = 1.0  # for which another node's agent is awaited
 
 Reports = dict[str, dict[str, Outcomes]]  # by proxy and address
 
@@ -61,26 +65,37 @@ class Tally:
         self._first_unanswered_s = 0.0
 
     def add(self, reports: Reports, now_s: float = 0.0) -> None:
-        """Take up the current counts."""
-        new, old = self.new, self.old
-        unanswered = new.unanswered
-        new_succeeded = new.succeeded
-        old_succeeded = old.succeeded
+        """Add what the proxies have counted since their previous reports."""
+        new = self.new
+        old = self.old
+        unanswered_before = new.unanswered
+        new_succeeded_before = new.succeeded
+        old_succeeded_before = old.succeeded
         was_full = new.is_full
-        new.waiting_ms = old.waiting_ms = 0
-        new.is_full = old.is_full = False
+        self._add_counts(reports)
+        self.was_overloaded |= old.is_full
+
+        # The pace compares the throughput of the new replica with an old one's, while the new one has all the work it can take.
+        if was_full and new.is_full and old.replicas:
+            per_old_replica = (old.succeeded - old_succeeded_before) / old.replicas
+            self.pace.add(now_s - self._last_s, new.succeeded - new_succeeded_before, per_old_replica)
+        self._last_s = now_s
+
+        # Unanswered requests that all fall within STALL_MS are a single stall.
+        if new.unanswered > unanswered_before:
+            if not unanswered_before:
+                self._first_unanswered_s = now_s
+            new.is_one_stall = now_s - self._first_unanswered_s < STALL_MS / 1000
+
+    def _add_counts(self, reports: Reports) -> None:
+        for sample in self.new, self.old:  # These two fields describe the present, and are not cumulative.
+            sample.waiting_ms = 0
+            sample.is_full = False
         for proxy, counts in reports.items():
             earlier = self._last.get(proxy, counts)
             for address, sample in self._samples.items():
                 _add(sample, counts.get(address, Outcomes()), earlier.get(address, Outcomes()))
         self._last.update(reports)
-        self.was_overloaded |= old.is_full
-        if was_full and new.is_full and old.replicas:
-            self.pace.add(now_s - self._last_s, new.succeeded - new_succeeded, (old.succeeded - old_succeeded) / old.replicas)
-        self._last_s = now_s
-        if new.unanswered > unanswered:
-            self._first_unanswered_s = self._first_unanswered_s if unanswered else now_s
-            new.is_one_stall = now_s - self._first_unanswered_s < STALL_MS / 1000
 
 
 class ReplicaRequests:

@@ -46,11 +46,11 @@ def trust_variables(spec: WorkloadSpec, proxies: Sequence[str]) -> dict[str, str
     variables = {"LOGGOS_TRUSTED_PROXIES": ",".join(proxies)}
     if _has_own_list(spec):
         return variables
-    nodes = [each for each in proxies if "/" not in each]
-    nodes += [f"::ffff:{each}" for each in nodes if ":" not in each]  # as a server sees them that listens on "::"
+    nodes = [address for address in proxies if "/" not in address]
+    nodes += [f"::ffff:{address}" for address in nodes if ":" not in address]  # as a server sees them that listens on "::"
     balancers: list[str] = []
-    large: list[str] = []
-    for network in (ip_network(each) for each in proxies if "/" in each):
+    large: list[str] = []  # networks that are too large to write out, which only uvicorn's variable can take
+    for network in (ip_network(entry) for entry in proxies if "/" in entry):
         if len(balancers) + network.num_addresses <= LISTED_MAX:
             balancers += map(str, network)
         else:
@@ -76,8 +76,8 @@ class TrustedProxies:
         tables = self._agent.machine
         hosts = {"127.0.0.1", "::1", config.host, config.own_address[0], *(node.offer.host for node in tables.nodes)}
         self._resolved = {name: found for name, found in self._resolved.items() if name in hosts}
-        addresses = [ip_address(each) for host in sorted(hosts) for each in await self._resolve(host)]
-        return (*sorted({str(each) for each in addresses if not each.is_unspecified}), *trusted_balancers(tables))
+        addresses = [ip_address(address) for host in sorted(hosts) for address in await self._resolve(host)]
+        return (*sorted({str(address) for address in addresses if not address.is_unspecified}), *trusted_balancers(tables))
 
     async def _resolve(self, host: str) -> Sequence[str]:
         if parse_ip(host) is not None:

@@ -1,4 +1,9 @@
-"""What `fleet.apply` adds for an environment, a preview or a promotion: checks, copies of secrets, and warnings."""
+"""What `fleet.apply` adds for an environment, a preview or a promotion: checks, copies of secrets, and warnings.
+
+An *environment*, such as staging, is a second application that is made from the same fleet file. A *preview* is a temporary one
+for a branch, and gets copies of an environment's secrets. A *promotion* deploys the code of one application's release, its
+*source*, to another application.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +44,7 @@ def promotable(context: Agent, call: Call, application: str, number: int) -> Pro
 
 
 def _done_release(context: Agent, call: Call, application: str, number: int) -> AppRelease:
+    """Return the successful release that is to be promoted, after checking the caller's rights. Raises ApiError."""
     _require_level(context, "a promotion")
     require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
     row = context.machine.applications.get(application)
@@ -59,6 +65,7 @@ def _require_level(context: Agent, what: str) -> None:
 
 
 def _own_name(name: str) -> str:
+    """Return the name of a workload or a secret without its application: "web" for "shop.web"."""
     return name.partition(".")[2]
 
 
@@ -69,7 +76,7 @@ class Variation:
         self._context = context
         self._machine = context.machine
         self._call = call
-        self._name = context.machine.released_application(arguments.specs)
+        self._name = context.machine.released_application(arguments.specs)  # of the application that is deployed, or ""
         self._source = _done_release(context, call, *arguments.promoted) if arguments.promoted else None
         self.arguments = arguments
         if arguments.environment is not None:
@@ -91,49 +98,68 @@ class Variation:
         return replace(command, environment=environment, copies=copies, reason=reason)
 
     def refusals(self, command: Deploy) -> Iterator[Refusal]:
-        """Yield one for each secret that is missing, and for an environment of another project's application."""
-        environment, project = command.environment, self.arguments.project
-        for spec in (each for each in command.specs if each.password and each.application):
-            if (secret := scoped(spec.application, spec.password)) not in self._secrets_after(command):
+        """Yield a refusal for each missing secret, and for an environment of another project's application."""
+        yield from self._missing_passwords(command)
+        if not self._name or (command.environment is None and self._source is None):
+            return
+        if command.environment:
+            yield from self._project_conflicts(command.environment)
+        yield from self._missing_secrets(command)
+
+    def _missing_passwords(self, command: Deploy) -> Iterator[Refusal]:
+        for spec in command.specs:
+            if not spec.password or not spec.application:
+                continue
+            secret = scoped(spec.application, spec.password)
+            if secret not in self._secrets_after(command):
                 reason = f"it must name a secret, and {self._name} has none of that name: {self._setter(secret)} with --generate"
                 yield Refusal(spec.name, "password", reason)
-        if not self._name or (environment is None and self._source is None):
-            return
-        owner = self._machine.owners.get(prefix_of(environment.base)) if environment else None
+
+    def _project_conflicts(self, environment: Environment) -> Iterator[Refusal]:
+        project = self.arguments.project
+        owner = self._machine.owners.get(prefix_of(environment.base))
         is_first = prefix_of(self._name) not in self._machine.owners and not self.arguments.may_replace
-        if environment and owner and project and is_first and not is_same_project(owner.project, project):
-            what = f"the application {environment.base} belongs to another project, {owner.project.label}"
-            yield Refusal(self._name, "application", f"{what}: give this one its own name, or apply with --replace")
+        if owner and project and is_first and not is_same_project(owner.project, project):
+            problem = f"the application {environment.base} belongs to another project, {owner.project.label}"
+            yield Refusal(self._name, "application", f"{problem}: give this one its own name, or apply with --replace")
+
+    def _missing_secrets(self, command: Deploy) -> Iterator[Refusal]:
         present = self._secrets_after(command)
-        listed = {each.name: spec.name for spec in command.specs if spec.application for each in spec.secrets}
-        for name in sorted(listed.keys() - present):
-            yield Refusal(listed[name], "secrets", f"{self._name} has no secret {_own_name(name)}: {self._setter(name)}")
+        users = {secret.name: spec.name for spec in command.specs if spec.application for secret in spec.secrets}
+        for name in sorted(users.keys() - present):
+            yield Refusal(users[name], "secrets", f"{self._name} has no secret {_own_name(name)}: {self._setter(name)}")
 
     def warnings(self, command: Deploy) -> Iterator[str]:
         """Yield what the application lacks or has differently, compared with the one that it is made from."""
         application = self._machine.applications.get(self._name)
-        model = self._source.application if self._source else ""
-        if not model and command.environment and not (application and application.good):
+        model = self._source.application if self._source else ""  # the application that this one is made from
+        has_good_release = bool(application and application.good)
+        if not model and command.environment and not has_good_release:
             model = command.environment.base
         present = self._secrets_after(command)
         for name in self._machine.secrets_of(model) if model and self._name else ():
             if scoped(self._name, _own_name(name)) not in present and allows(self._call.principal, FleetRight.VIEW, name):
                 yield f"{model} has the secret {_own_name(name)}, and {self._name} does not: {self._setter(name)}"
-        if self._source is not None and (names := self._differing_variables(self._source, command.specs)):
+        names = self._differing_variables(self._source, command.specs) if self._source is not None else []
+        if names:
             what = f"the build of {model} got {', '.join(names)} with other values than {self._name} has"
             yield f"{what}: if it wrote them into its files, use apply instead; if not, list what it needs in build_variables"
 
     def _setter(self, secret: str) -> str:
+        """Return the advice on how to set a missing secret. That of a preview is set in its environment."""
         environment = self.arguments.environment
         holder = environment.secrets_from if environment and environment.branch else self._name
         return f"run `loggos secret set {_own_name(secret)} --app {holder}`"
 
     def _secrets_after(self, command: Deploy) -> set[str]:
+        """Return the names of the application's secrets once the command is applied. An empty copy removes a secret."""
         copies = dict(command.copies)
         return {name for name in (*self._machine.secrets_of(self._name), *copies) if copies.get(name, True)}
 
     def _current(self, application: str) -> dict[str, Secret]:
-        return {_own_name(key[0]): self._machine.secrets[key] for key in self._machine.secrets_of(application).items()}
+        """Return the latest version of each of an application's secrets, by its name within the application."""
+        versions = self._machine.secrets_of(application)
+        return {_own_name(name): self._machine.secrets[name, version] for name, version in versions.items()}
 
     def _keys(self) -> Sequence[bytes]:
         secrets = self._context.access.secrets
@@ -153,12 +179,16 @@ class Variation:
             what = f"a preview gets the secrets of an environment, and {preview.secrets_from[:80]} is none"
             raise ApiError(f"{what}: apply it with --env first, or choose another environment", 409)
         require(self._context.access, self._call, FleetRight.DEPLOY, prefix_of(preview.secrets_from))
-        offered, present = self._current(preview.secrets_from), self._current(self._name)
-        changes = {scoped(self._name, name): b"" for name, each in present.items() if each.user.startswith(COPY_OF)}
+        offered = self._current(preview.secrets_from)
+        present = self._current(self._name)
+        # Every earlier copy is removed (b""), unless the loop finds that its secret is still offered.
+        changes = {scoped(self._name, name): b"" for name, secret in present.items() if secret.user.startswith(COPY_OF)}
         for own_name, secret in offered.items():
             require(self._context.access, self._call, FleetRight.DEPLOY, secret.name)
-            name, value = scoped(self._name, own_name), self._value(secret)
-            if own_name not in present or (name in changes and self._value(present[own_name]) != value):
+            name = scoped(self._name, own_name)
+            value = self._value(secret)
+            is_outdated_copy = name in changes and self._value(present[own_name]) != value
+            if own_name not in present or is_outdated_copy:
                 changes[name] = seal(name, value, self._keys(), self._context.env.entropy.token(NONCE_BYTES))
             else:
                 changes.pop(name, None)
@@ -167,17 +197,23 @@ class Variation:
         return tuple(sorted(changes.items()))
 
     def _differing_variables(self, source: AppRelease, specs: Sequence[WorkloadSpec]) -> list[str]:
+        """Return the variables that the build of `source` has read, and that have other values in `specs`."""
         before = {_own_name(spec.name): spec for spec in specs_of(self._machine, source)}
         names: set[str] = set()
         for spec in specs:
-            if spec.code and (old := before.get(_own_name(spec.name))):
+            old = before.get(_own_name(spec.name))
+            if spec.code and old:
                 new = with_implied_secrets(spec, self._machine.secrets_of(self._name))
                 used = pinned_variables(spec.code)
                 names.update(name for name in used if self._variable(old, name) != self._variable(new, name))
         return sorted(names)
 
     def _variable(self, spec: WorkloadSpec, name: str) -> bytes | None:
-        for each in (each for each in spec.secrets if each.variable == name):
-            if secret := self._machine.secrets.get((each.name, each.version or self._machine.secret_version(each.name))):
+        """Return the value that a workload's variable gets from a secret or from `env`, or None if it is not set."""
+        for reference in spec.secrets:
+            if reference.variable != name:
+                continue
+            version = reference.version or self._machine.secret_version(reference.name)
+            if secret := self._machine.secrets.get((reference.name, version)):
                 return self._value(secret)
         return next((value.encode() for variable, value in spec.environment if variable == name), None)

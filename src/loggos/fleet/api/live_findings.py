@@ -21,11 +21,13 @@ async def with_live_findings(context: Agent, statuses: Sequence[Status]) -> tupl
 
 
 async def _with_database_findings(context: Agent, statuses: Sequence[Status]) -> tuple[Status, ...]:
-    views = await database_views(context, [each.name for each in statuses])
+    views = await database_views(context, [status.name for status in statuses])
     completed = []
     for status in statuses:
         problems = views[status.name].problems if status.name in views else ()
-        added = (Finding(each.kind, f"{each.what}. {each.cause}.", f"{each.remedy}.") for each in problems)
-        findings = sorted((*status.findings, *added), key=lambda each: not each.is_problem) if problems else status.findings
+        added = [Finding(problem.kind, f"{problem.what}. {problem.cause}.", f"{problem.remedy}.") for problem in problems]
+        findings = [*status.findings, *added]
+        if added:
+            findings.sort(key=lambda finding: not finding.is_problem)  # problems first
         completed.append(replace(status, findings=tuple(findings)))
     return tuple(completed)

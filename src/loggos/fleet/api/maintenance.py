@@ -30,7 +30,7 @@ RETRY_S: Final = 0.2
 
 
 class MaintenanceCheck:
-    """Answers the other agents, and asks them."""
+    """Asks all agents whether their proxies serve the maintenance page, and answers that question for this node."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -77,11 +77,15 @@ class MaintenanceCheck:
         route = next((each for each in routes if not each.port), None)
         if route is None:
             return "has no HTTP route of the application" if is_on else ""
-        own = [task for task in self._proxies() if task.node == self._context.config.id]
+        own_proxies = [task for task in self._proxies() if task.node == self._context.config.id]
+        host = route.host.replace("*", PROBE_FIELD)  # any label will do for a wildcard
+        path = route.path or "/"
         try:
             async with asyncio.timeout(RESPONSE_S):
-                host, path = route.host.replace("*", PROBE_FIELD), route.path or "/"
-                heads = [(await response_head(*proxy_of(machine, task.node, task), host, path))[0] for task in own]
+                heads = []
+                for task in own_proxies:
+                    head, _ = await response_head(*proxy_of(machine, task.node, task), host, path)
+                    heads.append(head)
         except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             heads = []
         if not heads:

@@ -1,5 +1,8 @@
 """Chooses the submitted specifications whose tasks leave TLS to the relay (docs/decisions/security.md).
 
+The *mark* is the variable RELAY_TLS_VARIABLE. A marked task connects to its databases and its bucket without TLS, and its node's
+relay encrypts the connection.
+
 A program keeps the variables with which it was first deployed. So only a program that is applied for the first time gets the
 mark, and only if its rollout can try it with the variables that it will have later.
 """

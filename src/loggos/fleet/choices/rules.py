@@ -1,5 +1,8 @@
 """Which choices are in effect, and which outlast a release (docs/decisions/releases.md). Nothing here changes a row.
 
+A `Choice` is an operator's departure from the fleet file: a count of replicas, or a stop. Its key is (workload, is_stop).
+`keeps` names the workloads whose choices a release leaves in place.
+
 Below RELEASES_LEVEL no choice has a row. Such a choice is read from the workload's history, until a handler gives it one.
 """
 
@@ -41,30 +44,39 @@ def choices_of(tables: FleetTables, workload: Workload) -> list[Choice]:
     spec = tables.spec_of(workload)
     if not spec.application or not is_lasting(spec) or workload.is_removed:
         return []
+    choices = []
     count = tables.choices.get((workload.name, False)) or _earlier_count(tables, workload)
-    has_count = count and not count.is_overridden and count.replicas == workload.replicas and can_have(spec, count.replicas)
-    stop = workload.is_stopped and (tables.choices.get((workload.name, True)) or _earlier_stop(tables, workload))
-    return [each for each in (has_count and count, stop) if isinstance(each, Choice)]
+    if count and not count.is_overridden and count.replicas == workload.replicas and can_have(spec, count.replicas):
+        choices.append(count)
+    if workload.is_stopped:
+        stop = tables.choices.get((workload.name, True)) or _earlier_stop(tables, workload)
+        if stop:
+            choices.append(stop)
+    return choices
 
 
 def outlasts(choice: Choice, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
     """Return whether a choice stays when `spec` is applied. A stopped service starts, so that its release is tried."""
-    return spec.name in keeps and (bool(spec.cron) if choice.is_stop else can_have(spec, choice.replicas))
+    if spec.name not in keeps:
+        return False
+    return bool(spec.cron) if choice.is_stop else can_have(spec, choice.replicas)
 
 
 def kept_choices(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]) -> list[Choice]:
     """Return the choices that would stay if `spec` was applied."""
     workload = tables.workloads.get(spec.name)
-    return [each for each in choices_of(tables, workload) if outlasts(each, spec, keeps)] if workload else []
+    return [choice for choice in choices_of(tables, workload) if outlasts(choice, spec, keeps)] if workload else []
 
 
 def is_as_applied(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
     """Return whether a workload that has the revision of `spec` would not change if that was applied."""
     workload = tables.workloads.get(spec.name)
-    is_kept = {each.is_stop for each in kept_choices(tables, spec, keeps)}
-    if workload is None or workload.failed or (workload.is_stopped and True not in is_kept):
+    kept = kept_choices(tables, spec, keeps)
+    keeps_stop = any(choice.is_stop for choice in kept)
+    keeps_count = any(not choice.is_stop for choice in kept)
+    if workload is None or workload.failed or (workload.is_stopped and not keeps_stop):
         return False
-    return spec.autoscale is not None or workload.replicas == declared_replicas(spec) or False in is_kept
+    return spec.autoscale is not None or workload.replicas == declared_replicas(spec) or keeps_count
 
 
 def what_to_start(tables: FleetTables, workload: Workload) -> str:
@@ -73,10 +85,12 @@ def what_to_start(tables: FleetTables, workload: Workload) -> str:
     application = tables.applications.get(spec.application)
     if application is None or workload.is_removed or spec.is_temporary or is_release_command(spec):
         return ""
-    if application.is_stopped and not (is_database(spec) and choices_of(tables, workload)):
+    is_database_with_choice = is_database(spec) and bool(choices_of(tables, workload))
+    if application.is_stopped and not is_database_with_choice:
         return application.name if application.good else ""
     release = intended_release(tables, replace(application, pending=0))
-    return spec.name if is_database(spec) or (release and spec.name in dict(release.members)) else ""
+    is_in_release = release is not None and spec.name in dict(release.members)
+    return spec.name if is_database(spec) or is_in_release else ""
 
 
 def has_http_route(spec: WorkloadSpec) -> bool:
@@ -92,19 +106,20 @@ def is_in_maintenance(tables: FleetTables, spec: WorkloadSpec) -> bool:
 
 def page_digest(text: str) -> str:
     """Return the key of a page's row, or "" for no page."""
-    return text and hashlib.sha256(text.encode()).hexdigest()
+    return hashlib.sha256(text.encode()).hexdigest() if text else ""
 
 
 def page_digests(texts: Pages | None) -> Pages | None:
     """Return what a release stores about these pages."""
-    return texts and Pages(page_digest(texts.maintenance), page_digest(texts.error))
+    return Pages(page_digest(texts.maintenance), page_digest(texts.error)) if texts else None
 
 
 def _last_change(tables: FleetTables, name: str, start: str) -> Change | None:
-    return next((each for each in reversed(tables.changes_of(name)) if each.what.startswith(start)), None)
+    return next((change for change in reversed(tables.changes_of(name)) if change.what.startswith(start)), None)
 
 
 def _earlier_count(tables: FleetTables, workload: Workload) -> Choice | None:
+    """Return the count that the workload's history shows an operator to have chosen, if there is one."""
     is_declared = workload.replicas == declared_replicas(tables.spec_of(workload))
     change = None if is_declared else _last_change(tables, workload.name, "scaled from ")
     if change is None or change.user == AUTOSCALER or not change.what.endswith(f" to {workload.replicas}"):
@@ -113,14 +128,18 @@ def _earlier_count(tables: FleetTables, workload: Workload) -> Choice | None:
 
 
 def _earlier_stop(tables: FleetTables, workload: Workload) -> Choice | None:
-    """The stop of a whole application left the same entry, but at one time for all of its workloads that were running."""
+    """Return the stop of this one workload that its history shows, if there is one.
+
+    The stop of a whole application left the same entry, but at one time for all of its workloads that were running. So the
+    entry counts only if another workload was stopped later.
+    """
     change = _last_change(tables, workload.name, "stopped")
     application = tables.applications.get(tables.spec_of(workload).application)
     if change is None or change.what != "stopped" or application is None:
         return None
     if application.is_stopped or application.resumed_by:
-        members = (each for each in tables.workloads_of(application.name) if not is_database(tables.spec_of(each)))
-        stops = filter(None, (_last_change(tables, each.name, "stopped") for each in members))
-        if all(each.wall_ms <= change.wall_ms or each.what != "stopped" for each in stops):
+        members = (member for member in tables.workloads_of(application.name) if not is_database(tables.spec_of(member)))
+        stops = filter(None, (_last_change(tables, member.name, "stopped") for member in members))
+        if not any(stop.what == "stopped" and stop.wall_ms > change.wall_ms for stop in stops):
             return None
     return Choice(workload.name, True, change.user, change.wall_ms)

@@ -1,6 +1,7 @@
 """Adds the hashed assets of earlier releases to a replica's folder, for the pages that are still open.
 
-The reasons are in docs/decisions/releases.md.
+An asset is *hashed* if its name contains a digest of its content, as bundlers write it. A name is *doubtful* if that digest could
+also be a word. Such a file is added only to a folder that has hashed files. The reasons are in docs/decisions/releases.md.
 
 The application serves them itself, with its own headers and rules. No file is replaced, and no manifest is added, so the
 application's own pages never refer to them.
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from loggos.base.errors import LoggosError
+from loggos.base.plurals import counted
 from loggos.protocols.assets import is_hashed, may_be_hashed
 
 BYTES_MAX: Final = 256 << 20
@@ -28,7 +30,9 @@ SECONDS_MAX: Final = 60  # after which no further revision is read
 DOUBTFUL_BYTES_MAX: Final = 32 << 20  # in memory, of one revision
 
 Files = Iterable[tuple[tarfile.TarInfo, IO[bytes]]]
+# Hidden files, manifests, and paths that lead out of the folder.
 _NEVER: Final = re.compile(r"(?:\A|/)(?:\.[^/]*|\.\./.*|[^/]*manifest[^/]*\.json[^/]*)\Z|\A/")
+# Folders whose files may have hashed names, but are not for browsers.
 _NOT_SERVED: Final = re.compile(
     r"(?:\A|/)(?:migrations|site-packages|go/pkg|\.next/(?:server|cache|dev)|\.(?!(?:next|output|svelte-kit)/)[^/]*)/"
 )
@@ -63,7 +67,7 @@ def carry_assets(
         except (LoggosError, OSError, EOFError, tarfile.TarError) as error:
             log(f"Open pages of revision {number} may lack their assets, which cannot be added: {error}")
     if target.count:
-        log(f"Added assets of earlier releases: {target.count:,} file{'s' * (target.count > 1)}, {target.size_bytes >> 10:,} KiB")
+        log(f"Added assets of earlier releases: {counted(target.count, 'file')}, {target.size_bytes >> 10:,} KiB")
 
 
 class _Target:

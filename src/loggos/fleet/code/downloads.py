@@ -13,7 +13,9 @@ from loggos.fleet.code.environments import Environments
 from loggos.fleet.code.request import CACHES
 from loggos.fleet.runner.trees import remove_tree, walk
 
-CACHE_BYTES_MAX: Final = 2 << 30  # of each, between two uses
+CACHE_BYTES_MAX: Final = 2 << 30  # of each cache, between two uses
+_BLOCK_BYTES: Final = 512  # the unit of st_blocks
+# The variables that name a tool's cache, each with its folder within ours.
 _CACHED: Final = {
     "XDG_CACHE_HOME": "xdg",  # also of pip, uv, Yarn 1 and node-gyp
     "npm_config_cache": "npm",
@@ -41,7 +43,10 @@ def cache_variables(cache: Path, work: Path) -> dict[str, str]:
 
 @contextmanager
 def using(cache: Path, bytes_max: int = CACHE_BYTES_MAX) -> Iterator[Path]:
-    """Give a cache's folder. The last user empties it if it is too large, since only each tool knows what it may lose."""
+    """Yield a cache's folder under a shared lock. The last user to leave empties the cache if it is too large.
+
+    The whole cache is removed, since only each tool knows which of its files it can lose.
+    """
     cache.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with cache.with_suffix(".lock").open("a") as guard:
         fcntl.flock(guard, fcntl.LOCK_SH)
@@ -50,7 +55,7 @@ def using(cache: Path, bytes_max: int = CACHE_BYTES_MAX) -> Iterator[Path]:
         finally:
             with suppress(BlockingIOError):
                 fcntl.flock(guard, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                if sum(status.st_blocks * 512 for _, _, status in walk(cache)) > bytes_max:
+                if sum(status.st_blocks * _BLOCK_BYTES for _, _, status in walk(cache)) > bytes_max:
                     remove_tree(cache)
 
 

@@ -1,4 +1,7 @@
-"""Decides what an artifact depends on: the platform, and for a build those variables that it can be expected to read."""
+"""Decides what an artifact depends on: the platform, and for a build those variables that it can be expected to read.
+
+An *artifact* is the stored result of a build, or an installed Python environment. It is used again while its inputs are the same.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from loggos.fleet.code.environments import OTHER_PYTHON, packages_of
 from loggos.fleet.code.request import Request
 
 CHUNK_BYTES: Final = 4 << 20
-OVERLAP_BYTES: Final = 1 << 10  # more than a name has
+OVERLAP_BYTES: Final = 1 << 10  # between chunks; longer than any variable's name, so that none is cut in two
 # What bundlers, package managers and compilers read, although no file of the project names it.
 _OF_TOOLS: Final = re.compile(
     r"(?i)(VITE|NEXT|NUXT|REACT_APP|VUE_APP|NG|GATSBY|EXPO|PUBLIC|ASTRO|BABEL|NODE|NPM|YARN|PNPM|BUN|CGO|HUGO|DJANGO|FLASK|RAILS"
@@ -27,9 +30,13 @@ _OF_TOOLS: Final = re.compile(
 
 def platform_name(environment: Path | None) -> str:
     """Return the platform of a task with this environment, such as "linux-x86_64-glibc2.36-python3.11"."""
-    is_other = environment is not None and (environment / OTHER_PYTHON).exists()
-    packages = next(environment.glob("lib/*/site-packages")) if environment and is_other else packages_of(Path("/"))
-    return "-".join(filter(None, (sys.platform, platform.machine(), "".join(platform.libc_ver()), packages.parent.name)))
+    if environment is not None and (environment / OTHER_PYTHON).exists():
+        packages = next(environment.glob("lib/*/site-packages"))
+    else:
+        packages = packages_of(Path("/"))
+    python = packages.parent.name  # such as python3.11
+    libc = "".join(platform.libc_ver())
+    return "-".join(filter(None, (sys.platform, platform.machine(), libc, python)))
 
 
 def build_inputs(archive: IO[bytes], sha256: str, request: Request) -> tuple[str, list[str]]:
@@ -44,6 +51,7 @@ def build_inputs(archive: IO[bytes], sha256: str, request: Request) -> tuple[str
 
 
 def _read_variables(archive: IO[bytes], command: Iterable[str], variables: Mapping[str, str]) -> set[str]:
+    """Return the names of the variables that a build may read: those of known tools, and those that its command or code names."""
     names = set(filter(_OF_TOOLS.fullmatch, variables)) | _mentioned(os.fsencode(" ".join(command)), variables)
     archive.seek(0)
     text = b""

@@ -1,7 +1,10 @@
-"""How `prepare` gets artifacts from its node's agent, and hands over those that it makes.
+"""How `prepare`, the process that sets up a task's code, gets artifacts from its node's agent, and hands over new ones.
 
-The two may be users that share no folder, so open files pass over a Unix socket. Each call is one connection with a line of JSON
-in each direction. The agent remembers nothing between calls, so it may restart during a build.
+An *artifact* is a stored build or Python environment. If it does not exist yet, one task gets the *claim* to make it, and the
+others wait for that task.
+
+The two processes may run as users that share no folder, so open files pass over a Unix socket. Each call is one connection with a
+line of JSON in each direction. The agent remembers nothing between calls, so it may restart during a build.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ PATIENCE_S: Final = 300.0  # for the agent, a quorum and Loggos files, if the ta
 SHORT_PATIENCE_S: Final = 10.0  # if it can
 RETRY_S: Final = 0.5
 REPLY_BYTES_MAX: Final = 1 << 16
+_PEER_CREDENTIALS: Final = struct.Struct("iII")  # Linux's ucred: pid, uid and gid
 
 
 class UnavailableError(InputError):
@@ -52,15 +56,21 @@ def own_network() -> int:
 
 
 class AgentLink:
-    """The calls of one task. A `slot` is an artifact's kind, platform, inputs and variables. All raise InputError."""
+    """The calls of one task to its agent. Each raises InputError.
+
+    A `slot` identifies an artifact by its kind, platform, inputs and variables.
+    """
 
     def __init__(self, request: Request, log: Callable[[str], None]) -> None:
         self._request = request
         self._log = log
 
     def find(self, slot: dict[str, Any], patience_s: float, *, wants_file: bool = True) -> Found | None:
-        """Return an artifact or the claim, after waiting for any other task that has it. None asks for the slot's inputs."""
-        damaged = ""
+        """Return the stored artifact, or the claim to make it, after waiting for any other task that has the claim.
+
+        Returns None if the agent needs the slot's inputs: add them, and call again.
+        """
+        damaged = ""  # the digest of a copy that failed its check, which the agent must replace
         while True:
             reply, file = self._call({"action": "find", **slot, "wants_file": wants_file, "damaged": damaged}, patience_s)
             if reply.get("needs_inputs"):
@@ -102,12 +112,13 @@ class AgentLink:
     def _call(self, call: dict[str, Any], patience_s: float, file: IO[bytes] | None = None) -> tuple[Any, IO[bytes] | None]:
         """Repeat a call while the reply is `wait`, which lasts as long as another task works, or `retry`."""
         deadline_s = time.monotonic() + patience_s
-        said = ""
+        said = ""  # the obstacle that was last logged
         while True:
             try:
                 reply, received = self._exchange({**call, "said": said}, file)
             except OSError as error:
-                reply, received = {"retry": f"the node's agent does not answer ({error.strerror or error})"}, None
+                reply = {"retry": f"the node's agent does not answer ({error.strerror or error})"}
+                received = None
             if "error" in reply:
                 raise UnavailableError(reply["error"])
             if not (obstacle := reply.get("wait") or reply.get("retry")):
@@ -123,10 +134,12 @@ class AgentLink:
                 time.sleep(RETRY_S)
 
     def _exchange(self, call: dict[str, Any], file: IO[bytes] | None) -> tuple[Any, IO[bytes] | None]:
+        """Send one call with its open file, if it has one, and return the reply and the file that came with it."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(self._request.agent)
             if sys.platform == "linux":  # Any user can take an abstract address while the agent is away.
-                _, user, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+                credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
+                _, user, _ = _PEER_CREDENTIALS.unpack(credentials)
                 if user != self._request.agent_user:
                     raise OSError("another user has its socket")
             line = json.dumps({**call, "ticket": self._request.ticket}).encode() + b"\n"
@@ -136,4 +149,6 @@ class AgentLink:
             data, descriptors, _, _ = socket.recv_fds(connection, REPLY_BYTES_MAX, 1)
         if not data.endswith(b"\n"):
             raise OSError("it closed the connection")
-        return json.loads(data), os.fdopen(descriptors[0], "rb") if descriptors else None
+        reply = json.loads(data)
+        received = os.fdopen(descriptors[0], "rb") if descriptors else None
+        return reply, received

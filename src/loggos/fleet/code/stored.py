@@ -21,10 +21,12 @@ from loggos.fleet.code.trees import unpack_tree
 from loggos.fleet.runner.trees import remove_tree
 
 FIRST_LINE_BYTES_MAX: Final = 127  # of a script, on older kernels
+SCRIPT_HEAD_BYTES: Final = 4096  # that are searched for a script's interpreter
 # What creating an environment writes. It names the node's own paths, so each node writes it for itself.
 _OF_NODE: Final = re.compile(
     rf"{COMPLETE}|{OTHER_PYTHON}|pyvenv\.cfg|lib64|bin/((de)?[Aa]ctivate(_this)?(\.\w+)?|(python|pypy)[\d.]*t?)"
 )
+# The beginning of a script that names its Python: in a `#!` line, or through /bin/sh where the path does not fit such a line.
 _INTERPRETER: Final = re.compile(rb"#!/bin/sh\n'''exec' .*/bin/python[\d.]*'? \"\$0\" \"\$@\"\n' '''\n|#!/.*/bin/python[\d.]*\n")
 
 
@@ -44,13 +46,13 @@ class Stored:
             slot["inputs"], slot["variables"] = build_inputs(archive, sha256, self._request)
             found = self._link.find(slot, PATIENCE_S)
         assert found is not None
-        if found.file is None:
+        if found.file is None:  # No build is stored, and this task has the claim to make it.
             if found.note:
                 self._log(found.note)
             try:
                 build()
             except BuildFailedError as error:
-                with suppress(InputError):  # Its own cause must be the last line.
+                with suppress(InputError):  # The build's own error must be the last line of the log.
                     self._link.fail(slot, str(error))
                 raise
             if self._link.publish(slot, work, PATIENCE_S):
@@ -98,6 +100,7 @@ def _slot(environment: Path, lock: str) -> dict[str, Any]:
 
 
 def _is_installed(environment: Path, name: str) -> bool:
+    """Return whether a package has installed the environment's file `name`, unlike the files that each node writes itself."""
     if _OF_NODE.fullmatch(name):
         return False
     if not name.startswith("bin/") or not (environment / name).is_file():
@@ -114,6 +117,6 @@ def _relocate_scripts(environment: Path) -> None:
     for script in (environment / "bin").iterdir():
         if script.is_file() and not script.is_symlink():
             with script.open("rb") as file:
-                found = _INTERPRETER.match(file.read(4096))
-            if found:
-                script.write_bytes(first.encode() + script.read_bytes()[found.end() :])
+                interpreter = _INTERPRETER.match(file.read(SCRIPT_HEAD_BYTES))
+            if interpreter:
+                script.write_bytes(first.encode() + script.read_bytes()[interpreter.end() :])

@@ -19,8 +19,8 @@ PARSED_BYTES_MAX: Final = 2 << 20  # which takes a few seconds
 def syntax_notes(members: Sequence[Member]) -> Iterator[str]:
     """Yield a note for each Python file that cannot be parsed. Of a large folder, the shallowest files are read."""
     left_bytes = PARSED_BYTES_MAX
-    modules = (each for each in members if each.name.endswith(".py") and not each.link)
-    for module in sorted(modules, key=lambda each: each.name.count("/")):
+    modules = (member for member in members if member.name.endswith(".py") and not member.link)
+    for module in sorted(modules, key=lambda member: member.name.count("/")):
         if module.size_bytes > left_bytes:
             continue
         left_bytes -= module.size_bytes

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 GO_FOLDER: Final = "/usr/local/go/bin"  # where Go's instructions install it
+# The variables that name registries, proxies and certificates.
 _VARIABLES: Final = re.compile(
     r"(?i:npm_config_(registry|cafile|strict_ssl|nodedir|userconfig|(https_|no)?proxy)|(https?|all|no)_proxy)"
     r"|NODE_EXTRA_CA_CERTS|SSL_CERT_(FILE|DIR)|COREPACK_(NPM_REGISTRY|INTEGRITY_KEYS)|YARN_(REGISTRY|NPM_REGISTRY_SERVER)"
@@ -19,9 +20,9 @@ _VARIABLES: Final = re.compile(
 
 def program_folders(system: Sequence[str], environment: Mapping[str, str]) -> list[str]:
     """Return the `system`'s folders of programs, with Go's and those in which a user's PATH has Node.js and Go."""
-    found = [shutil.which(name, path=environment.get("PATH", "")) for name in ("node", "go")]
-    own = [os.path.dirname(path) for path in found if path and os.path.isabs(path)]
-    return list(dict.fromkeys([system[0], GO_FOLDER, *system, *own]))
+    programs = [shutil.which(name, path=environment.get("PATH", "")) for name in ("node", "go")]
+    user_folders = [os.path.dirname(path) for path in programs if path and os.path.isabs(path)]
+    return list(dict.fromkeys([system[0], GO_FOLDER, *system, *user_folders]))
 
 
 def registry_settings(environment: Mapping[str, str]) -> dict[str, str]:
@@ -43,6 +44,7 @@ def registry_settings(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _assignments(path: Path) -> list[tuple[str, str]]:
+    """Return the lines NAME = VALUE of a file as pairs, or none if it cannot be read."""
     try:
         return re.findall(r"""(?m)^ *([\w-]+) *= *["']?(.*?)["']?\s*$""", path.read_text(errors="replace"))
     except OSError:

@@ -26,10 +26,10 @@ else:
     from backports import zstd
 
 CHUNK_BYTES: Final = 1 << 20
-CHECK_BYTES: Final = 64 << 20  # are unpacked between two looks at the free space
-_HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")
+CHECK_BYTES: Final = 64 << 20  # are unpacked between two checks of the free space
+_HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")  # of a tar member: name, mode, size, time, type and link
 _END: Final = bytes(tarfile.BLOCKSIZE)
-_OCTAL_MAX: Final = 8**11 - 1
+_OCTAL_MAX: Final = 8**11 - 1  # the largest size or time that fits a header
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _NODE_PATH: Final = re.compile(rb'(?m)^ *export NODE_PATH=".*')
 
@@ -50,14 +50,16 @@ def _entries(folder: str, prefix: str = "") -> Iterator[tuple[str, os.DirEntry[s
 def make_movable(folder: Path) -> int:
     """Make a folder equal to what unpacking it anywhere gives, and return its size.
 
-    Its own links and pnpm's commands become relative, its folders writable and its times whole seconds. Sockets and pipes go.
+    Links into the folder and pnpm's commands become relative, folders writable, and times whole seconds. Sockets and pipes are
+    removed.
     """
     size_bytes = 0
     for _, entry in _entries(str(folder)):
         status = entry.stat(follow_symlinks=False)
         size_bytes += status.st_size
         if stat.S_ISLNK(status.st_mode):
-            if (target := Path(os.readlink(entry.path))).is_relative_to(folder):
+            target = Path(os.readlink(entry.path))
+            if target.is_relative_to(folder):
                 os.unlink(entry.path)
                 os.symlink(os.path.relpath(target, os.path.dirname(entry.path)), entry.path)
         elif stat.S_ISDIR(status.st_mode):
@@ -66,7 +68,8 @@ def make_movable(folder: Path) -> int:
         elif stat.S_ISREG(status.st_mode):
             if entry.path.endswith(f"/node_modules/.bin/{entry.name}") and status.st_size < CHUNK_BYTES:
                 _make_command_movable(Path(entry.path), folder)
-            os.utime(entry.path, (int(status.st_mtime),) * 2)  # Servers derive a file's ETag from its time.
+            mtime_s = int(status.st_mtime)
+            os.utime(entry.path, (mtime_s, mtime_s))  # Servers derive a file's ETag from its time.
         else:
             os.unlink(entry.path)
     return size_bytes
@@ -83,33 +86,37 @@ def _make_command_movable(command: Path, folder: Path) -> None:
 
 def pack_tree(folder: Path, file: IO[bytes], is_wanted: Callable[[str], bool] = lambda _: True) -> None:
     """Write a folder to an open file. Node's packages come last, so that a reader of the rest can stop early."""
-    entries = sorted(_entries(str(folder)), key=lambda each: (_is_package(each[0]), each[0]))
+    entries = dict(_entries(str(folder)))
+    names = sorted(entries, key=lambda name: (_is_package(name), name))
     require_free_space(folder, 0)
     with (
         io.BufferedWriter(zstd.ZstdFile(file, "w", level=1), CHUNK_BYTES) as stream,
         tarfile.open(fileobj=stream, mode="w:", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive,
     ):
-        for name, entry in entries:
+        for name in names:
             with suppress(FileNotFoundError):  # A running task was writing bytecode.
                 if is_wanted(name):
-                    _add(archive, name, entry)
+                    _add(archive, name, entries[name])
     file.flush()
 
 
 def _add(archive: tarfile.TarFile, name: str, entry: os.DirEntry[str]) -> None:
     header = tarfile.TarInfo(name)
     if entry.is_symlink():
-        header.type, header.linkname = tarfile.SYMTYPE, os.readlink(entry.path)
+        header.type = tarfile.SYMTYPE
+        header.linkname = os.readlink(entry.path)
         archive.addfile(header)
     elif entry.is_dir():
-        header.type, header.mode = tarfile.DIRTYPE, entry.stat().st_mode & 0o777
+        header.type = tarfile.DIRTYPE
+        header.mode = entry.stat().st_mode & 0o777
         archive.addfile(header)
     elif entry.is_file():
         with open(entry.path, "rb", buffering=0) as content:
             status = os.fstat(content.fileno())
             if status.st_size > _OCTAL_MAX:
                 raise InputError(f"{name} has 8 GiB or more, which is too large to be stored")
-            header.size, header.mode = status.st_size, status.st_mode & 0o777
+            header.size = status.st_size
+            header.mode = status.st_mode & 0o777
             header.mtime = min(max(int(status.st_mtime), 0), _OCTAL_MAX)
             archive.addfile(header, content)
 
@@ -127,16 +134,17 @@ def _headers(stream: IO[bytes]) -> Iterator[tuple[bytes, bytes, int, int, int, b
 
     tarfile would double the time in which a replica starts, and this needs to know only what `pack_tree` writes.
     """
-    long: dict[bytes, bytes] = {}
+    long: dict[bytes, bytes] = {}  # GNU tar writes a long name or link as a member of its own, before the one that it belongs to
     while (block := stream.read(tarfile.BLOCKSIZE)) != _END:
         name, mode, size, mtime, kind, link = (field.partition(b"\0")[0] for field in _HEADER.unpack(block))
         size_bytes = int(size, 8)
         if kind in (tarfile.GNUTYPE_LONGNAME, tarfile.GNUTYPE_LONGLINK):
             long[kind] = stream.read(size_bytes).rstrip(b"\0")
         else:
-            name, link = long.pop(tarfile.GNUTYPE_LONGNAME, name), long.pop(tarfile.GNUTYPE_LONGLINK, link)
+            name = long.pop(tarfile.GNUTYPE_LONGNAME, name)
+            link = long.pop(tarfile.GNUTYPE_LONGLINK, link)
             yield kind, name, int(mode, 8), size_bytes, int(mtime, 8), link
-        stream.read(-size_bytes % tarfile.BLOCKSIZE)
+        stream.read(-size_bytes % tarfile.BLOCKSIZE)  # the padding
 
 
 def unpack_tree(file: IO[bytes], folder: Path) -> None:
@@ -155,7 +163,8 @@ def unpack_tree(file: IO[bytes], folder: Path) -> None:
                 with suppress(FileExistsError):
                     os.mkdir(path, mode | stat.S_IRWXU)
             else:
-                if (unchecked_bytes := unchecked_bytes + size_bytes) >= CHECK_BYTES:
+                unchecked_bytes += size_bytes
+                if unchecked_bytes >= CHECK_BYTES:
                     require_free_space(folder, size_bytes)
                     unchecked_bytes = 0
                 _extract(stream, path, mode, size_bytes, mtime_s)
@@ -186,7 +195,9 @@ def regular_files(file: IO[bytes]) -> Generator[tuple[tarfile.TarInfo, IO[bytes]
     with _naming_damage(), tarfile.open(fileobj=stream, mode="r:", encoding="utf-8") as archive:
         for header in archive:
             if _is_package(header.name):
-                if is_build:
+                if is_build:  # `pack_tree` writes the packages last
                     return
-            elif header.isreg() and (content := archive.extractfile(header)):
-                yield header, content
+            elif header.isreg():
+                content = archive.extractfile(header)
+                if content:
+                    yield header, content

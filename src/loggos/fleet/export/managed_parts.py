@@ -1,4 +1,7 @@
-"""The part of a managed service that translates it for Kubernetes."""
+"""The interface through which `loggos fleet export` translates a managed service, such as a database, for Kubernetes.
+
+A *part* is a module with a fixed name in the service's package, and is imported on first use. The protocols describe `export`.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ def read_assets(section: Section, spec: WorkloadSpec) -> dict[str, object]:
     """Return the fields of the key. Raises InputError."""
     if "assets" in section and not spec.routes:
         raise section.error("assets", "only a service with a route serves assets: add route, or remove assets")
-    return section.get("assets", _parse_assets, _parse_assets(True))
+    return section.get("assets", _parse_assets, default=_parse_assets(True))
 
 
 def _parse_assets(value: object) -> dict[str, object]:

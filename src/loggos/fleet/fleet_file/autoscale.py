@@ -39,21 +39,32 @@ def read_autoscale(service: Section) -> Autoscale | None:
         raise section.error("", f"{amounts}, or objective = true")
     if "max" not in section:
         raise section.error("", "the key max is missing: set it to the most replicas that may run")
-    signal = _SIGNALS[signals[0]]
+    [signal_key] = signals
+    signal = _SIGNALS[signal_key]
     if (signal is Signal.LAG) != ("group" in section):
         raise section.error("group", "lag and group go together: set group to the consumer group whose lag is measured")
     if "queue" in section and signal is not Signal.BACKLOG:
         raise section.error("queue", "only backlog reads a queue: set backlog to the waiting jobs for each replica")
-    replicas_min = section.integer("min", 1, COUNT_MAX, 1)
+    replicas_min = section.integer("min", 1, COUNT_MAX, default=1)
+    if by_objective:
+        target = 1
+    else:
+        target = section.get("cpu", parse_cpu, 0) or section.integer(signal_key, 1, TARGET_MAX, default=0)
     return Autoscale(
         signal=signal,
-        target=1 if by_objective else section.get("cpu", parse_cpu, 0) or section.integer(signals[0], 1, TARGET_MAX, 0),
+        target=target,
         replicas_min=replicas_min,
-        replicas_max=section.integer("max", replicas_min, COUNT_MAX, 0),
+        replicas_max=section.integer("max", replicas_min, COUNT_MAX, default=0),
         group=section.get("group", parse_text, ""),
-        down_after_ms=max(section.get("down_after", parse_duration, 0), "down_after" in section),  # 0 would mean the default
+        down_after_ms=_read_down_after_ms(section),
         queues=tuple(sorted(section.each("queue", parse_text))),
     )
+
+
+def _read_down_after_ms(section: Section) -> int:
+    """Return 0, which stands for the default, only if the key is not set. A written 0 becomes 1 ms."""
+    down_after_ms = section.get("down_after", parse_duration, 0)
+    return max(down_after_ms, 1) if "down_after" in section else down_after_ms
 
 
 def autoscale_words(scaling: Autoscale) -> str:

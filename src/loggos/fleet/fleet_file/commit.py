@@ -23,12 +23,12 @@ _STATUS: Final = ("status", "--porcelain", "-z", "--no-renames", "--untracked-fi
 
 def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
     """Return the commit that is checked out, or None if git tracks nothing of the project."""
-    own = file.path.resolve()
+    fleet_file = file.path.resolve()
     folders = _code_folders(file)
     top = _repository(file)
     if top is None:
         return None
-    inside = [str(path) for path in (own, *folders) if path.is_relative_to(top)]
+    inside = [str(path) for path in (fleet_file, *folders) if path.is_relative_to(top)]
     try:
         if not run_git(top, "ls-files", "--", *inside):
             return None
@@ -38,8 +38,9 @@ def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
         effects = "the release names no commit, and lacks the committed files that a .gitignore matches"
         warn(f"{effects}, because git cannot read {top}: {error}")
         return None
-    untracked = {top / change[3:] for change in changes if change.startswith("??")}
-    is_dirty = len(untracked) < len(changes) or own in untracked or _uploads_any(folders, untracked)
+    untracked = {top / change.removeprefix("?? ") for change in changes if change.startswith("??")}
+    has_tracked_changes = len(untracked) < len(changes)
+    is_dirty = has_tracked_changes or fleet_file in untracked or _uploads_any(folders, untracked)
     return GitCommit(digest, _printable(subject), _printable(author), is_dirty)
 
 
@@ -68,6 +69,7 @@ def _repository(file: FleetFile) -> Path | None:
 
 
 def _uploads_any(folders: list[Path], paths: set[Path]) -> bool:
+    """Return whether one of `paths` is uploaded with the code. If a folder cannot be listed, that is assumed."""
     with suppress(InputError):  # the upload reports it
         return bool(paths) and any(folder / member.name in paths for folder in folders for member in list_folder(folder))
     return True

@@ -1,5 +1,8 @@
 """The declaration of one key of a fleet file. keys.py and the managed services' tables have the keys.
 
+A `Key` says how the key is read into a WorkloadSpec, which feature level it needs, how `loggos fleet show` prints it, what an
+export to Kubernetes says about it, and which temporary tasks inherit it.
+
 The reasons are in docs/decisions/fleet.md.
 """
 
@@ -50,13 +53,21 @@ class Key:
     @property
     def fields(self) -> dict[str, int]:
         """The paths of the fields that it sets, each with its `level`."""
-        return ({self.field: self.level} if self.field else {}) | dict(self.further_fields or {})
+        fields = {self.field: self.level} if self.field else {}
+        return fields | dict(self.further_fields or {})
 
     def read_into(self, spec: WorkloadSpec, section: Section) -> WorkloadSpec:
         """Return the specification with this key's fields. Raises InputError."""
-        value = self.read(section, spec) if self.read else self.parse and section.get(self.name, self.parse, self.default)
-        for field, each in (value if isinstance(value, dict) else {self.field: value}).items():
-            spec = spec if each is None else _with_field(spec, field, each)
+        if self.read:
+            value = self.read(section, spec)
+        elif self.parse:
+            value = section.get(self.name, self.parse, self.default)
+        else:
+            return spec
+        values = value if isinstance(value, dict) else {self.field: value}
+        for field, field_value in values.items():
+            if field_value is not None:
+                spec = _with_field(spec, field, field_value)
         return spec
 
     def inherit(self, task: WorkloadSpec, spec: WorkloadSpec) -> WorkloadSpec:
@@ -67,9 +78,12 @@ class Key:
 
     def lines(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         """Yield its labels, each with its value in words."""
+        if not self.shown:
+            return
         shown = {self.shown: "{}"} if isinstance(self.shown, str) else self.shown
-        for label, words in shown.items() if self.shown else ():
-            if (text := self._filled(words, spec) if isinstance(words, str) else words(spec)) is not None:
+        for label, words in shown.items():
+            text = self._filled(words, spec) if isinstance(words, str) else words(spec)
+            if text is not None:
                 yield label, text
 
     def _filled(self, template: str, spec: WorkloadSpec) -> str:
@@ -77,7 +91,9 @@ class Key:
             return ""
         if isinstance(value, tuple):
             return ", ".join(map(template.format, value))
-        return template.format("yes" if value is True else seconds(value) if self.field.endswith("_ms") else value)
+        if value is True:
+            return template.format("yes")
+        return template.format(seconds(value) if self.field.endswith("_ms") else value)
 
 
 def _field(spec: WorkloadSpec, path: str) -> Any:
@@ -85,6 +101,7 @@ def _field(spec: WorkloadSpec, path: str) -> Any:
 
 
 def _with_field(record: Any, path: str, value: object) -> Any:
+    """Return a copy of `record` in which the field at a dotted `path` has this value."""
     field, _, rest = path.partition(".")
     return replace(record, **{field: _with_field(getattr(record, field), rest, value) if rest else value})
 

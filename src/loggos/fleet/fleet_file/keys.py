@@ -1,4 +1,13 @@
-"""Declares the keys of [service.NAME], [task.NAME] and [defaults]. A key is allowed in the tables that list it here."""
+"""Declares the keys of [service.NAME], [task.NAME] and [defaults]. A key is allowed in the tables that list it here.
+
+A declaration reads `Key(name in the file, field of WorkloadSpec, parser, ...)`. Its options are:
+
+- `read`: a function in the place of the parser, for a key that depends on other keys.
+- `level`: the feature level that all nodes need before the key can be used.
+- `shown` and `after`: its label and its words in `loggos fleet show`, and the label that it follows there.
+- `export`: the advice that an export to Kubernetes gives, if it cannot translate the key.
+- `heir`: the temporary tasks that inherit the key from their workload.
+"""
 
 from __future__ import annotations
 
@@ -92,6 +101,7 @@ def _parse_bucket_public(value: object) -> tuple[str, ...]:
 
 
 def _read_of_bucket(key: str, parse: Callable[[object], object], section: Section, spec: WorkloadSpec) -> object:
+    """Read a key that applies only to a workload with a bucket. Without one, a value from [defaults] is ignored."""
     value = section.get(key, parse, None)
     if spec.name and value and key in section.values and not spec.bucket:
         raise section.error(key, 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
@@ -103,7 +113,7 @@ def _read_surge(section: Section, _: WorkloadSpec) -> int:
     for other in "singleton", "every_node", "volumes":
         if surge > 1 and section.values.get(other):
             raise section.error("surge", f"a service with {other} is updated one replica at a time: remove this key")
-    return surge if surge > 1 else 0
+    return surge if surge > 1 else 0  # 0 stands for the default of 1
 
 
 def _read_image_port(section: Section, _: WorkloadSpec) -> int:
@@ -137,11 +147,13 @@ def _cpu_words(spec: WorkloadSpec) -> str:
 
 def _gpu_words(spec: WorkloadSpec) -> str:
     gpus = spec.resources.gpus
-    return f"{gpus} GPU{'s' * (gpus > 1)}" if gpus else ""
+    if not gpus:
+        return ""
+    return f"{gpus} GPUs" if gpus > 1 else f"{gpus} GPU"
 
 
 def _constraint_words(spec: WorkloadSpec) -> str:
-    return ", ".join(f"{one.label} {one.test} {' '.join(one.values)}".strip() for one in spec.constraints)
+    return ", ".join(f"{rule.label} {rule.test} {' '.join(rule.values)}".strip() for rule in spec.constraints)
 
 
 def _count_words(spec: WorkloadSpec, kind: Kind) -> str | None:
@@ -153,7 +165,16 @@ def _count_words(spec: WorkloadSpec, kind: Kind) -> str | None:
 def _objective_words(spec: WorkloadSpec) -> str | None:
     if spec.objective is None:
         return None
-    return str(goal_of(spec)) + (spec.objective.probe and f", probed at {spec.objective.probe}")
+    goal = str(goal_of(spec))
+    return f"{goal}, probed at {spec.objective.probe}" if spec.objective.probe else goal
+
+
+def _bucket_words(spec: WorkloadSpec) -> str:
+    return f"{spec.bucket} at {spec.bucket_url}" if spec.bucket_url else spec.bucket
+
+
+def _schedule_words(spec: WorkloadSpec) -> str:
+    return f"{spec.cron} ({spec.zone or 'UTC'})" if spec.cron else ""
 
 
 def _redirect_words(spec: WorkloadSpec) -> str:
@@ -222,8 +243,7 @@ SHARED_KEYS: Final = key_table(
     Key("packages"),
     Key("requirements", shown={"requirements": lambda spec: spec.code.lock[:12] if spec.code else ""}),
     Key("stop_signal", "stop_signal", values.parse_signal, heir=Heir.SPARE, export="set STOPSIGNAL in the image"),
-    Key("bucket", "bucket", _parse_bucket, heir=Heir.SESSION,
-        shown={"bucket": lambda spec: spec.bucket + (spec.bucket_url and f" at {spec.bucket_url}")},
+    Key("bucket", "bucket", _parse_bucket, heir=Heir.SESSION, shown={"bucket": _bucket_words},
         export="copy it to any S3 server, and give the pod AWS_ENDPOINT_URL, AWS_STORAGE_BUCKET_NAME and an access key"),
     Key("bucket_url", "bucket_url", read=partial(_read_of_bucket, "bucket_url", _parse_bucket_url), heir=Heir.SESSION,
         export="set AWS_ENDPOINT_URL to an endpoint that browsers can reach"),
@@ -296,7 +316,7 @@ TASK_KEYS: Final = key_table(
     Key("count", "count", integer(1, COUNT_MAX), default=1, shown={"tasks per run": lambda spec: _count_words(spec, Kind.TASK)}),
     Key("gang", "is_gang", parse_flag, shown={"placement": "as a gang"},
         export="the pods start one by one, unless an add-on such as Kueue admits them together"),
-    Key("cron", "cron", values.parse_cron, shown={"schedule": lambda spec: spec.cron and f"{spec.cron} ({spec.zone or 'UTC'})"}),
+    Key("cron", "cron", values.parse_cron, shown={"schedule": _schedule_words}),
     Key("zone", "zone", values.parse_zone),
     Key("overlap", "is_exclusive", read=lambda section, spec: not section.get("overlap", parse_flag, not spec.cron)),
     Key("retries", "retries", integer(0, RETRIES_MAX), shown="retries"),

@@ -1,4 +1,8 @@
-"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/state.md)."""
+"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/state.md).
+
+A setting can need a level because its field is new (`_by_field`), or because only this value of an older field is (`_by_value`).
+Both yield pairs of a level and the key in the fleet file.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +17,11 @@ from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.specs.levels import LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
 
-_KEYS: Final = (*COMMON_KEYS, *(key for each in WITH_TABLES for key in table_part(each).KEYS.values()))
+_KEYS: Final = (*COMMON_KEYS, *(key for managed in WITH_TABLES for key in table_part(managed).KEYS.values()))
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
-LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
+LATER_FIELDS: Final = {  # the level of managed field that SPEC_LEVEL lacks, by its path
     **{field: level for key in _KEYS for field, level in key.fields.items() if level},
-    **{each.table: each.level for each in WITH_TABLES if each.level},
+    **{managed.table: managed.level for managed in WITH_TABLES if managed.level},
 }
 
 
@@ -33,10 +37,12 @@ def later_setting(spec: WorkloadSpec) -> str:
 
 
 def _by_value(spec: WorkloadSpec) -> Iterator[tuple[int, str]]:
-    if (managed := managed_of(spec)).level:
+    managed = managed_of(spec)
+    if managed.level:
         yield managed.level, managed.table
     for key in (*COMMON_KEYS, *own_keys(spec)):
-        if key.level_of_value and (level := key.level_of_value(spec)):
+        level = key.level_of_value(spec) if key.level_of_value else 0
+        if level:
             yield level, key.name
 
 

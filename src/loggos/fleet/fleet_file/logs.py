@@ -31,6 +31,10 @@ def read_retention(section: Section) -> LogRetention | None:
 
 def retention_words(spec: WorkloadSpec) -> str:
     """Return what a specification sets, for `loggos fleet show`."""
-    own = spec.logs or LogRetention()
-    words = (own.keep_ms and f"for {duration(own.keep_ms)}", own.size_mib and f"within {own.size_mib:,} MiB on each node")
-    return ", ".join(each for each in words if each)
+    retention = spec.logs or LogRetention()
+    words = []
+    if retention.keep_ms:
+        words.append(f"for {duration(retention.keep_ms)}")
+    if retention.size_mib:
+        words.append(f"within {retention.size_mib:,} MiB on each node")
+    return ", ".join(words)

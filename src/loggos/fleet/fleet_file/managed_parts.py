@@ -1,4 +1,7 @@
-"""The part of a managed service that reads its table in a fleet file."""
+"""The interface through which a managed service, such as a database, reads its own table in a fleet file.
+
+A *part* is a module with a fixed name in the service's package, and is imported on first use. The protocol describes `table`.
+"""
 
 from __future__ import annotations
 

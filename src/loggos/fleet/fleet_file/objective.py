@@ -20,8 +20,10 @@ def parse_availability(value: object) -> int:
     """Convert a share, such as 0.999, "99.9%" or 99.9, to millionths."""
     if (match := _SHARE.fullmatch(str(value).strip())) is None:
         raise InputError(f"{shown(value)} is not a share of requests: {_HINT}")
-    number = float(match[1])
-    share_ppm = round(min(number / 100 if match[2] or number > 1 else number, 2) * 1e6)
+    digits, percent_sign = match.groups()
+    number = float(digits)
+    share = number / 100 if percent_sign or number > 1 else number
+    share_ppm = round(min(share, 2) * 1e6)  # The bound keeps an infinite number from being rounded.
     if share_ppm >= 1_000_000:
         raise InputError(f"{shown(value)} allows no request to fail, and the highest availability is 99.9999%: {_HINT}")
     if share_ppm < AVAILABILITY_PPM_MIN:
@@ -42,7 +44,8 @@ def read_objective(service: Section) -> Objective | None:
     """Return the objective of a service, or None if it sets none. Raises InputError."""
     if "objective" not in service:
         return None
-    if not isinstance(value := service.values["objective"], dict):
+    value = service.values["objective"]
+    if not isinstance(value, dict):
         example = 'objective = { availability = 0.999, latency = "300ms" }'
         raise service.error("objective", f"expected a table, not {shown(value)}: write it like {example}")
     section = service.table("objective")

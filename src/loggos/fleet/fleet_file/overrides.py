@@ -1,4 +1,8 @@
-"""Reads the tables [env.NAME], and merges one of them into the rest of the file. separation.py continues from there."""
+"""Reads the tables [env.NAME], and merges one of them into the rest of the file. separation.py continues from there.
+
+An *environment*, such as staging, is a second application that is made from the same file with some values overridden. A
+*preview* is a temporary copy of an environment for one branch. Either is a `Variant` of the file's own application, the *base*.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from loggos.fleet.state.applications import Environment, preview_prefix
 from loggos.protocols.routes import split_route
 
 ENVIRONMENT_KEYS: Final = ("host", "without", "preview_expires")
-TABLES: Final = ("application", "defaults", "service", "task", *(each.table for each in DATABASES))
+TABLES: Final = ("application", "defaults", "service", "task", *(database.table for database in DATABASES))
 SHARED_TABLES: Final = ("queue", *BUILT_IN)  # of the whole cluster
 ENVIRONMENTS_MAX: Final = 20  # each is read whenever the file is
 PREVIEW: Final = "preview"  # the environment of previews by default, which needs no table
@@ -79,7 +83,8 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
         raise InputError(f'{root.file}: only an application runs locally: add [application] with name = "shop"')
     if not base:
         raise InputError(f'{root.file}: only an application has environments and previews: add [application] with name = "shop"')
-    if name not in known and not choice.is_local and not (choice.branch and name == PREVIEW):
+    needs_no_table = choice.is_local or bool(choice.branch and name == PREVIEW)
+    if name not in known and not needs_no_table:
         advice = f"it has {', '.join(known)}" if known else "add a table such as [env.staging]"
         raise InputError(f"{root.file} has no environment {shown(name)}: {advice}. For {base} itself, name none")
     if choice.branch and name in ("prod", "production"):
@@ -107,10 +112,12 @@ def branch_label(base: str, branch: str) -> str:
         raise InputError(f"--preview {shown(branch)}: name a branch, with up to {BRANCH_CHARS_MAX} printable characters")
     chars_max = max(PREVIEW_CHARS - len(preview_prefix(base)), DIGEST_CHARS)
     label = "-".join(re.findall("[a-z0-9]+", branch.lower()))
-    if label == branch and len(label) <= chars_max and not re.fullmatch(rf"(.*-)?[0-9a-f]{{{DIGEST_CHARS}}}", label):
+    seems_to_have_digest = re.fullmatch(rf"(.*-)?[0-9a-f]{{{DIGEST_CHARS}}}", label)
+    if label == branch and len(label) <= chars_max and not seems_to_have_digest:
         return label
     start = label[: max(chars_max - DIGEST_CHARS - 1, 0)].rstrip("-")
-    return f"{start}-{hashlib.sha256(branch.encode()).hexdigest()[:DIGEST_CHARS]}".lstrip("-")
+    digest = hashlib.sha256(branch.encode()).hexdigest()[:DIGEST_CHARS]
+    return f"{start}-{digest}".lstrip("-")
 
 
 def parse_host(value: object) -> str:
@@ -140,8 +147,10 @@ def _application_name(table: Section, base: str) -> str:
 
 
 def _without(values: Mapping[str, Any], parts: list[str], table: Section, path: str) -> dict[str, Any]:
+    """Return `values` without the entry at `parts`, which are the remaining parts of the `path` that `without` names."""
     key, *rest = parts
-    if key not in values or (rest and not isinstance(values[key], dict)) or path in ("application", "application.name"):
+    exists = key in values and (not rest or isinstance(values[key], dict))
+    if not exists or path in ("application", "application.name"):
         hint = suggestion(key, values.keys() - {key}, 'name a table or key like "task.report" or "service.web.port"')
         raise table.error("without", f"the file has no {shown(path)} that can be left out: {hint}")
     if rest:
@@ -150,10 +159,11 @@ def _without(values: Mapping[str, Any], parts: list[str], table: Section, path: 
 
 
 def _merged(values: Mapping[str, Any], overrides: Mapping[str, Any], path: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Merge the tables at `path`, and replace all other values."""
-    is_workload = path == ("defaults",) or (len(path) == 2 and path[0] != "defaults")
+    """Return the table at `path` with its overrides. Tables are merged, and all other values are replaced."""
+    is_workload = path == ("defaults",) or (len(path) == 2 and path[0] != "defaults")  # such as [service.web]
     given = {key for key, value in overrides.items() if is_workload and value is not False}
-    replaced = {key for group in _ALTERNATIVES if group & given for key in group} - overrides.keys()
+    alternatives = {key for group in _ALTERNATIVES if group & given for key in group}
+    replaced = alternatives - overrides.keys()
     merged = {key: value for key, value in values.items() if key not in replaced}
     for key, value in overrides.items():
         are_tables = isinstance(value, dict) and isinstance(merged.get(key), dict)

@@ -40,8 +40,12 @@ def _read_page(path: Path) -> str:
             raw = opened.read(PAGE_BYTES_MAX + 1)
     except OSError as error:
         raise InputError(f"{path} cannot be read: {describe_error(error)}") from None
-    if len(raw) > PAGE_BYTES_MAX or len((text := decode_text(raw, str(path))).encode()) > PAGE_BYTES_MAX:
-        raise InputError(f"{path} is larger than {PAGE_BYTES_MAX >> 10} KiB: load large images from another host")
+    too_large = f"{path} is larger than {PAGE_BYTES_MAX >> 10} KiB: load large images from another host"
+    if len(raw) > PAGE_BYTES_MAX:
+        raise InputError(too_large)
+    text = decode_text(raw, str(path))
+    if len(text.encode()) > PAGE_BYTES_MAX:  # It may grow when it is converted to UTF-8.
+        raise InputError(too_large)
     if not text.strip():
         raise InputError(f"{path} is empty: write the page, or remove this key")
     return text

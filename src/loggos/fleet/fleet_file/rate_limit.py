@@ -11,7 +11,7 @@ from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.specs.route_options import PERIODS_S, REQUESTS_MAX
 from loggos.fleet.specs.workloads import Rate, WorkloadSpec
 
-BURST_S: Final = 10  # whose requests may come at once by default, since a browser asks for a page's assets together
+BURST_S: Final = 10  # The requests of this many seconds may come at once by default, since a browser loads assets together.
 _UNITS_S: Final = PERIODS_S | {"second": 1, "m": 60, "minute": 60, "hour": 3_600}
 _RATE: Final = re.compile(rf"([0-9]{{1,9}}) ?/ ?({'|'.join(_UNITS_S)})")
 
@@ -23,15 +23,18 @@ def read_rate(section: Section, _: WorkloadSpec) -> Rate | None:
             raise section.error("rate_burst", 'the service has no rate limit: add one, such as rate_limit = "20/s"')
         return None
     requests, period_s = section.get("rate_limit", _parse_rate, (0, 0))
-    burst = min(max(requests, requests * BURST_S // period_s), REQUESTS_MAX)
-    return Rate(requests, period_s, section.integer("rate_burst", 1, REQUESTS_MAX, burst))
+    default_burst = max(requests, requests * BURST_S // period_s)
+    burst = section.integer("rate_burst", 1, REQUESTS_MAX, default=min(default_burst, REQUESTS_MAX))
+    return Rate(requests, period_s, burst)
 
 
 def _parse_rate(value: object) -> tuple[int, int]:
-    found = _RATE.fullmatch(str(value))
-    if found is None:
+    """Return the number of requests, and their period in seconds."""
+    match = _RATE.fullmatch(str(value))
+    if match is None:
         raise InputError(f'{shown(value)} is not a rate of requests: write it like "20/s", "30/min" or "1000/h"')
-    return int(found[1]), _UNITS_S[found[2]]
+    requests, unit = match.groups()
+    return int(requests), _UNITS_S[unit]
 
 
 def rate_words(spec: WorkloadSpec) -> str:

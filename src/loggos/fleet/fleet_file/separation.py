@@ -2,6 +2,9 @@
 
 Hosts and buckets that it does not set get names of their own, also in its variables. What cannot be derived is rejected: ports,
 services of other applications, and databases outside the cluster. Redirected hosts are not inherited.
+
+In this module, `base` holds the specifications of the file's own application, and `specs` those of the environment or preview,
+which is the `variant`. Only a preview has a `label`. A preview is renamed twice: as its environment, and then for its branch.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.applications import scope_of
 from loggos.protocols.routes import ANY_HOST, split_route
 
-Names = dict[str, str]  # the name that replaces each
+Names = dict[str, str]  # from an old name of a host or a bucket to the name that replaces it
 
 # A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
@@ -34,23 +37,43 @@ def separated(
     base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant, host: str
 ) -> list[WorkloadSpec]:
     """Return the specifications of `variant`, given those of the file's own application. `host` is a preview's, or ""."""
-    own_host = variant.host or (_local_host(base, variant) if variant.is_local else "")
+    renamed = _as_environment(base, specs, sections, variant)
+    taken = [] if variant.is_local else [*base]  # the workloads whose addresses the variant must not use
+    if variant.label:
+        taken += renamed
+        renamed = _as_preview(base, renamed, sections, variant, host)
+    for spec in renamed:
+        if spec.name not in SHARED_TABLES:
+            _check_addresses(spec, sections[spec.name], taken, variant)
+            _check_data(spec, sections[spec.name], base, variant)
+    return renamed
+
+
+def _as_environment(
+    base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant
+) -> list[WorkloadSpec]:
+    """Rename the hosts and buckets in the keys that an environment inherits. What it sets itself stays as written."""
+    own_host = variant.host
+    if not own_host and variant.is_local:
+        own_host = _local_host(base, variant)
     hosts = _derived_hosts(base, own_host) | _overridden_hosts(base, specs, sections)
     hosts = _with_redirected(hosts, base)
-    buckets = _own_buckets(base, specs, sections, "" if variant.label else f"-{variant.environment.name}")
-    specs = [_renamed(spec, sections[spec.name], hosts, buckets, _is_inherited) for spec in specs]
-    taken = [] if variant.is_local else [*base]
-    if variant.label:
-        taken += specs
-        own = [name for name in _hosts(specs) if name not in _hosts(base) and not name.startswith(ANY_HOST)]
-        parent = variant.host or next(iter(own), "")
-        hosts = _with_redirected(_derived_hosts(specs, host or (parent and f"{variant.label}.{parent}")), specs)
-        buckets = {spec.bucket: preview_bucket(variant.application, spec.bucket) for spec in specs if spec.bucket}
-        specs = [_renamed(spec, sections[spec.name], hosts, buckets, lambda *_: True) for spec in specs]
-    for spec in (each for each in specs if each.name not in SHARED_TABLES):
-        _check_addresses(spec, sections[spec.name], taken, variant)
-        _check_data(spec, sections[spec.name], base, variant)
-    return specs
+    bucket_suffix = "" if variant.label else f"-{variant.environment.name}"
+    buckets = _own_buckets(base, specs, sections, bucket_suffix)
+    return [_renamed(spec, sections[spec.name], hosts, buckets, may_change=_is_inherited) for spec in specs]
+
+
+def _as_preview(
+    base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant, host: str
+) -> list[WorkloadSpec]:
+    """Rename all hosts and buckets of an environment for its preview. Its host is by default a subdomain of the environment's."""
+    environment_hosts = [name for name in _hosts(specs) if name not in _hosts(base) and not name.startswith(ANY_HOST)]
+    parent = variant.host or next(iter(environment_hosts), "")
+    if not host and parent:
+        host = f"{variant.label}.{parent}"
+    hosts = _with_redirected(_derived_hosts(specs, host), specs)
+    buckets = {spec.bucket: preview_bucket(variant.application, spec.bucket) for spec in specs if spec.bucket}
+    return [_renamed(spec, sections[spec.name], hosts, buckets, may_change=lambda *_: True) for spec in specs]
 
 
 def _local_host(base: Sequence[WorkloadSpec], variant: Variant) -> str:
@@ -72,8 +95,12 @@ def _derived_hosts(specs: Sequence[WorkloadSpec], host: str) -> dict[str, str]:
     """The first host becomes `host`. Another, such as api.example.org, becomes api-HOST, which the same DNS wildcard covers."""
     old = _hosts(specs) if host else []
     first = next((name for name in old if not name.startswith(ANY_HOST)), "")
-    labels = {name: name.partition(".")[0] for name in old if name not in (first, ANY_HOST)}
-    return dict.fromkeys(old, host) | {name: label + ("." if label == ANY_HOST else "-") + host for name, label in labels.items()}
+    new = dict.fromkeys(old, host)
+    for name in old:
+        if name not in (first, ANY_HOST):
+            label = name.partition(".")[0]
+            new[name] = f"{label}.{host}" if label == ANY_HOST else f"{label}-{host}"
+    return new
 
 
 def _with_redirected(hosts: Names, specs: Sequence[WorkloadSpec]) -> Names:
@@ -82,15 +109,18 @@ def _with_redirected(hosts: Names, specs: Sequence[WorkloadSpec]) -> Names:
 
 
 def _counterparts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec]) -> list[tuple[WorkloadSpec, WorkloadSpec]]:
+    """Pair each workload of the file's own application with the variant's workload of the same name."""
     before = {spec.name.partition(".")[2]: spec for spec in base if spec.application}
     return [(old, spec) for spec in specs if (old := before.get(spec.name.partition(".")[2]))]
 
 
-def _own_buckets(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], end: str) -> Names:
-    """Workloads that share a bucket in the file also share the one that an environment sets for one of them."""
+def _own_buckets(
+    base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], suffix: str
+) -> Names:
+    """Give each bucket the suffix, unless the environment sets another. Workloads that share a bucket continue to share it."""
     pairs = [(old.bucket, spec) for old, spec in _counterparts(base, specs) if old.bucket and spec.bucket]
     overridden = {old: spec.bucket for old, spec in pairs if sections[spec.name].is_overridden("bucket")}
-    return {spec.bucket: spec.bucket + end for spec in base if spec.bucket} | overridden
+    return {spec.bucket: spec.bucket + suffix for spec in base if spec.bucket} | overridden
 
 
 def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section]) -> Names:
@@ -99,7 +129,9 @@ def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec
     for old, spec in _counterparts(base, specs):
         new = [name for name in _hosts([spec]) if not name.startswith(ANY_HOST)]
         if new and sections[spec.name].is_overridden("route"):
-            hosts |= dict.fromkeys(_hosts([old]), new[0]) | dict(zip(_hosts([old]), new, strict=False))
+            old_hosts = _hosts([old])
+            hosts |= dict.fromkeys(old_hosts, new[0])  # for those that are left without a partner
+            hosts |= dict(zip(old_hosts, new, strict=False))
     return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
 
 
@@ -117,6 +149,8 @@ def _variables_with(section: Section, name: str) -> Section:
 def _renamed(
     spec: WorkloadSpec, section: Section, hosts: Names, buckets: Names, may_change: Callable[[Section, str], bool]
 ) -> WorkloadSpec:
+    """Return a specification with the new hosts and buckets, in each key for which `may_change` is true."""
+
     def in_text(text: str) -> str:
         return _HOST.sub(lambda found: hosts.get(found[0].lower(), found[0]), text)
 
@@ -143,18 +177,24 @@ def _renamed(
 
 
 def _clash(section: Section, key: str, what: str, variant: Variant, advice: str = "") -> InputError:
+    """Return the error for a key with which the variant would take `what` from another application."""
     table = f"[env.{variant.environment.name}]"
     path = ".".join((*section.path, key))
-    advice = advice or (f'add without = ["{path}"]' if variant.label else f'set another {key}, or without = ["{path}"],')
+    if not advice:
+        advice = f'add without = ["{path}"]' if variant.label else f'set another {key}, or without = ["{path}"],'
     return section.error(key, f"{variant.application} would take {what}: {advice} under {table}")
 
 
 def _check_addresses(spec: WorkloadSpec, section: Section, taken: Sequence[WorkloadSpec], variant: Variant) -> None:
+    """Raise InputError if a workload has a redirected host, a route or a port of one of the workloads `taken`."""
     whose = "which is not its own" if variant.label else f"which is that of {variant.environment.base}"
     sites = {site_of(route) for other in taken for route in other.claimed}
-    for host in (each for each in spec.redirected if site_of(each) in sites):
-        raise _clash(section, "redirect_from", f"the host {host}, {whose}", variant, "set another redirect_from")
-    for site in (each for each in map(site_of, spec.routes) if each in sites):
+    for host in spec.redirected:
+        if site_of(host) in sites:
+            raise _clash(section, "redirect_from", f"the host {host}, {whose}", variant, "set another redirect_from")
+    for site in map(site_of, spec.routes):
+        if site not in sites:
+            continue
         advice = f'set host = "{variant.environment.name}.example.org"'
         if variant.label:
             advice = f"name a host of its own with --host, or {advice}"
@@ -166,6 +206,7 @@ def _check_addresses(spec: WorkloadSpec, section: Section, taken: Sequence[Workl
 
 
 def _check_data(spec: WorkloadSpec, section: Section, base: Sequence[WorkloadSpec], variant: Variant) -> None:
+    """Raise InputError if a workload would use a bucket, a service or a database of the file's own application."""
     owner = variant.environment.base
     if spec.bucket and any(spec.bucket == other.bucket for other in base):
         raise _clash(section, "bucket", f"the bucket {spec.bucket}, which is that of {owner}", variant, "set another bucket")

@@ -24,7 +24,7 @@ _REPLY_BYTES_MAX: Final = 32 << 10
 
 
 def waiting_connections() -> Counter[int]:
-    """Return the connections that have yet to be accepted, by port. The result is empty where the system does not tell."""
+    """Return the connections that have yet to be accepted, by port. The result is empty on a system that does not report them."""
     waiting: Counter[int] = Counter()
     for family in socket.AF_INET, socket.AF_INET6:
         with suppress(OSError):
@@ -34,6 +34,7 @@ def waiting_connections() -> Counter[int]:
 
 
 def _listeners(family: int) -> Iterator[tuple[bytes, int]]:
+    """Yield the port of each listening socket, in network byte order, with its number of waiting connections."""
     if sys.platform != "linux":
         return
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as kernel:
@@ -46,4 +47,4 @@ def _listeners(family: int) -> Iterator[tuple[bytes, int]]:
                 if kind != _BY_FAMILY:
                     return
                 yield _SOCKET.unpack_from(reply, offset + _HEADER.size)
-                offset += (length + 3) & ~3
+                offset += (length + 3) & ~3  # Messages are aligned to 4 bytes.

@@ -1,7 +1,7 @@
-"""The parts of a node's disk and memory: topics, files, volumes, logs and services. They tell what grows.
+"""Measures what takes up a node's disk and memory, so that the history shows what grows: topics, files, volumes, logs, services.
 
-Each is a series of the scope "node" that is named NODE/KIND/NAME. These series are stored, but are not in the samples that
-agents exchange. Volumes and logs are measured once a minute, because that reads directories.
+Each such *part* is a series of the scope "node" that is named NODE/KIND/NAME. These series are stored, but are not in the samples
+that agents exchange. Volumes and logs are measured once a minute, because that reads directories.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
 
 PART: Final = "part"  # the metric
 SEPARATE_VOLUME: Final = "separate-volume"  # the kind of a volume that is not on the disk of the data directory
-NODE_LOGS: Final = "log/node"  # is always recorded, so it shows since when parts are
-LARGEST: Final = {"topic": 15, "bucket": 15, "service": 15, "output": 5, "volume": 50, SEPARATE_VOLUME: 50}  # recorded of a kind
+NODE_LOGS: Final = "log/node"  # This part is always recorded, so its first sample shows when the recording of parts began.
+# How many parts of each kind are recorded by name. The smaller ones are added up as "KIND/".
+LARGEST: Final = {"topic": 15, "bucket": 15, "service": 15, "output": 5, "volume": 50, SEPARATE_VOLUME: 50}
 MEASURE_SAMPLES: Final = 6  # between two measurements of volumes and logs
 
 
@@ -48,29 +49,33 @@ class Parts:
                 sizes[f"{key.scope}/{key.name}"] = value
         for kind, count in LARGEST.items():
             names = sorted((name for name in sizes if name.startswith(f"{kind}/")), key=lambda name: -sizes[name])
-            if rest := names[count:]:
-                sizes[f"{kind}/"] = sum(map(sizes.pop, rest))
+            if smaller := names[count:]:
+                sizes[f"{kind}/"] = sum(map(sizes.pop, smaller))
         return {Key("node", f"{self._context.config.id}/{name}", PART): size for name, size in sizes.items()}
 
     async def _run(self) -> None:
         context = self._context
-        data, layout = Path(context.config.data), Layout(Path(context.section.directory))
+        data = Path(context.config.data)
+        layout = Layout(Path(context.section.directory))
         while True:
             machine = context.machine
-            labels = {each.directory: each.label for each in machine.volumes if each.node == context.config.id}
+            labels = {volume.directory: volume.label for volume in machine.volumes if volume.node == context.config.id}
             specs = {str(task.id): machine.spec_of(task) for task in machine.tasks_on(context.config.id)}
             workloads = {task: TEMPORARY if spec.is_temporary else spec.name for task, spec in specs.items()}
             volumes: dict[str, float] = {}
             with suppress(RunnerUnavailableError):
-                for each in await context.runner.volumes() if labels else ():
-                    if each.key in labels and each.used_bytes is not None:
-                        volumes[labels[each.key]] = each.used_bytes
+                for usage in await context.runner.volumes() if labels else ():
+                    if usage.key in labels and usage.used_bytes is not None:
+                        volumes[labels[usage.key]] = usage.used_bytes
             self._measured = await context.env.loop.run_in_executor(None, read_parts, data, layout, workloads, volumes)
             await asyncio.sleep(MEASURE_SAMPLES * context.section.sample_s)
 
 
 def read_parts(data: Path, layout: Layout, workloads: Mapping[str, str], volumes: Mapping[str, float]) -> dict[str, float]:
-    """Return the sizes of the logs and volumes, by KIND/NAME. `workloads` names the tasks. What is unreadable counts as 0."""
+    """Return the sizes of the logs and volumes, by KIND/NAME. What is unreadable counts as 0.
+
+    `workloads` maps the id of each task to its workload, and `volumes` has the bytes in each volume, by label.
+    """
     kind = "volume" if _is_on_disk_of(data, layout.volumes) else SEPARATE_VOLUME
     sizes = {f"{kind}/{label}": size for label, size in volumes.items()}
     sizes |= own_log_sizes(data)
@@ -97,7 +102,8 @@ def files_bytes(directory: Path, infix: str = "") -> int:
     """Return the disk space of the files in a directory whose names contain `infix`."""
     total = 0
     with suppress(OSError), os.scandir(directory) as entries:
-        for entry in (each for each in entries if infix in each.name):
-            with suppress(OSError):
-                total += entry.stat(follow_symlinks=False).st_blocks * 512
+        for entry in entries:
+            if infix in entry.name:
+                with suppress(OSError):
+                    total += entry.stat(follow_symlinks=False).st_blocks * 512  # st_blocks counts units of 512 bytes
     return total

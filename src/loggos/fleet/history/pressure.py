@@ -1,4 +1,8 @@
-"""Reads for how long work on a machine has waited (https://docs.kernel.org/accounting/psi.html), and names the largest users."""
+"""Reads for how long work on a machine has waited (https://docs.kernel.org/accounting/psi.html), and names the largest users.
+
+A *user* is what consumes a resource: a workload, a process, another program, or the host of a virtual machine, which steals CPU
+time. *Foreign* programs are those outside Loggos.
+"""
 
 from __future__ import annotations
 
@@ -26,13 +30,14 @@ def read_pressure(proc: Path, cores: int) -> tuple[dict[str, float], dict[str, f
         counters["steal"] = int(words[_STEAL_FIELD]) / os.sysconf("SC_CLK_TCK")
     for resource in ("cpu", "memory", "io"):
         with suppress(OSError, ValueError):
-            some = (proc / "pressure" / resource).read_text().partition("\n")[0]
-            counters[f"{resource}_stall"] = int(some.rpartition("total=")[2]) / 1e6
+            some_line = (proc / "pressure" / resource).read_text().partition("\n")[0]  # "some avg10=... total=MICROSECONDS"
+            counters[f"{resource}_stall"] = int(some_line.rpartition("total=")[2]) / 1e6
     if "cpu_stall" in counters:
-        counters["cpu_stall"] += counters.get("steal", 0) / cores  # the kernel takes a task on a stolen core for running
+        counters["cpu_stall"] += counters.get("steal", 0) / cores  # the kernel counts a task on a stolen core as running
     else:  # some distributions turn the pressure files off
         with suppress(OSError, ValueError, LookupError):
-            waiting_per_core = float((proc / "loadavg").read_text().split()[0]) / cores - 1
+            load = float((proc / "loadavg").read_text().split()[0])
+            waiting_per_core = load / cores - 1
             levels["cpu_stall"] = min(max(waiting_per_core, 0), 1)
     return levels, counters
 
@@ -43,9 +48,10 @@ def foreign_use(node: int, values: Mapping[Key, float], programs: Programs | Non
         return {}
     name = str(node)
     besides_tasks = values.get(Key("node", name, "memory"), 0) - values.get(Key("node", name, "task_memory"), 0)
+    foreign_bytes = min(programs.foreign_bytes, besides_tasks)
     return {
         Key("node", name, "foreign_cpu"): programs.foreign_cores,
-        Key("node", name, "foreign_memory"): max(min(programs.foreign_bytes, besides_tasks), 0),
+        Key("node", name, "foreign_memory"): max(foreign_bytes, 0),
     }
 
 
@@ -53,22 +59,27 @@ def largest_users(node: int, values: Mapping[Key, float], programs: Programs | N
     """Return the largest user of each kind of the node's resources. Without `programs`, that cannot be known."""
     if programs is None:
         return {}
-    foreign = foreign_use(node, values, programs)
-    candidates: dict[str, list[User]] = {"cpu": [], "memory": [], "io": []}
+    candidates = _users(node, values, programs)
+    for kind in ("cpu", "memory"):
+        by_tasks = values.get(Key("node", str(node), f"task_{kind}"), 0)
+        by_programs = sum(user.amount for user in candidates[kind] if user.kind == "program")
+        # This is used by the nodes' own processes, by other nodes' tasks, or by programs that cannot be seen. A user that is
+        # small in comparison is not named.
+        unexplained = values.get(Key("node", str(node), kind), 0) - (by_tasks + by_programs)
+        candidates[kind] = [user for user in candidates[kind] if user.amount > unexplained / 2]
+    return {kind: max(users, key=lambda user: user.amount) for kind, users in candidates.items() if users}
+
+
+def _users(node: int, values: Mapping[Key, float], programs: Programs) -> dict[str, list[User]]:
+    """Return all known users of the node's CPU, memory and disk I/O."""
+    users: dict[str, list[User]] = {"cpu": [], "memory": [], "io": []}
     for key, value in values.items():
         if key.scope == "service" and key.metric in ("cpu", "memory"):
-            candidates[key.metric].append(User("process" if key.name == TEMPORARY else "workload", key.name, value))
-    candidates["cpu"].append(User("host", "", values.get(Key("node", str(node), "steal"), 0)))
-    candidates["cpu"] += [User("program", name, cores) for name, cores in programs.cores.items()]
-    most_bytes = foreign[Key("node", str(node), "foreign_memory")]
-    candidates["memory"] += [User("program", name, min(size, most_bytes)) for name, size in programs.memory_bytes.items()]
+            users[key.metric].append(User("process" if key.name == TEMPORARY else "workload", key.name, value))
+    users["cpu"].append(User("host", "", values.get(Key("node", str(node), "steal"), 0)))
+    users["cpu"] += [User("program", name, cores) for name, cores in programs.cores.items()]
+    most_bytes = foreign_use(node, values, programs)[Key("node", str(node), "foreign_memory")]
+    users["memory"] += [User("program", name, min(size, most_bytes)) for name, size in programs.memory_bytes.items()]
     for name, rate in programs.io_bytes_per_s.items():
-        candidates["io"].append(User("program" if programs.is_io_foreign else "process", name, rate))
-    for kind in ("cpu", "memory"):
-        # The rest is that of the nodes' own processes, of other nodes' tasks, or of programs that cannot be seen.
-        known = values.get(Key("node", str(node), f"task_{kind}"), 0) + sum(
-            each.amount for each in candidates[kind] if each.kind == "program"
-        )
-        rest = values.get(Key("node", str(node), kind), 0) - known
-        candidates[kind] = [each for each in candidates[kind] if each.amount > rest / 2]
-    return {kind: max(users, key=lambda each: each.amount) for kind, users in candidates.items() if users}
+        users["io"].append(User("program" if programs.is_io_foreign else "process", name, rate))
+    return users

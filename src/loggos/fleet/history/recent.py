@@ -21,7 +21,10 @@ STEP_S_MIN: Final = 5  # bounds the size of a reply if samples are more frequent
 
 
 class Recent(msgspec.Struct, frozen=True):
-    """One node's share of each series, the latest step first, and the largest user of each kind of its resources."""
+    """One node's recent samples, and the largest user of each kind of its resources.
+
+    Each series has one value for each step of `step_s`, the latest first. A value is this node's share of the cluster's total.
+    """
 
     step_s: int
     series: dict[Key, list[float | None]]
@@ -59,14 +62,15 @@ def resources_of(replies: Mapping[int, Recent], missing: dict[int, str]) -> Reso
         for key, values in reply.series.items():
             window[key] = [_merged(key, shares) for shares in zip_longest(window.get(key, ()), values)]
     step_s = min((reply.step_s for reply in replies.values()), default=STEP_S_MIN)
-    found = []
+    resources = []
     for resource in assess(window, step_s):
         user = replies[int(resource.owner)].users.get(resource.kind) if resource.is_of_node else None
-        found.append(replace(resource, user=user))
-    return Resources(tuple(found), missing)
+        resources.append(replace(resource, user=user))
+    return Resources(tuple(resources), missing)
 
 
 def _merged(key: Key, shares: Iterable[float | None]) -> float | None:
+    """Combine the nodes' shares of one step: the largest for a series of a single replica, and otherwise their sum."""
     known = [share for share in shares if share is not None]
     if not known:
         return None

@@ -17,8 +17,11 @@ TEXTS_MAX: Final = 16
 TEXT_CHARS_MAX: Final = 1_000
 
 Key = tuple[int, int, str, int]  # the time, task, stream and offset of an entry, by which entries are ordered
-# "search" reads by time, up to the present. "begin" does too, but leaves the entries that may still grow to "follow", which reads
-# on from a position. "ship" is like "follow", but also waits to see whether the last line introduces a traceback.
+# How a log is read:
+# - "search" reads by time, up to the present.
+# - "begin" does too, but leaves the entries that may still grow to a later "follow".
+# - "follow" continues from a Position.
+# - "ship" is like "follow", but also waits to see whether the last line introduces a traceback.
 Mode = Literal["search", "begin", "follow", "ship"]
 Texts = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)], ...], msgspec.Meta(max_length=TEXTS_MAX)]
 
@@ -47,7 +50,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def dropped(self) -> int:
-        """The number of lines whose loss it reports."""
+        """The number of lost lines that this entry reports, if it is a notice that begins with such a number."""
         count = self.raw.partition(" ")[0].replace(",", "") if self.stream == NOTICES else ""
         return int(count) if count.isdecimal() else 0
 
@@ -78,9 +81,12 @@ class Query(Filter, frozen=True, kw_only=True):
 
     def admits(self, entry: Entry) -> bool:
         """Return whether an entry of the application belongs to this page or a later one."""
-        is_beyond = self.after is None or (entry.key < self.after if self.is_backward else entry.key > self.after)
+        if self.after is not None:
+            is_beyond = entry.key < self.after if self.is_backward else entry.key > self.after
+            if not is_beyond:
+                return False
         is_source = entry.task >= self.first_task and self.task in (0, entry.task) and self.workload in ("", entry.workload)
-        return is_beyond and is_source and self.since_us <= entry.time_us < self.until_us and self.admits_text(entry)
+        return is_source and self.since_us <= entry.time_us < self.until_us and self.admits_text(entry)
 
 
 class Position(msgspec.Struct, frozen=True):

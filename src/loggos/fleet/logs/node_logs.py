@@ -1,4 +1,8 @@
-"""An agent's access to the stamped output on its node, and to that on the others through their agents."""
+"""An agent's access to the stamped output on its node, and to that on the others through their agents.
+
+Output is *stamped* if the time of each line was recorded, so that it can be searched and merged. The node's runner stores it. The
+agent says which application it belongs to and for how long to keep it.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.client import RunnerClient
 
-SILENT: Final = "does not respond"
+SILENT: Final = "does not respond"  # the `failure` of a page whose node cannot be reached
 READS_MAX: Final = 4  # at a time, each of which is a process
 READ_TIMEOUT_S: Final = 5.0  # a runner cuts a scan short after a second
 ERASE_TIMEOUT_S: Final = 15.0
@@ -55,7 +59,10 @@ class NodeLogs:
         return replace(launch, logs=source_of(self._agent.machine, task, spec))
 
     async def written(self, after: int) -> tuple[int, list[str]]:
-        """Wait until applications have written since a version. Return the next one and them. Raises RunnerUnavailableError."""
+        """Wait until an application has written output since the version `after`.
+
+        Returns the new version, and the applications that have written. Raises RunnerUnavailableError.
+        """
         try:
             async with asyncio.timeout(WRITTEN_WAIT_S):
                 version, applications = await self._runner.log_call("written", WRITTEN_WAIT_S, after=after)
@@ -114,23 +121,38 @@ class NodeLogs:
         return False
 
     async def _keep_runner_informed(self) -> None:
-        """Send each change of the applications. The first message covers what was removed while the node was down."""
+        """Send the runner each application's retention whenever one changes.
+
+        The first message covers the applications that were removed while the node was down.
+        """
         machine = self._agent.machine
-        seen: list[Application] = []
+        applications: list[Application] = []
         has_changed = asyncio.Event()
-        self._agent.on_change.append(lambda: has_changed.set() if seen != list(machine.applications) else None)
+
+        def on_change() -> None:
+            if applications != list(machine.applications):
+                has_changed.set()
+
+        self._agent.on_change.append(on_change)
         while not await self._agent.catch_up():
             await self._agent.changed(RETRY_S)
-        sent = None
+        applied = None  # the retentions that the runner has fully applied, or None if the call must be repeated
         while True:
             has_changed.clear()
-            seen = list(machine.applications)
-            retentions = [(each, retention_of(machine, each.name)) for each in seen]
-            wanted = {each.name: (each.first_task, kept.keep_ms, kept.size_mib << 20) for each, kept in retentions}
+            applications = list(machine.applications)
+            wanted = {}
+            for application in applications:
+                retention = retention_of(machine, application.name)
+                wanted[application.name] = (application.first_task, retention.keep_ms, retention.size_mib << 20)
             pause_s = RETRY_S
             try:
-                sent = wanted if wanted == sent or await self._runner.log_call("retain_logs", applications=wanted) else None
+                if wanted != applied:
+                    is_done = await self._runner.log_call("retain_logs", applications=wanted)
+                    applied = wanted if is_done else None
             except RunnerUnavailableError as error:  # which the node's monitor reports
-                sent = None
+                applied = None
                 pause_s = OLDER_RUNNER_RETRY_S if is_unknown_call(error) else RETRY_S
-            await (asyncio.sleep(pause_s) if sent is None else has_changed.wait())
+            if applied is None:
+                await asyncio.sleep(pause_s)
+            else:
+                await has_changed.wait()

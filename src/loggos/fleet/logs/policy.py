@@ -41,17 +41,32 @@ def source_of(tables: FleetTables, task: Task, spec: WorkloadSpec) -> LogSource:
 def _release_of(tables: FleetTables, name: str, task: Task) -> int:
     """Return the release whose command a task is, or else the one that gives its workload the task's revision."""
     application = tables.applications[name]
-    releases = tables.releases_of(name)[::-1]
-    commands = [each.number for each in releases if task.run and each.run == task.run]
-    having = [each.number for each in releases if (task.workload, task.revision) in each.members]
-    active = [number for number in (application.current, application.good) if number in having]
-    return next(iter(commands or active or having), application.current or application.pending)
+    latest_first = tables.releases_of(name)[::-1]
+    for release in latest_first:
+        if task.run and release.run == task.run:
+            return release.number
+    with_revision = [release.number for release in latest_first if (task.workload, task.revision) in release.members]
+    for number in application.current, application.good:
+        if number in with_revision:
+            return number
+    if with_revision:
+        return with_revision[0]
+    return application.current or application.pending
+
+
+def _may_have_written(task: Task, query: Query) -> bool:
+    """Return whether a task's life overlaps the time of a query."""
+    if task.created_wall_ms * 1000 >= query.until_us:
+        return False
+    if task.holds_room or not task.exit:
+        return True
+    has_ended_before = 0 < task.exit.wall_ms * 1000 < query.since_us
+    return not has_ended_before
 
 
 def known_tasks(tables: FleetTables, query: Query) -> list[Task]:
     """Return the tasks of a query that have rows, have had a node, and may have written within its time."""
-    names = [query.workload] if query.workload else [each.name for each in tables.workloads_of(query.application)]
+    names = [query.workload] if query.workload else [workload.name for workload in tables.workloads_of(query.application)]
     tasks = [task for name in names for task in tables.tasks_of(name) if task.node and query.task in (0, task.id)]
-    tasks = [task for task in tasks if task.created_wall_ms * 1000 < query.until_us]
-    tasks = [task for task in tasks if task.holds_room or not task.exit or not 0 < task.exit.wall_ms * 1000 < query.since_us]
+    tasks = [task for task in tasks if _may_have_written(task, query)]
     return [task for task in tasks if query.workload or tables.spec_of(task).session is None]

@@ -33,7 +33,7 @@ def backup_settings(tables: FleetTables, volume: Volume) -> VolumeSpec | None:
     spec = spec_of_volume(tables, volume)
     if spec is None or managed_of(spec).archive(spec.name) or not volume.has_data:
         return None
-    return next((each for each in spec.volumes if each.name == volume.name and each.is_backed_up), None)
+    return next((settings for settings in spec.volumes if settings.name == volume.name and settings.is_backed_up), None)
 
 
 def needed_copies(tables: FleetTables) -> set[str]:
@@ -48,16 +48,23 @@ def needed_copies(tables: FleetTables) -> set[str]:
 
 
 def _with_newest_first(tables: FleetTables, copies: dict[int, str], copied_ms: Callable[[str], int | None]) -> dict[int, str]:
-    """Give replica 0 the newest copy, if the others follow its data. It becomes the primary before their nodes have joined."""
-    given = dict(copies)
-    for row in (each for each in tables.workloads if managed_of(tables.spec_of(each)).needs_majority):
-        volumes = [each for each in tables.volumes_of(row.name) if backup_settings(tables, each)]
-        volumes.sort(key=lambda each: each.replica)
-        if ids := [each.id for each in volumes if each.replica < row.replicas and each.id in copies]:
-            newest = max(ids, key=lambda each: copied_ms(copies[each]) or 0)
-            given[newest] = copies.get(volumes[0].id, "")
-            given[volumes[0].id] = copies[newest]
-    return given
+    """Give replica 0 the newest copy, if the others follow its data. It becomes the primary before their nodes have joined.
+
+    `copies` and the result map the id of a volume to the path of the copy that fills it.
+    """
+    assigned = dict(copies)
+    for workload in tables.workloads:
+        if not managed_of(tables.spec_of(workload)).needs_majority:
+            continue
+        volumes = [volume for volume in tables.volumes_of(workload.name) if backup_settings(tables, volume)]
+        volumes.sort(key=lambda volume: volume.replica)
+        with_copy = [volume for volume in volumes if volume.replica < workload.replicas and volume.id in copies]
+        if with_copy:
+            first = volumes[0]
+            newest = max(with_copy, key=lambda volume: copied_ms(copies[volume.id]) or 0)
+            assigned[newest.id] = copies.get(first.id, "")
+            assigned[first.id] = copies[newest.id]
+    return assigned
 
 
 def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | None], wall_ms: int) -> None:
@@ -67,10 +74,11 @@ def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | N
     """
     needed = needed_copies(fleet)
     fleet.lose_volumes()
-    lost = [each for each in fleet.volumes if each.has_data]
-    copies = {each.id: path for each in lost if (path := copy_path(each)) in needed and copied_ms(path) is not None}
+    lost = [volume for volume in fleet.volumes if volume.has_data]
+    paths = {volume.id: copy_path(volume) for volume in lost}
+    copies = {volume_id: path for volume_id, path in paths.items() if path in needed and copied_ms(path) is not None}
     copies = _with_newest_first(fleet, copies, copied_ms)
-    copied = {each.workload for each in lost if each.id in copies}
+    copied = {volume.workload for volume in lost if volume.id in copies}
     for volume in lost:
         if volume.id in copies:
             fleet.refill_volume(volume, copies[volume.id], wall_ms)

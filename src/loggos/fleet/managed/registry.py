@@ -23,9 +23,9 @@ UNMANAGED: Final = Managed()
 
 def managed_of(spec: WorkloadSpec) -> Managed:
     """Return the traits of a workload's kind, which are UNMANAGED for a user's own."""
-    for each in MANAGED:
-        if each.describes(spec):
-            return each
+    for managed in MANAGED:
+        if managed.describes(spec):
+            return managed
     return UNMANAGED
 
 

@@ -1,15 +1,20 @@
-"""Spares a costly periodic check of a database while nothing has been written to it."""
+"""Lets a costly periodic check of a database be skipped while nothing has been written to that database."""
 
 from __future__ import annotations
 
 from typing import Final
 
-PASSES_MIN: Final = 2  # a commit becomes visible only after it has been written, and a sign-in may have been under way
+# A state needs this many passes, because a commit becomes visible only after it has been written, and a sign-in may have been
+# under way during the first check.
+PASSES_MIN: Final = 2
 SKIP_S: Final = 60.0  # the longest time without a check
 
 
 class Repeats:
-    """Remembers the state in which a check has passed. A state is read before its check, and None is an unknown one."""
+    """Remembers the state in which a check has passed.
+
+    A state is any value that changes with each write. The caller reads it before the check, and passes None if it is unknown.
+    """
 
     def __init__(self) -> None:
         self._state: object = None

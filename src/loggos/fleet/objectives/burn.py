@@ -1,5 +1,8 @@
 """Judges a series of request counts against an availability, without I/O or state, so that every node gets the same verdict.
 
+A *miss* is a request that failed or was too slow. The *error budget* is the share of requests that may miss: 1 - availability. A
+`Step` holds the counts of one interval.
+
 An *episode* begins with a step that exceeds the error budget. It ends when the steps after its last such step have kept the
 budget for QUIET_S, and hold so many requests that the episode would have shown if it had continued. The objective is *missed*
 during an episode whose misses cannot be chance.
@@ -31,6 +34,7 @@ PERSISTENCE_S: Final = 30  # from the first to the last miss; a restart or one v
 SLOW_BURN_S: Final = 3 * 3600  # of an episode at any rate above the budget
 MISSES_MIN: Final = 3
 SURPRISE_MIN: Final = 12.0  # misses cannot be chance if the budget gives them a probability below e ** -12
+BUDGET_MARGIN: Final = 1.5  # A window's threshold is at least this many times the budget.
 EVIDENCE: Final = 10  # the requests that "met" needs, and the misses that must fail to appear for an episode to end
 
 
@@ -44,7 +48,7 @@ class Step(NamedTuple):
 
 
 class Window(NamedTuple):
-    """It burns from `factor` times the error budget, or from `share_max` of the requests if that is less."""
+    """A pair of periods up to now. Both must reach the threshold: `factor` times the error budget, but at most `share_max`."""
 
     long_s: int
     short_s: int
@@ -53,11 +57,17 @@ class Window(NamedTuple):
 
     def threshold(self, budget: float) -> float:
         """Return the share of misses from which it burns, which is never within the budget, and never out of reach."""
-        return max(min(self.factor * budget, self.share_max), min(1.5 * budget, (1 + budget) / 2))
+        capped = min(self.factor * budget, self.share_max)
+        halfway_to_all = (1 + budget) / 2
+        lowest = min(BUDGET_MARGIN * budget, halfway_to_all)
+        return max(capped, lowest)
 
 
-OUTAGE: Final = Window(180, 60, float("inf"), 0.5)
-WINDOWS: Final = (Window(HOUR_S, 300, 14.4, 0.05), Window(HISTORY_S, 1800, 6.0, 0.03))
+OUTAGE: Final = Window(long_s=180, short_s=60, factor=float("inf"), share_max=0.5)
+WINDOWS: Final = (
+    Window(long_s=HOUR_S, short_s=300, factor=14.4, share_max=0.05),
+    Window(long_s=HISTORY_S, short_s=1800, factor=6.0, share_max=0.03),
+)
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -74,18 +84,20 @@ class Verdict(msgspec.Struct, frozen=True):
 
 def total(steps: Sequence[Step], after_s: float = 0) -> Counts:
     """Return the sum of the steps that end after a time."""
-    counts = [step.counts for step in steps if step.end_s > after_s]
     statuses = Counter[int]()
     requests = errors = slow = unanswered = refused = delayed = 0
-    for each in counts:
-        if each.statuses:
-            statuses.update(each.statuses)
-        requests += each.requests
-        errors += each.errors
-        slow += each.slow
-        unanswered += each.unanswered
-        refused += each.refused
-        delayed += each.delayed
+    for step in steps:
+        if step.end_s <= after_s:
+            continue
+        counts = step.counts
+        if counts.statuses:
+            statuses.update(counts.statuses)
+        requests += counts.requests
+        errors += counts.errors
+        slow += counts.slow
+        unanswered += counts.unanswered
+        refused += counts.refused
+        delayed += counts.delayed
     return Counts(requests, errors, slow, unanswered, dict(statuses.most_common()), refused, delayed)
 
 
@@ -149,9 +161,11 @@ class _Sums:
 
     def _has_outage_ended(self, episode: _Episode) -> bool:
         """Return whether nearly all requests failed, and then one succeeded. A quiet site may get no more evidence for hours."""
-        first, last = episode.first, episode.last
+        first = episode.first
+        last = episode.last
         missed, requests = self.between(first, last)
-        is_outage = last > first and 2 * missed > requests and self._good(first + 1, last - 1) <= 1
+        most_missed = 2 * missed > requests
+        is_outage = last > first and most_missed and self._good(first + 1, last - 1) <= 1
         return is_outage and self._good(last, len(self.steps) - 1) > 0
 
     def _good(self, first: int, last: int) -> int:
@@ -160,10 +174,11 @@ class _Sums:
 
     def episodes(self, now_s: int) -> Iterator[_Episode]:
         """Yield the episodes in order."""
-        first = last = -1
-        relapse_until_s = 0
+        first = last = -1  # the positions of the open episode's first and last bad steps; `first` is -1 while none is open
+        relapse_until_s = 0  # an episode that begins before this time is a relapse
         is_significant = False
         for position, step in enumerate(self.steps):
+            # These count the steps since the open episode's last bad one, or else only this step.
             missed, requests = self.between(position if first < 0 else last + 1, position)
             if step.counts.missed and missed > self.budget * requests:
                 if first < 0:
@@ -174,23 +189,26 @@ class _Sums:
             elif first >= 0:
                 is_relapse = is_significant and self.steps[first].start_s < relapse_until_s
                 next_s = self.steps[position + 1].start_s if position + 1 < len(self.steps) else now_s
-                is_long = next_s - self._ends_s[last] >= (RELAPSE_S if is_relapse else QUIET_S)
-                if is_long and missed <= self.budget * requests and self.would_have_shown(first, last, requests):
+                needed_quiet_s = RELAPSE_S if is_relapse else QUIET_S
+                is_quiet = next_s - self._ends_s[last] >= needed_quiet_s and missed <= self.budget * requests
+                if is_quiet and self.would_have_shown(first, last, requests):
                     yield _Episode(first, last, is_significant, is_open=False)
-                    relapse_until_s = self._ends_s[last] + RELAPSE_S if is_significant else relapse_until_s
+                    if is_significant:
+                        relapse_until_s = self._ends_s[last] + RELAPSE_S
                     first = -1
         if first >= 0:
             yield _Episode(first, last, is_significant, is_open=True)
 
     def burn(self, episode: _Episode, now_s: int, covered_s: float) -> Burn:
-        """Return how fast an open episode burns. A window that the history covers only in part needs as much more."""
+        """Return how fast an open episode burns. The share of a long window is scaled by the part that the history covers."""
         lasted_s = self.steps[episode.last].start_s - self.steps[episode.first].start_s
         if lasted_s < PERSISTENCE_S:
             return ""
         for window in (OUTAGE, *WINDOWS):
             covered = 1.0 if window is OUTAGE else min(covered_s / window.long_s, 1.0)
-            shares = (covered * self.share_after(now_s - window.long_s), self.share_after(now_s - window.short_s))
-            if min(shares) >= window.threshold(self.budget):
+            long_share = covered * self.share_after(now_s - window.long_s)
+            short_share = self.share_after(now_s - window.short_s)
+            if min(long_share, short_share) >= window.threshold(self.budget):
                 return "fast"
         return "slow" if lasted_s >= SLOW_BURN_S and self.share_after(now_s - QUIET_S) > self.budget else ""
 
@@ -199,16 +217,21 @@ def judge(steps: Sequence[Step], availability: float, now_s: int, covered_s: flo
     """Return the verdict at `now_s`. The steps are in order, and were recorded for `covered_s` of the last HISTORY_S."""
     sums = _Sums(steps, 1 - availability)
     episodes = list(sums.episodes(now_s))
-    recovered_s = max((steps[each.last].end_s for each in episodes if each.is_significant and not each.is_open), default=0)
-    if episodes and (latest := episodes[-1]).is_open:
+    ended = [episode for episode in episodes if episode.is_significant and not episode.is_open]
+    recovered_s = max((steps[episode.last].end_s for episode in ended), default=0)
+    if episodes and episodes[-1].is_open:
+        latest = episodes[-1]
         since_s = sums.began_s(latest) if latest.is_significant else steps[latest.first].start_s
         last_miss_s = steps[latest.last].end_s
-        if latest.is_significant and sums.is_recovering(latest, now_s):
-            return Verdict("missed", total(steps, since_s), "", since_s, last_miss_s, is_recovering=True)
         if latest.is_significant:
-            return Verdict("missed", total(steps, since_s), sums.burn(latest, now_s, covered_s), since_s, last_miss_s)
-        if sums.share_after(max(recovered_s, min(since_s, now_s - HOUR_S))) > sums.budget:
-            return Verdict("unknown", total(steps, since_s), "", since_s, last_miss_s, recovered_s)
+            is_recovering = sums.is_recovering(latest, now_s)
+            burn: Burn = "" if is_recovering else sums.burn(latest, now_s, covered_s)
+            return Verdict("missed", total(steps, since_s), burn, since_s, last_miss_s, is_recovering=is_recovering)
+        # The misses may be chance. They leave doubt only if they exceed the budget of the last hour, or of the whole episode.
+        doubt_from_s = min(since_s, now_s - HOUR_S)
+        if sums.share_after(max(recovered_s, doubt_from_s)) > sums.budget:
+            return Verdict("unknown", total(steps, since_s), since_s=since_s, last_miss_s=last_miss_s, recovered_s=recovered_s)
     recent = total(steps, max(now_s - HOUR_S, recovered_s))
-    is_known = recent.requests > 0 and sums.between(0, len(steps) - 1)[1] >= EVIDENCE
+    _, all_requests = sums.between(0, len(steps) - 1)
+    is_known = recent.requests > 0 and all_requests >= EVIDENCE
     return Verdict("met" if is_known else "unknown", recent, recovered_s=recovered_s)

@@ -1,4 +1,9 @@
-"""Combines the verdicts on a service's visitors and on its probes into its standing, and puts them into words, without I/O."""
+"""Combines the verdicts on a service's visitors and on its probes into its standing, and puts them into words, without I/O.
+
+There are two kinds of evidence: the requests of real *visitors*, which the proxies count, and each node's *probes*. burn.py gives
+a `Verdict` on each. The *standing* says whether the objective is "met", "missed" or "unknown", and why. A verdict with a
+`since_s` has an open episode of misses, which may still be chance.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +16,14 @@ import msgspec
 from loggos.base.durations import duration
 from loggos.base.plurals import counted
 from loggos.fleet.objectives.burn import EVIDENCE, HISTORY_S, HOUR_S, QUIET_S, Step, Verdict, judge, total
-from loggos.fleet.objectives.standing import Counts, Standing
+from loggos.fleet.objectives.standing import Burn, Counts, Standing, State
 from loggos.fleet.objectives.unanswered import judge_unanswered, with_all_unanswered, without_unanswered
 from loggos.fleet.specs.goal import DEFAULT_AVAILABILITY, Goal
 
 PROMPT_PER_S: Final = 0.1  # fewer requests reveal neither an outage within 5 minutes, nor 10 % of errors within an hour
+MINUTE_S: Final = 60
+FIVE_MINUTES_S: Final = 300
+RELEASE_SLACK_S: Final = 10  # A release up to this long after the start of a step still counts as earlier than its misses.
 
 
 class Probed(msgspec.Struct, frozen=True):
@@ -41,32 +49,95 @@ class Evidence(NamedTuple):
 
 
 def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Standing:
-    """Return a service's standing. One miss is enough for "missed", and "met" needs that nothing is in doubt."""
-    if evidence.is_in_maintenance:  # the proxies count none of those requests
-        summary = "its application is in maintenance mode"
-        last_5m, last_hour = (total(evidence.steps, now_s - span_s) for span_s in (300, HOUR_S))
-        return Standing(service=service, goal=goal, state="unknown", summary=summary, last_5m=last_5m, last_hour=last_hour)
+    """Return a service's standing. One verdict is enough for "missed", and "met" needs that nothing is in doubt."""
+    if evidence.is_in_maintenance:
+        return _in_maintenance(service, goal, evidence, now_s)
     visitors, steps = _judge_visitors(goal, evidence, now_s)
-    probes = [each.verdict for each in evidence.probes.values()]
-    if visitors.since_s and any(each.recovered_s + QUIET_S >= visitors.last_miss_s for each in probes):
+    probes = [probed.verdict for probed in evidence.probes.values()]
+    if visitors.since_s and any(probe.recovered_s + QUIET_S >= visitors.last_miss_s for probe in probes):
         visitors = Verdict()  # the probes have failed together with the visitors, and have since recovered
     verdicts = [visitors, *probes]
-    missed = [each for each in verdicts if each.state == "missed"]
-    last_5m, last_hour = total(steps, now_s - 300), total(steps, now_s - HOUR_S)
-    silent_s = now_s - steps[-1].end_s if steps else 0
-    has_ceased = silent_s > QUIET_S and last_hour.requests * silent_s >= EVIDENCE * HOUR_S  # the proxy or DNS may have failed
-    is_probe_met = any(each.state == "met" for each in probes)
+    missed = [verdict for verdict in verdicts if verdict.state == "missed"]
+    last_5m = total(steps, now_s - FIVE_MINUTES_S)
+    last_hour = total(steps, now_s - HOUR_S)
+
+    ceased_s = _ceased_s(steps, last_hour, now_s)
+    is_probe_met = any(probe.state == "met" for probe in probes)
     is_untimed = bool(goal.latency_s and evidence.untimed and visitors.counts.requests)
     is_unanswered = _is_unanswered(visitors, goal)
-    is_in_doubt = is_untimed or any(each.since_s for each in verdicts)
-    is_met = not (is_in_doubt or is_unanswered) and (is_probe_met or (visitors.state == "met" and not has_ceased))
-    has_no_miss = not any(step.counts.missed for step in steps) and (is_probe_met or not is_unanswered)
-    since_s = min((each.since_s for each in missed), default=0)
+    is_in_doubt = is_untimed or any(verdict.since_s for verdict in verdicts)
+    has_proof = is_probe_met or (visitors.state == "met" and not ceased_s)
+    state: State = "unknown"
+    if missed:
+        state = "missed"
+    elif has_proof and not is_in_doubt and not is_unanswered:
+        state = "met"
+
+    of_visitors = _of_visitors(visitors, total(steps, now_s - MINUTE_S), goal, now_s)
+    if ceased_s and visitors.counts.requests:
+        of_visitors += f", but none has arrived for {duration(1000 * ceased_s)}"
+    is_recovering = bool(missed) and all(verdict.is_recovering for verdict in missed)
+
+    since_s = min((verdict.since_s for verdict in missed), default=0)
     step_s = next((step.end_s - since_s for step in steps if step.start_s == since_s), 0)
-    clauses = [_of_visitors(visitors, total(steps, now_s - 60), goal, now_s), *_of_probes(evidence.probes)]
-    if has_ceased and visitors.counts.requests:
-        clauses[0] += f", but none has arrived for {duration(1000 * silent_s)}"
-    if is_recovering := bool(missed) and all(each.is_recovering for each in missed):
+    failing = tuple(node for node, probed in evidence.probes.items() if probed.verdict.state == "missed")
+    has_no_miss = not any(step.counts.missed for step in steps) and (is_probe_met or not is_unanswered)
+    requests_per_s = max(last_5m.requests / FIVE_MINUTES_S, last_hour.requests / HOUR_S)
+    latest_misses = last_5m if last_5m.missed else visitors.counts
+    return Standing(
+        service=service,
+        goal=goal,
+        state=state,
+        summary=_summary(of_visitors, evidence, is_recovering=is_recovering, is_untimed=is_untimed),
+        burn=_fastest_burn(missed),
+        since_s=since_s,
+        since_step_s=step_s,
+        release=_release_at(evidence.release_times, since_s, step_s) if missed else "",
+        failing_nodes=failing if is_probe_met else (),
+        recovered_s=max(verdict.recovered_s for verdict in verdicts),
+        is_recovering=is_recovering,
+        is_clean=evidence.covered_s >= HISTORY_S - HOUR_S and has_no_miss and not is_in_doubt,
+        needs_probe=evidence.lacks_probe and requests_per_s < PROMPT_PER_S,
+        has_queue=evidence.has_queue,
+        is_overloaded=visitors.state == "missed" and latest_misses.is_due_to_queue,
+        last_5m=last_5m,
+        last_hour=last_hour,
+    )
+
+
+def _in_maintenance(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Standing:
+    """Return the standing during maintenance mode, in which the proxies count no requests."""
+    return Standing(
+        service=service,
+        goal=goal,
+        state="unknown",
+        summary="its application is in maintenance mode",
+        last_5m=total(evidence.steps, now_s - FIVE_MINUTES_S),
+        last_hour=total(evidence.steps, now_s - HOUR_S),
+    )
+
+
+def _ceased_s(steps: Sequence[Step], last_hour: Counts, now_s: int) -> int:
+    """Return for how long no visitor has come, if that is too long for the last hour's rate, and otherwise 0.
+
+    The proxy or DNS may then have failed, so the earlier successes prove nothing.
+    """
+    silent_s = now_s - steps[-1].end_s if steps else 0
+    were_many_expected = last_hour.requests * silent_s >= EVIDENCE * HOUR_S
+    return silent_s if silent_s > QUIET_S and were_many_expected else 0
+
+
+def _fastest_burn(verdicts: Sequence[Verdict]) -> Burn:
+    burns = {verdict.burn for verdict in verdicts}
+    if "fast" in burns:
+        return "fast"
+    return "slow" if "slow" in burns else ""
+
+
+def _summary(of_visitors: str, evidence: Evidence, *, is_recovering: bool, is_untimed: bool) -> str:
+    """Join the clause about the visitors with those about the probes, and about what is unknown."""
+    clauses = [of_visitors, *_of_probes(evidence.probes)]
+    if is_recovering:
         clauses.insert(0, "its requests succeed again, which must last for some minutes")
     if is_untimed:
         clauses.append(
@@ -74,27 +145,7 @@ def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Sta
         )
     if evidence.missing:
         clauses.append(f"the requests through {_nodes(evidence.missing)} are unknown, since their history cannot be read")
-    failing = tuple(node for node, each in evidence.probes.items() if each.verdict.state == "missed")
-    burns = {each.burn for each in missed}
-    return Standing(
-        service=service,
-        goal=goal,
-        state="missed" if missed else "met" if is_met else "unknown",
-        summary="; ".join(clauses),
-        burn="fast" if "fast" in burns else "slow" if "slow" in burns else "",
-        since_s=since_s,
-        since_step_s=step_s,
-        release=_release_at(evidence.release_times, since_s, step_s) if missed else "",
-        failing_nodes=failing if is_probe_met else (),
-        recovered_s=max(each.recovered_s for each in verdicts),
-        is_recovering=is_recovering,
-        is_clean=evidence.covered_s >= HISTORY_S - HOUR_S and has_no_miss and not is_in_doubt,
-        needs_probe=evidence.lacks_probe and max(last_5m.requests / 300, last_hour.requests / HOUR_S) < PROMPT_PER_S,
-        has_queue=evidence.has_queue,
-        is_overloaded=visitors.state == "missed" and (last_5m if last_5m.missed else visitors.counts).is_due_to_queue,
-        last_5m=last_5m,
-        last_hour=last_hour,
-    )
+    return "; ".join(clauses)
 
 
 def _judge_visitors(goal: Goal, evidence: Evidence, now_s: int) -> tuple[Verdict, Sequence[Step]]:
@@ -103,7 +154,8 @@ def _judge_visitors(goal: Goal, evidence: Evidence, now_s: int) -> tuple[Verdict
     verdict = judge(certain, goal.availability, now_s, evidence.covered_s)
     if not any(step.counts.unanswered or step.left for step in evidence.steps):
         return verdict, certain
-    steps, earlier = with_all_unanswered(evidence.steps), with_all_unanswered(evidence.earlier)
+    steps = with_all_unanswered(evidence.steps)
+    earlier = with_all_unanswered(evidence.earlier)
     verdict = judge_unanswered(verdict, steps, earlier, goal.availability, now_s, evidence.covered_s)
     return verdict, steps if verdict.state == "missed" and verdict.counts.unanswered else certain
 
@@ -116,17 +168,21 @@ def _is_unanswered(verdict: Verdict, goal: Goal) -> bool:
 
 def _release_at(times: Sequence[tuple[int, str]], since_s: int, step_s: int) -> str:
     """Return the releases of the step in which a miss began, or else the last one before it."""
-    if during := [name for time_s, name in sorted(times) if since_s + 10 < time_s < since_s + step_s]:
+    before_until_s = since_s + RELEASE_SLACK_S
+    if during := [name for time_s, name in sorted(times) if before_until_s < time_s < since_s + step_s]:
         return f"{' and '.join(during)}, applied at about that time"
-    time_s, name = max((each for each in times if each[0] <= since_s + 10), default=(0, ""))
-    return name and f"{name}, applied {duration(1000 * (since_s - time_s))} earlier"
+    earlier = [(time_s, name) for time_s, name in times if time_s <= before_until_s]
+    time_s, name = max(earlier, default=(0, ""))
+    return f"{name}, applied {duration(1000 * (since_s - time_s))} earlier" if name else ""
 
 
 def _nodes(nodes: Sequence[int]) -> str:
-    return f"node{'s' * (len(nodes) > 1)} {', '.join(map(str, sorted(nodes)))}"
+    noun = "nodes" if len(nodes) > 1 else "node"
+    return f"{noun} {', '.join(map(str, sorted(nodes)))}"
 
 
 def _misses(counts: Counts, goal: Goal) -> str:
+    """Return the misses by their cause, such as "3 got status 500, 1 got no response"."""
     were = "was" if counts.refused == 1 else "were"
     parts = {f"{were} refused by the proxy because the replicas were busy": counts.refused}
     for status, count in counts.statuses.items():
@@ -141,6 +197,7 @@ def _misses(counts: Counts, goal: Goal) -> str:
 
 
 def _of_visitors(verdict: Verdict, last_minute: Counts, goal: Goal, now_s: int) -> str:
+    """Return the summary's clause about the visitors' requests."""
     counts = verdict.counts
     requests = counted(counts.requests, "request")
     if verdict.since_s:
@@ -150,8 +207,9 @@ def _of_visitors(verdict: Verdict, last_minute: Counts, goal: Goal, now_s: int) 
         if verdict.state == "unknown":
             return f"{text}, which may be chance"
         has_worsened = 2 * last_minute.missed > last_minute.requests and 2 * counts.missed < counts.requests
-        latest = f"{last_minute.missed:,} of {counted(last_minute.requests, 'request')} missed it in the last minute; "
-        return latest * has_worsened + text
+        if has_worsened:  # Most requests miss now, although most of the episode's have not.
+            return f"{last_minute.missed:,} of {counted(last_minute.requests, 'request')} missed it in the last minute; {text}"
+        return text
     if not counts.requests:
         return "no visitors were counted in the last hour"
     window = "in the last hour"
@@ -161,21 +219,22 @@ def _of_visitors(verdict: Verdict, last_minute: Counts, goal: Goal, now_s: int) 
         advice = "" if goal.latency_s else ": unless they are long polls, set the objective's `latency`"
         return f"{counts.unanswered:,} of {requests} got no response {window}{advice}"
     good = f"{counts.requests - counts.missed:,} of {requests} succeeded {window}"
-    return good + ", which is too few to judge" * (verdict.state == "unknown")
+    return f"{good}, which is too few to judge" if verdict.state == "unknown" else good
 
 
 def _of_probes(probes: dict[int, Probed]) -> list[str]:
-    nodes: dict[str, list[int]] = {}
+    """Return the summary's clauses about the probes. Nodes with the same result share a clause."""
+    nodes: dict[str, list[int]] = {}  # by clause, in which {} stands for the nodes
     reasons: dict[str, str] = {}  # those that differ only in the time that a response took are one
-    for node, each in probes.items():
-        if each.verdict.state == "met":
+    for node, probed in probes.items():
+        if probed.verdict.state == "met":
             text = "the probe succeeds through {}"
-        elif each.verdict.since_s:
-            reason = reasons.setdefault(each.reason.partition(" after ")[0], each.reason)
+        elif probed.verdict.since_s:
+            reason = reasons.setdefault(probed.reason.partition(" after ")[0], probed.reason)
             text = f"the probe has failed through {{}}, last with {reason}"
-        elif each.reason and not each.verdict.counts.requests:
-            text = f"the probe through {{}} gets {each.reason}, which proves nothing: choose another path"
+        elif probed.reason and not probed.verdict.counts.requests:
+            text = f"the probe through {{}} gets {probed.reason}, which proves nothing: choose another path"
         else:
             text = "too few probes have passed through {} so far"
         nodes.setdefault(text, []).append(node)
-    return [text.replace("{}", _nodes(own), 1) for text, own in nodes.items()]
+    return [text.replace("{}", _nodes(numbers), 1) for text, numbers in nodes.items()]

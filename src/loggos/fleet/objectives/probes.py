@@ -54,8 +54,9 @@ async def _get(address: tuple[str, int], host: str, path: str, *, is_encrypted: 
     try:
         began_s = asyncio.get_running_loop().time()
         writer.write(_REQUEST.format(path, host, PROBE_FIELD).encode())
-        while (head := await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 1"):
-            pass
+        head = await reader.readuntil(b"\r\n\r\n")
+        while head.startswith(b"HTTP/1.1 1"):  # an interim response
+            head = await reader.readuntil(b"\r\n\r\n")
         return head, asyncio.get_running_loop().time() - began_s
     finally:
         writer.transport.abort()
@@ -66,15 +67,18 @@ def proxy_of(machine: FleetStateMachine, node: int, task: Task | None) -> tuple[
     spec = machine.spec_of(task or machine.workloads[PROXY])
     offer = machine.nodes[node].offer
     port = task.port if task else spec.port or offer.proxy_port
-    is_encrypted = CERTIFICATE_VARIABLE in dict(spec.environment)
-    return (offer.host, port), replace(spec.tls or ProxyTls(0, 0), https_port=port) if is_encrypted else spec.tls
+    tls = spec.tls
+    if CERTIFICATE_VARIABLE in dict(spec.environment):  # With its own certificate, the proxy's main port speaks TLS.
+        tls = replace(tls or ProxyTls(0, 0), https_port=port)
+    return (offer.host, port), tls
 
 
 async def response_head(address: tuple[str, int], tls: ProxyTls | None, host: str, path: str) -> tuple[bytes, float]:
     """Return the head of a proxy's response after its redirect to HTTPS, and the time that it took."""
-    head, took_s = await _get(address, host, path, is_encrypted=tls is not None and address[1] == tls.https_port)
+    proxy_host, proxy_port = address
+    head, took_s = await _get(address, host, path, is_encrypted=tls is not None and proxy_port == tls.https_port)
     if tls is not None and re.search(rb"\r\nlocation: https://%b[:/]" % re.escape(host.encode()), head.lower()):
-        return await _get((address[0], tls.https_port), host, path, is_encrypted=True)
+        return await _get((proxy_host, tls.https_port), host, path, is_encrypted=True)
     return head, took_s
 
 
@@ -96,13 +100,16 @@ async def probe(address: tuple[str, int], tls: ProxyTls | None, host: str, path:
     except OSError as error:
         return Counts(1, errors=1), f"no connection to the proxy ({os.strerror(error.errno or 0).lower()})"
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-        head, took_s = b"", 0.0
+        return Counts(1, errors=1), "no valid response"
     if (match := _STATUS.match(head)) is None:
         return Counts(1, errors=1), "no valid response"
     if is_maintenance_page(head):  # the proxy and the agent learn of a change at different times
         return Counts(), _MAINTENANCE
-    if (status := int(match[1])) >= 300:
-        return Counts(1, errors=1, statuses={status: 1}) if status >= 500 else Counts(), f"status {status}"
+    status = int(match[1])
+    if status >= 500:
+        return Counts(1, errors=1, statuses={status: 1}), f"status {status}"
+    if status >= 300:
+        return Counts(), f"status {status}"
     if goal.latency_s and took_s > goal.latency_s:
         return Counts(1, slow=1), f"a response after {took_s * 1000:,.0f} ms"
     return Counts(1), ""
@@ -114,7 +121,7 @@ class ProbeLog:
     def __init__(self) -> None:
         self._steps: deque[Step] = deque(maxlen=HISTORY_S // INTERVAL_S)
         self._reason = ""
-        self._is_proof = True
+        self._is_proof = True  # whether the last probe has shown anything, which one with a 3xx or 4xx has not
 
     def add(self, time_s: int, counts: Counts, reason: str) -> None:
         """Add the result of `probe`. One that proves nothing still shows that the failures before and after it are separate."""
@@ -144,14 +151,16 @@ class Prober:
         return self._context.env.clock.wall_ms() // 1000
 
     def _targets(self) -> dict[str, WorkloadSpec]:
-        machine, node = self._context.machine, self._context.machine.nodes.get(self._context.config.id)
+        """Return the services that this node probes, by name."""
+        machine = self._context.machine
+        node = machine.nodes.get(self._context.config.id)
         specs = [spec for spec in served_specs(machine) if spec.objective and spec.objective.probe]
         specs = [spec for spec in specs if not is_in_maintenance(machine, spec)]
         proxy = machine.workloads.get(PROXY)
         if not specs or proxy is None or node is None or node.is_draining or node.is_in_maintenance:
             return {}
-        is_chosen = bool(machine.spec_of(proxy).constraints or node.offer.taints)  # so this node may be meant to have none
-        if is_chosen and all(task.node != node.node for task in machine.open_tasks_of(PROXY)):
+        may_be_excluded = bool(machine.spec_of(proxy).constraints or node.offer.taints)  # so it may be meant to have no proxy
+        if may_be_excluded and all(task.node != node.node for task in machine.open_tasks_of(PROXY)):
             return {}
         return {spec.name: spec for spec in specs if machine.workloads[spec.name].stable}  # a first rollout has its own problems
 
@@ -168,7 +177,8 @@ class Prober:
             await asyncio.sleep(INTERVAL_S)
 
     def _proxy(self) -> tuple[tuple[str, int], ProxyTls | None]:
-        machine, node = self._context.machine, self._context.config.id
+        machine = self._context.machine
+        node = self._context.config.id
         task = next((task for task in machine.open_tasks_of(PROXY) if task.node == node and task.is_published), None)
         return proxy_of(machine, node, task)
 

@@ -1,4 +1,4 @@
-"""Tells a service that hangs from one whose clients leave by habit, without I/O.
+"""Distinguishes a service that hangs from one whose clients often leave before the response, without I/O.
 
 To the proxy, a request that times out looks like an idle long poll, or like a visitor who has clicked again. But the
 share of those is steady. So requests without a response miss the objective when their share is far above the service's usual one.
@@ -14,11 +14,12 @@ from msgspec.structs import replace
 from loggos.fleet.objectives.burn import HOUR_S, Step, Verdict, judge, total
 
 USUAL_S: Final = 7 * 86_400  # of earlier hours, from which the usual share is taken
-BATCH: Final = 100  # the requests that give a share
+BATCH: Final = 100  # Requests are grouped into batches of at least this many, and each batch gives one share.
 USUAL_QUANTILE: Final = 0.9  # of the batches, so that nights and weekends are usual, and a past outage is not
-USUAL_MAX: Final = 0.95  # a share that is an outage, however long it has lasted
-FIRST_MAX: Final = 0.75  # the same for a service's first requests
-FIRST_TOLERATED: Final = 0.5  # while nothing is usual; this burns from FIRST_MAX
+USUAL_MAX: Final = 0.95  # A batch with this share is an outage, and never usual, however long it has lasted.
+FIRST_MAX: Final = 0.75  # The same limit for a service's first requests.
+FIRST_TOLERATED: Final = 0.5  # The share that is tolerated while none is usual. With it, a miss burns from FIRST_MAX.
+CHANCE_REQUESTS: Final = 4  # are added to a batch's unanswered requests, to allow for chance in a small count
 
 
 def without_unanswered(steps: Sequence[Step]) -> list[Step]:
@@ -35,15 +36,23 @@ def with_all_unanswered(steps: Sequence[Step]) -> list[Step]:
 
 
 def _tolerated_shares(steps: Sequence[Step], share_max: float) -> Iterator[float]:
-    """Yield a share for each batch. It has twice the batch's odds, and allows for the chance in a small count."""
+    """Yield the share of unanswered requests that each batch makes tolerable: the one with twice the batch's odds.
+
+    A batch whose own share reaches `share_max` is left out.
+    """
     unanswered = requests = 0
     for step in steps:
         unanswered += step.counts.unanswered
         requests += max(step.counts.requests - step.counts.errors, step.counts.unanswered)
         if requests >= BATCH:
             if unanswered < share_max * requests:
-                yield (2 * unanswered + 4) / (requests + unanswered + 4)
+                yield (2 * unanswered + CHANCE_REQUESTS) / (requests + unanswered + CHANCE_REQUESTS)
             unanswered = requests = 0
+
+
+def _urgency(verdict: Verdict) -> tuple[bool, bool, bool]:
+    """Order missed verdicts: a fast burn is the most urgent, then a slow one, then any miss that is not recovering."""
+    return verdict.burn == "fast", bool(verdict.burn), not verdict.is_recovering
 
 
 def judge_unanswered(
@@ -58,8 +67,8 @@ def judge_unanswered(
     else:
         tolerated = next(_tolerated_shares(steps, FIRST_MAX), FIRST_TOLERATED)
     unusual = judge(steps, availability * (1 - tolerated), now_s, covered_s)
-    if missed := [each for each in (unusual, certain) if each.state == "missed"]:
-        return max(missed, key=lambda each: (each.burn == "fast", bool(each.burn), not each.is_recovering))
+    if missed := [verdict for verdict in (unusual, certain) if verdict.state == "missed"]:
+        return max(missed, key=_urgency)
     if certain.since_s:
         return certain
     recovered_s = max(certain.recovered_s, unusual.recovered_s)

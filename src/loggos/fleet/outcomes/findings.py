@@ -23,18 +23,18 @@ def replica_findings(spec: WorkloadSpec, inspections: Mapping[int, Inspection], 
     for task, inspection in inspections.items():
         if inspection.page_problem:
             yield _of_front_page(spec, task, inspection)
-    databases = {task: each.databases for task, each in inspections.items() if each.databases}
+    databases = {task: inspection.databases for task, inspection in inspections.items() if inspection.databases}
     if databases:
         named = f" {_listed(databases)}" if names_files else ""
-        what = f"It keeps an SQLite database{named} outside a volume, so each release or restart loses its data."
+        what = f"It keeps an SQLite database{named} outside a volume, so inspection release or restart loses its data."
         yield Finding("unkept_database", what, _database_advice(spec), tasks=tuple(databases))
-    files = {task: each.files for task, each in inspections.items() if each.files}
+    files = {task: inspection.files for task, inspection in inspections.items() if inspection.files}
     if files:
         named = _listed(files) if names_files else "files"
         what = f"It has written {named} outside a volume since it became ready. Each release or restart loses that."
         advice = f"If that is data, keep it in a `bucket` or on a volume. {_volume_advice(spec)}."
         yield Finding("unkept_files", what, advice, tasks=tuple(files))
-    if unknown := next((each.unknown for each in inspections.values() if each.unknown), ""):
+    if unknown := next((inspection.unknown for inspection in inspections.values() if inspection.unknown), ""):
         yield unchecked(f"whether it writes data outside a volume is unknown: {unknown}")
 
 
@@ -46,7 +46,7 @@ def unchecked(reason: str) -> Finding:
 def unused_database(spec: WorkloadSpec, database: WorkloadSpec) -> Finding:
     """Return the finding about a service whose database shows no sign of any client."""
     variables = managed_of(database).client_variables(variable_prefix(spec, database.name), is_only=False)
-    url = next(each for each in variables if each.endswith("_URL"))
+    url = next(variable for variable in variables if variable.endswith("_URL"))
     what = f"It uses {database.name}, which is empty, and to which nothing is connected."
     advice = (
         "If it should have connected by this time, find the variable in which it expects the address, and set that in `env`, "
@@ -59,7 +59,7 @@ def _of_front_page(spec: WorkloadSpec, task: int, inspection: Inspection) -> Fin
     problem = inspection.page_problem
     if is_timeout(problem):
         advice = "It may be busy, or still loading. If that lasts, its output may show what it waits for."
-        return Finding("front_page", f"Its front page is slow: {problem}.", advice, False, (task,))
+        return Finding("front_page", f"Its front page is slow: {problem}.", advice, is_problem=False, tasks=(task,))
     advice = f"A variable or a migration may be missing. See its output with `loggos fleet logs {spec.name}`."
     if problem.endswith("returned 400"):
         host = inspection.page_host or "the nodes' addresses"
@@ -84,6 +84,6 @@ def _joined(names: Sequence[str]) -> str:
 
 
 def _listed(by_task: Mapping[int, Sequence[str]]) -> str:
-    paths = sorted({path for own in by_task.values() for path in own})
+    paths = sorted({path for written in by_task.values() for path in written})
     further = " and further files" if len(paths) > PATHS_NAMED else ""
     return ", ".join(paths[:PATHS_NAMED]) + further

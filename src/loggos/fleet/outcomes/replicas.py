@@ -25,10 +25,11 @@ if TYPE_CHECKING:
 
 INSPECT: Final = "replica.inspect"
 INSPECT_S: Final = 10.0  # more than a front page may take
+PATH_CHARS_MAX: Final = 200  # of a path's end, in a message
 
 
 class Inspect(msgspec.Struct, frozen=True):
-    """Names a replica. One of each service is also asked for its front page."""
+    """The request INSPECT, which names a replica. With `visits`, its front page is requested too, as for one of each service."""
 
     task: int
     visits: bool
@@ -75,11 +76,14 @@ class ReplicaInspector:
         check = checks_of(machine, task).front_page
         if check is None:
             return Inspection()
-        proxy = min((each for each in machine.open_tasks_of(PROXY) if each.is_published), key=attrgetter("node"), default=None)
-        host = origin_at(machine.spec_of(proxy), proxy.port, check.host).authority if proxy and check.host else check.host
+        proxies = [proxy for proxy in machine.open_tasks_of(PROXY) if proxy.is_published]
+        host = check.host
+        if proxies and host:
+            proxy = min(proxies, key=attrgetter("node"))
+            host = origin_at(machine.spec_of(proxy), proxy.port, host).authority
         return Inspection(await self._probe.problem(task.port, replace(check, host=host, rejects_bad_request=True)), host)
 
 
 def _as_text(paths: list[str]) -> tuple[str, ...]:
     """Return paths that fit into a message. A task chooses them, so they may be long, or not valid in UTF-8."""
-    return tuple(path[-200:].encode(errors="replace").decode() for path in paths)
+    return tuple(path[-PATH_CHARS_MAX:].encode(errors="replace").decode() for path in paths)

@@ -1,4 +1,4 @@
-"""The proxy that starts together with a routed service. That takes no right, since the caller cannot shape it."""
+"""Adds the proxy to a deployment whose services have routes. That needs no right, since the caller cannot configure it."""
 
 from __future__ import annotations
 
@@ -25,5 +25,6 @@ def missing_proxy(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> list[Wo
         return [default_proxy()]
     if not proxy.is_stopped and proxy.failed != proxy.revision:
         return []
-    spec = tables.spec_of(proxy)  # its certificate may have been renewed since
-    return [replace(spec, secrets=tuple(SecretRef(each.name) for each in spec.secrets))]
+    # The proxy is stopped or has failed. Its secrets are named without versions, since its certificate may have been renewed.
+    spec = tables.spec_of(proxy)
+    return [replace(spec, secrets=tuple(SecretRef(secret.name) for secret in spec.secrets))]

@@ -22,9 +22,11 @@ class Origin(NamedTuple):
 def origin_at(proxy: WorkloadSpec, task_port: int, host: str) -> Origin:
     """Return the origin of a host at the proxy's task that has this port."""
     if proxy.tls is not None:
-        scheme, port = "https", proxy.tls.https_port
+        scheme = "https"
+        port = proxy.tls.https_port
     else:
-        scheme, port = "https" if CERTIFICATE_VARIABLE in dict(proxy.environment) else "http", task_port
+        scheme = "https" if CERTIFICATE_VARIABLE in dict(proxy.environment) else "http"
+        port = task_port
     usual_port = HTTPS_PORT if scheme == "https" else HTTP_PORT
     return Origin(scheme, host if port == usual_port else f"{host}:{port}")
 

@@ -48,7 +48,8 @@ def node_defaults(spec: WorkloadSpec, all_interfaces: bool) -> dict[str, str]:
     if spec.name != PROXY:
         return {}
     variables = {PROXY_VARIABLES["all_interfaces"]: "true"} if all_interfaces else {}
-    if disk_mib := spec.resources.disk_mib:  # at which it is killed. Half of what uploads leave is for the copies of assets.
+    if disk_mib := spec.resources.disk_mib:
+        # The proxy is killed at this limit. What uploads leave is halved between responses and the copies of assets.
         upload_mib = int(proxy_options(spec).get("upload_disk", disk_mib // 2))
         variables["LOGGOS_PROXY_RESPONSE_DISK"] = str(max((disk_mib - upload_mib) // 2, 1))
     return variables

@@ -1,4 +1,9 @@
-"""Tells the node's relay where the services are that the node's tasks use, and gives those tasks their addresses."""
+"""Sends the node's relay the replicas of the services that the node's tasks use, and gives those tasks their addresses.
+
+The *relay* runs in the node's runner. It listens on a loopback port for each port of a used service, and passes connections on to
+that service's replicas, its *targets*. A service's main port has the name "". On a secured cluster, a database also has an
+*encrypting port*, at which the relay adds TLS for a client that uses none.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +46,18 @@ AuthorityOf = Callable[[str], str]  # returns the CA of a database on a secured 
 def targets_of(tables: FleetTables, service: str, authority: str = "") -> Iterator[Target]:
     """Yield the replicas that may have connections."""
     for task in tables.open_tasks_of(service):
-        if task.port and not task.is_orphaned and (node := tables.nodes.get(task.node)):
-            check = checks_of(tables, task).primary
-            primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
-            managed = managed_of(tables.spec_of(task))
-            ports = {"": task.port, **dict(task.ports)}
-            rank = _rank(tables, task)
-            yield Target(task.id, node.offer.host, ports, rank, *primary, managed.steady_pattern, authority, managed.is_database)
+        node = tables.nodes.get(task.node)
+        if not task.port or task.is_orphaned or not node:
+            continue
+        spec = tables.spec_of(task)
+        check = checks_of(tables, task).primary
+        primary_check = (spec.primary, check.host, check.scheme) if check else ("", "", "")
+        managed = managed_of(spec)
+        ports = {"": task.port, **dict(task.ports)}
+        rank = _rank(tables, task)
+        yield Target(
+            task.id, node.offer.host, ports, rank, *primary_check, managed.steady_pattern, authority, managed.is_database
+        )
 
 
 def relayed_services(
@@ -56,9 +66,11 @@ def relayed_services(
     """Return the services that a node's runner must serve for tasks with these specifications."""
     services: dict[str, Message] = {}
     for name in {used for spec in specs for used in _reached(spec)}:
-        named = tables.spec_of(row).ports if (row := tables.workloads.get(name)) else ()
+        row = tables.workloads.get(name)
+        named = tables.spec_of(row).ports if row else ()
+        encrypting = _encrypting_port_of(tables, name) if authority_of is not None else ""
         authority = ""
-        if authority_of is not None and (encrypting := _encrypting_port_of(tables, name)):
+        if authority_of is not None and encrypting:
             named = (*named, encrypting)
             authority = authority_of(name)
         # A launch that was prepared before a restart of the runner has the former ports.
@@ -79,6 +91,7 @@ def _encrypting_port_of(tables: FleetTables, service: str) -> str:
 
 
 def _reached(spec: WorkloadSpec) -> tuple[str, ...]:
+    """Return the services that a workload's tasks connect to through the relay. A database may probe its own address."""
     return (*spec.uses, spec.name) if managed_of(spec).checks_own_address else spec.uses
 
 
@@ -96,7 +109,7 @@ class Addresses:
         self._runner = runner
         self._authority_of = authority_of
         self._ports: Ports = {}
-        self._sent: dict[str, Message] | None = None
+        self._sent: dict[str, Message] | None = None  # the services that the runner has, or None if that is unknown
         self._in_order = asyncio.Lock()
         agent.env.spawner.spawn(self._follow(), "addresses")
 
@@ -146,6 +159,7 @@ class Addresses:
         return ports
 
     async def _follow(self) -> None:
+        """Send the services to the runner whenever they change, and again every REPEAT_S while there are any."""
         agent = self._agent
         changed = asyncio.Event()
         agent.on_change.append(changed.set)
@@ -154,7 +168,8 @@ class Addresses:
         repeat_at_s = 0.0
         while True:
             changed.clear()
-            if self._services() != self._sent or (self._sent and repeat_at_s <= agent.env.loop.time()):
+            is_repeat_due = bool(self._sent) and repeat_at_s <= agent.env.loop.time()
+            if self._services() != self._sent or is_repeat_due:
                 try:
                     await self._send()
                     repeat_at_s = agent.env.loop.time() + REPEAT_S

@@ -51,7 +51,10 @@ class TlsSession:
         self._incoming.write(received)
         plaintext = b""
         try:
-            while self._incoming.pending and (record := self._tls.read(RECORD_BYTES)):
+            while self._incoming.pending:
+                record = self._tls.read(RECORD_BYTES)
+                if not record:
+                    break
                 plaintext += record
         except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
             pass

@@ -1,4 +1,7 @@
-"""The part of a managed service that the relay calls to encrypt a client's connection."""
+"""The interface through which the relay starts TLS with a database, for a client that uses none.
+
+A *part* is a module with a fixed name in the database's package, and is imported on first use.
+"""
 
 from __future__ import annotations
 

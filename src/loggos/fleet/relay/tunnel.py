@@ -24,7 +24,7 @@ import msgspec
 
 DATA_BYTES_MAX: Final = 32 << 10
 WINDOW: Final = 8
-ACKNOWLEDGED: Final = WINDOW // 2  # frames by one acknowledgement, since each costs a call of the fleet's API
+ACKNOWLEDGED: Final = WINDOW // 2  # One acknowledgement covers this many frames, since each costs a call of the fleet's API.
 LINGER_S: Final = 1.0  # to deliver what came before a reset, such as a server's last error
 _HEAD: Final = struct.Struct("!IBH")  # the connection's number, the kind, and the length of the data
 
@@ -33,13 +33,16 @@ Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWrite
 
 class _Kind(IntEnum):
     OPEN = 0
-    DATA = 1  # without any, it is the end of that direction
+    DATA = 1  # An empty one ends that direction of the connection.
     ACKNOWLEDGE = 2
     RESET = 3
 
 
 class Login(msgspec.Struct, frozen=True):
-    """The URL that works on the node, the address and the path in it that are the node's, and the certificate at that path."""
+    """How to sign in to the service on the far node.
+
+    `url` contains `address` and `ca_file`, which are valid only on that node. `ca` is the content of that file.
+    """
 
     url: str
     address: str
@@ -113,7 +116,11 @@ class Tunnel:
 
     async def _send_data(self, number: int, reader: asyncio.StreamReader) -> None:
         window = self._connections[number].window
-        while await window.acquire() and (data := await reader.read(DATA_BYTES_MAX)):
+        while True:
+            await window.acquire()
+            data = await reader.read(DATA_BYTES_MAX)
+            if not data:
+                break
             self._send(number, _Kind.DATA, data)
         self._send(number, _Kind.DATA)
 
@@ -133,7 +140,8 @@ def _login(prefix: str) -> Login:
     in_url = urlsplit(url).netloc.rpartition("@")[2]  # PostgreSQL's URL may name a port that admits only clients with TLS
     if in_url:
         url = url.replace(in_url, address)
-    return Login(url, address, ca_file, ca_file and Path(ca_file).read_text())
+    ca = Path(ca_file).read_text() if ca_file else ""
+    return Login(url, address, ca_file, ca)
 
 
 async def _serve(login: Login) -> None:

@@ -21,11 +21,8 @@ if TYPE_CHECKING:
 def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True) -> Iterator[str]:
     """Yield what running a specification would give up, in words that can follow "may not". Only `apply` changes the logs."""
     name = wanted.name
-    if is_applied and sets_retention(wanted) and wanted.application in tables.applications:
-        kept, logs = retention_of(tables, wanted.application), wanted.logs or DEFAULT_RETENTION
-        is_shorter = (logs.keep_ms or DEFAULT_RETENTION.keep_ms) < kept.keep_ms
-        if is_shorter or (logs.size_mib or DEFAULT_RETENTION.size_mib) < kept.size_mib:
-            yield f"keep fewer logs of {wanted.application}"
+    if is_applied and _keeps_fewer_logs(tables, wanted):
+        yield f"keep fewer logs of {wanted.application}"
     workload = tables.workloads.get(name)
     is_absent = workload is None or workload.is_removed
     if is_absent and tables.secret_version(SEED_PREFIX + name):  # its settings are gone, so none can be compared with them
@@ -44,13 +41,27 @@ def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True
         yield loss
 
 
+def _keeps_fewer_logs(tables: FleetTables, wanted: WorkloadSpec) -> bool:
+    if not sets_retention(wanted) or wanted.application not in tables.applications:
+        return False
+    present = retention_of(tables, wanted.application)
+    logs = wanted.logs or DEFAULT_RETENTION
+    is_shorter = (logs.keep_ms or DEFAULT_RETENTION.keep_ms) < present.keep_ms
+    is_smaller = (logs.size_mib or DEFAULT_RETENTION.size_mib) < present.size_mib
+    return is_shorter or is_smaller
+
+
 def _may_have_copy(tables: FleetTables, name: str, volume: str) -> bool:
-    """A volume keeps its copy while its service leaves it out. Only the revisions that had it can then show that it has none."""
+    """Return whether a backup may hold a copy of a volume of the workload `name`.
+
+    A volume keeps its copy while its service leaves it out. Only the revisions that had it can then show that it has none.
+    """
     workload = tables.workloads.get(name)
     if workload is not None and tables.spec_of(workload).has_volume(volume):
         specs = [tables.spec_of(workload)]
-    elif any(each.name == volume and each.has_data for each in tables.volumes_of(name)):
-        specs = [each.spec for each in tables.revisions_of(name)]
+    elif any(row.name == volume and row.has_data for row in tables.volumes_of(name)):
+        specs = [revision.spec for revision in tables.revisions_of(name)]
     else:
         return False
-    return {each.is_backed_up for spec in specs for each in spec.volumes if each.name == volume} != {False}
+    backup_flags = [declared.is_backed_up for spec in specs for declared in spec.volumes if declared.name == volume]
+    return not backup_flags or any(backup_flags)

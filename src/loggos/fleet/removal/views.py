@@ -23,7 +23,7 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Inventory(msgspec.Struct, frozen=True):
-    """`is_busy` means that live nodes are still destroying the application. Nothing is listed then."""
+    """What a removal deletes (`goes`) and leaves (`stays`). While `is_busy`, nodes are still deleting, and nothing is listed."""
 
     goes: tuple[Item, ...] = ()
     stays: tuple[Item, ...] = ()
@@ -33,4 +33,5 @@ class Inventory(msgspec.Struct, frozen=True):
 
     def sections(self) -> list[tuple[str, tuple[Item, ...]]]:
         """Return the lists that are not empty, each with its heading."""
-        return [each for each in (("This deletes for good:", self.goes), ("This stays:", self.stays)) if each[1]]
+        sections = (("This deletes for good:", self.goes), ("This stays:", self.stays))
+        return [(heading, items) for heading, items in sections if items]

@@ -1,4 +1,8 @@
-"""Applies the table of kinds to the last minutes of the history."""
+"""Decides which resources are scarce, by applying the table of kinds (kinds.py) to the last minutes of the history.
+
+A resource is *scarce* in a step if work waits for it, or if none of it is left. Its *wait* is the metric that shows this. A
+*buffer* is a resource in which work is meant to wait, such as a queue of jobs. It is scarce only while it grows, or has stalled.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +13,9 @@ from typing import Final
 from loggos.fleet.resources.kinds import KINDS, Kind
 from loggos.fleet.resources.records import Resource
 
-CALM_STEPS: Final = 2  # in a row end a scarcity; a single one may be chance
-GROWTH_S: Final = 30  # over which a buffer's length is compared, so that one batch of a worker is no trend
-FEW_STALLED_S: Final = 600  # after which even a short buffer is stuck; until then it may be waiting behind one long job
+CALM_STEPS: Final = 2  # This many steps in a row without scarcity end one. A single such step may be chance.
+GROWTH_S: Final = 30  # A buffer's length is compared over this time, so that one batch of a worker is not taken for a trend.
+FEW_STALLED_S: Final = 600  # After this time even a short buffer has stalled. Until then it may be waiting behind one long job.
 
 # By scope, name and metric: the values of each step, the latest first. None stands for a step without a value.
 Window = Mapping[tuple[str, str, str], Sequence[float | None]]
@@ -39,14 +43,16 @@ class _Evidence:
         owner, _, part = self._name.partition("/")
         steps = self._scarce_steps()
         stalled_s = self._stalled_s()
-        latest = range(1 if self._kind.must_grow or not steps else min(steps, CALM_STEPS))
+        averaged_steps = 1  # The wait of a scarce resource is averaged over its latest steps, unless it is a buffer's length.
+        if steps and not self._kind.must_grow:
+            averaged_steps = min(steps, CALM_STEPS)
         return Resource(
             kind=kind_name,
             owner=owner,
             part=part,
             used=self._used(0),
             limit=self._value(self._kind.limit, 0),
-            wait=fmean(self._wait(step) for step in latest),
+            wait=fmean(self._wait(step) for step in range(averaged_steps)),
             scarce_s=stalled_s or steps * self._step_s,
             is_stalled=stalled_s > 0,
         )
@@ -73,14 +79,18 @@ class _Evidence:
 
     def _scarce_steps(self) -> int:
         """Return how many steps ago the present scarcity began, or 0 if there is none."""
+        kind = self._kind
+        known_steps = max(len(self._series(kind.wait)), len(self._series(kind.limit)))
         length = 0
-        for step in range(max(len(self._series(self._kind.wait)), len(self._series(self._kind.limit)))):
+        for step in range(known_steps):
             if self._is_scarce(step):
                 length = step + 1
-            elif step + 1 - length >= CALM_STEPS or self._has_caught_up(step):
+                continue
+            calm_steps = step + 1 - length
+            if calm_steps >= CALM_STEPS or self._has_caught_up(step):
                 break
-        is_level = self._kind.must_grow and length > 0 and self._wait(0) <= self._wait(length - 1)
-        return 0 if is_level else length
+        has_not_grown = kind.must_grow and length > 0 and self._wait(0) <= self._wait(length - 1)
+        return 0 if has_not_grown else length
 
     def _has_caught_up(self, step: int) -> bool:
         """Return whether a buffer was seen to be nearly empty, which one sample proves."""
@@ -95,4 +105,7 @@ class _Evidence:
             return True
         if share < kind.share_min or self._wait(step) < kind.wait_min:
             return False
-        return not kind.must_grow or self._wait(step) >= self._wait(step + max(GROWTH_S // self._step_s, 1))
+        if not kind.must_grow:
+            return True
+        earlier_step = step + max(GROWTH_S // self._step_s, 1)
+        return self._wait(step) >= self._wait(earlier_step)

@@ -82,19 +82,19 @@ class Resources(msgspec.Struct, frozen=True):
         """
         needs = self.needed_by(workloads)
         nodes = set(map(str, needs.nodes))
-        scarce = [each for each in self.resources if each.is_scarce and each.kind in KINDS]
-        return [each for each in scarce if each.owner in (nodes if each.is_of_node else needs.uses)]
+        scarce = [resource for resource in self.resources if resource.is_scarce and resource.kind in KINDS]
+        return [resource for resource in scarce if resource.owner in (nodes if resource.is_of_node else needs.uses)]
 
     def obstacle(self, service: str, *, must_last: bool = True) -> Resource | None:
         """Return the first resource that the service waits for, and that more of its replicas would not relieve."""
-        scarce = (each for each in self.waited_for([service]) if each.is_lasting or not must_last)
-        return next((each for each in scarce if not self._is_relieved_by_replicas(each, service)), None)
+        scarce = (resource for resource in self.waited_for([service]) if resource.is_lasting or not must_last)
+        return next((resource for resource in scarce if not self._is_relieved_by_replicas(resource, service)), None)
 
     def _is_relieved_by_replicas(self, resource: Resource, service: str) -> bool:
         kind = KINDS[resource.kind]
         if not resource.is_of_node:
             return kind.needs_replicas and (resource.owner == service or kind.must_grow)  # no request waits for a queue of jobs
         is_shared = resource in self.waited_for(self.needs[service].uses)
-        nodes = {each.owner for each in self.resources if each.is_of_node}
-        full_nodes = {each.owner for each in self.resources if each.is_of_node and each.is_scarce}
+        nodes = {other.owner for other in self.resources if other.is_of_node}
+        full_nodes = {other.owner for other in self.resources if other.is_of_node and other.is_scarce}
         return not is_shared and nodes != full_nodes  # a further replica can run on another node

@@ -27,7 +27,9 @@ PUBLIC_PREFIXES_MAX: Final = 32  # of one workload; each unsigned request is com
 PUBLIC_PREFIX_BYTES_MAX: Final = 255
 _PROTOCOL: Final = "webhdfs"  # under which a node publishes the port that also serves S3
 _RESERVED: Final = ("fleet", "tables", "user", "webhdfs")
-_URL: Final = re.compile(r"https?://[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*(?::([1-9][0-9]{0,4}))?")
+_URL: Final = re.compile(r"https?://[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*(?::(?P<port>[1-9][0-9]{0,4}))?")
+_PORT_MAX: Final = 65_535
+_BAD_PREFIX: Final = re.compile(r"\*|(^|/)\.{0,2}/")  # a wildcard, or a segment that is empty, "." or ".."
 
 
 def bucket_problem(name: str) -> str:
@@ -40,7 +42,7 @@ def bucket_problem(name: str) -> str:
 
 
 def preview_bucket_prefix(application: str) -> str:
-    """Return the start of the names of a preview's buckets. Those have no '_', so a digest tells `my_shop` from `my-shop`."""
+    """Return the prefix of a preview's buckets. A bucket's name has no '_', so a digest keeps `my_shop` apart from `my-shop`."""
     digest = f"-{hashlib.sha256(application.encode()).hexdigest()[:6]}" if "_" in application else ""
     return f"{application.replace('_', '-')}{digest}."
 
@@ -48,7 +50,9 @@ def preview_bucket_prefix(application: str) -> str:
 def preview_bucket(application: str, bucket: str) -> str:
     """Return a name that only this preview has, because its buckets are deleted with it."""
     prefix = preview_bucket_prefix(application)
-    return prefix + (bucket if len(prefix + bucket) <= NAME_CHARS_MAX else hashlib.sha256(bucket.encode()).hexdigest()[:8])
+    if len(prefix + bucket) <= NAME_CHARS_MAX:
+        return prefix + bucket
+    return prefix + hashlib.sha256(bucket.encode()).hexdigest()[:8]
 
 
 def is_preview_bucket(application: str, bucket: str) -> bool:
@@ -58,17 +62,17 @@ def is_preview_bucket(application: str, bucket: str) -> bool:
 
 def bucket_url_problem(url: str) -> str:
     """Return why the proxy cannot serve a bucket at this URL, or ""."""
-    found = _URL.fullmatch(url)
-    if found is None or int(found[1] or 0) >= 1 << 16:
+    match = _URL.fullmatch(url)
+    if match is None or int(match["port"] or 0) > _PORT_MAX:
         return 'a bucket\'s URL has only a scheme, a host and perhaps a port: write it like "https://files.example.org"'
     return ""
 
 
 def public_problem(prefixes: Sequence[str]) -> str:
     """Return why a workload cannot make these key prefixes public, or ""."""
-    if len(prefixes) > PUBLIC_PREFIXES_MAX or any(len(each.encode()) > PUBLIC_PREFIX_BYTES_MAX for each in prefixes):
+    if len(prefixes) > PUBLIC_PREFIXES_MAX or any(len(prefix.encode()) > PUBLIC_PREFIX_BYTES_MAX for prefix in prefixes):
         return f"at most {PUBLIC_PREFIXES_MAX} prefixes of {PUBLIC_PREFIX_BYTES_MAX} bytes can be public: name a common one"
-    if any(re.search(r"\*|(^|/)\.{0,2}/", each) or not each.isprintable() for each in prefixes):
+    if any(_BAD_PREFIX.search(prefix) or not prefix.isprintable() for prefix in prefixes):
         return 'a public prefix is the literal start of keys, without "*" or a leading "/": write it like "media/"'
     return ""
 
@@ -86,7 +90,8 @@ def publishers(tables: FleetTables) -> list[WorkloadSpec]:
     current = (tables.spec_of(row) for row in tables.workloads if not row.is_removed)
     specs = [spec for spec in current if not is_release_command(spec)]
     for application in tables.applications:
-        if not application.is_removed and (release := tables.releases.get((application.name, application.pending))):
+        release = tables.releases.get((application.name, application.pending))
+        if release and not application.is_removed:
             specs += [tables.revisions[member].spec for member in release.members if member in tables.revisions]
     return [spec for spec in specs if spec.bucket_public]
 
@@ -96,19 +101,21 @@ def public_changes(tables: FleetTables, specs: Sequence[WorkloadSpec], removed: 
     present = publishers(tables)
     replaced = {*removed, *(spec.name for spec in specs)}
     kept = [spec for spec in present if spec.name not in replaced]
-    before, after = ({each for spec in group for each in public_patterns(spec)} for group in (present, (*kept, *specs)))
+    before = {pattern for spec in present for pattern in public_patterns(spec)}
+    after = {pattern for spec in (*kept, *specs) for pattern in public_patterns(spec)}
     if added := sorted(after - before):
         yield f"this makes {', '.join(added)} public: anyone can read these objects without a signature"
-    if dropped := sorted(each for each in before if not each.startswith(tuple(other[:-1] for other in after))):
+    still_public = tuple(pattern.removesuffix("*") for pattern in after)
+    if dropped := sorted(pattern for pattern in before if not pattern.startswith(still_public)):
         yield f"this removes {', '.join(dropped)} from bucket_public: `loggos grants --public` lists what stays public"
 
 
 def s3_servers(members: MembersStateMachine) -> dict[int, Replica]:
     """Return the S3 listeners by node. One that is stopping or lost is silent, and so a last resort."""
     return {
-        each.node: Replica(address.at, is_silent=each.state is not RegistrationState.LIVE)
-        for each in members.registrations
-        for address in each.addresses
+        registration.node: Replica(address.at, is_silent=registration.state is not RegistrationState.LIVE)
+        for registration in members.registrations
+        for address in registration.addresses
         if address.protocol == _PROTOCOL
     }
 

@@ -1,4 +1,7 @@
-"""The part of a managed service that judges its health from the replicated state."""
+"""The interface through which a managed service, such as a database, judges its health from the replicated state.
+
+A *part* is a module with a fixed name in the service's package, and is imported on first use. `StatusPart` describes `status`.
+"""
 
 from __future__ import annotations
 

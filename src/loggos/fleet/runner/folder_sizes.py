@@ -13,8 +13,8 @@ from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.trees import walk
 
 BUILDS: Final = "builds"  # code, environments, images, results of builds, and the caches of their downloads
-STEP_MS: Final = 20  # of one call, which keeps the runner from its other work
-ABANDONED_MS: Final = 10_000  # without a call, after which a measurement begins again
+STEP_MS: Final = 20  # the longest that one call measures, since that keeps the runner from its other work
+ABANDONED_MS: Final = 10_000  # After this time without a call, a measurement begins again.
 
 
 class FolderSizes:

@@ -1,4 +1,8 @@
-"""The runner's calls about stamped output. The agent may be another user, so it reads no file of a log itself."""
+"""The runner's handlers for the agent's calls about tasks' output: which applications have written, reading, and erasing.
+
+The agent may run as another user, so it reads no file of a log itself. A *shim* is the process that runs one task and captures
+its output.
+"""
 
 from __future__ import annotations
 
@@ -61,16 +65,18 @@ class LogCalls:
             connection.setblocking(True)
             connection.sendall(encode({"result": PageReader(self.store, request).read()}))
         finally:
-            if (error := sys.exception()) is not None and not isinstance(error, ConnectionError):
+            error = sys.exception()
+            if error is not None and not isinstance(error, ConnectionError):
                 sys.excepthook(type(error), error, error.__traceback__)
             os._exit(0)
 
     def erase(self, application: str, known: Collection[int], is_repeated: bool) -> bool:
         """Remove the output of an application, and of its `known` tasks. The caller repeats this until it returns True."""
         tasks = {*self.store.tasks_of(application), *map(int, known)}
-        for task in () if is_repeated else tasks & self.store.live:
-            self._erasing.add(task)
-            self._send(task, {"erase": True})
+        if not is_repeated:  # The output of a running task is erased by its shim.
+            for task in tasks & self.store.live:
+                self._erasing.add(task)
+                self._send(task, {"erase": True})
         self._erasing &= self.store.live
         is_gone = self.store.discard([task for task in tasks if self.store.layout.output(task).exists()])
         return is_gone and self._erasing.isdisjoint(tasks)

@@ -1,4 +1,7 @@
-"""What a shim does with its task's output: it stores it, drops the lines of a flood, and reports every loss in a third stream."""
+"""Stores a task's output, drops the lines of a flood, and reports every loss in a third stream, NOTICES.
+
+This runs in the *shim*, the process that starts one task and reads its standard output and standard error.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,7 @@ _TOO_FAST: Final = (
     f"the task wrote more than {RATE_BYTES >> 20} MiB or {RATE_BYTES // LINE_COST_BYTES // 1000 * 1000:,} lines a second"
 )
 _REFUSED: Final = "the node's disk refused them"
+_LOSS_US_MIN: Final = 100_000  # the shortest duration that a notice names, so that it never says 0.0 s
 
 
 class FloodGate:
@@ -27,29 +31,40 @@ class FloodGate:
         self._allowed_bytes = BURST_BYTES
         self._checked_ms = now_ms
         self._is_line_stored = False  # the start of an unfinished line has passed
-        self._is_line_dropped = False
+        self._is_line_dropped = False  # the start of an unfinished line was dropped, so its end must be too
         self.is_shut = False
 
     def admit(self, data: bytes, now_ms: int) -> tuple[bytes, int]:
         """Return what may be stored, and the number of lines that were dropped or cut short."""
-        self._allowed_bytes = min(self._allowed_bytes + (now_ms - self._checked_ms) * RATE_BYTES // 1000, BURST_BYTES)
+        earned_bytes = (now_ms - self._checked_ms) * RATE_BYTES // 1000
+        self._allowed_bytes = min(self._allowed_bytes + earned_bytes, BURST_BYTES)
         self._checked_ms = now_ms
-        self.is_shut = self._allowed_bytes < (RATE_BYTES if self.is_shut else 0)
+        needed_bytes = RATE_BYTES if self.is_shut else 0
+        self.is_shut = self._allowed_bytes < needed_bytes
         if self._is_line_dropped:
             _, newline, data = data.partition(b"\n")
             self._is_line_dropped = not newline
         if not data:
             return b"", 0
-        is_unfinished = not data.endswith(b"\n")
         if self.is_shut:
-            end = data.find(b"\n") + 1 if self._is_line_stored else 0
-            ending = (data[:end] or b"\n") if self._is_line_stored else b""
-            self._is_line_stored = False
-            self._is_line_dropped = is_unfinished
-            return ending, data.count(b"\n", end) + is_unfinished
+            return self._drop(data)
         self._allowed_bytes -= len(data) + LINE_COST_BYTES * data.count(b"\n")
-        self._is_line_stored = is_unfinished
+        self._is_line_stored = not data.endswith(b"\n")
         return data, 0
+
+    def _drop(self, data: bytes) -> tuple[bytes, int]:
+        """Drop `data`, apart from the end of a line whose start was stored. If that end has not arrived, the line is cut."""
+        end = 0
+        ending = b""
+        if self._is_line_stored:
+            end = data.find(b"\n") + 1
+            ending = data[:end] or b"\n"
+        self._is_line_stored = False
+        self._is_line_dropped = not data.endswith(b"\n")
+        dropped_lines = data.count(b"\n", end)
+        if self._is_line_dropped:
+            dropped_lines += 1
+        return ending, dropped_lines
 
 
 @dataclass(slots=True)
@@ -77,20 +92,27 @@ class Capture:
     def write(self, stream: str, data: bytes, now_ms: int) -> None:
         """Store what was just read. `now_ms` is monotonic."""
         now_us = time.time_ns() // 1000
-        data, dropped = self._gates[stream].admit(data, now_ms) if self._gates else (data, 0)
+        dropped = 0
+        if self._gates:
+            data, dropped = self._gates[stream].admit(data, now_ms)
         if dropped and (stream, _TOO_FAST) not in self._losses:
             self._writers[stream].note(FLOODED)
-        for reason, lines in ((_TOO_FAST, dropped), (_REFUSED, self._writers[stream].write(data, now_us))):
-            if lines:
-                loss = self._losses.setdefault((stream, reason), _Loss(now_us))
-                loss.last_us = now_us
-                loss.lines += lines
-                self.dropped_lines += lines
+        refused = self._writers[stream].write(data, now_us)
+        if dropped:
+            self._count_loss(stream, _TOO_FAST, dropped, now_us)
+        if refused:
+            self._count_loss(stream, _REFUSED, refused, now_us)
+
+    def _count_loss(self, stream: str, reason: str, lines: int, now_us: int) -> None:
+        loss = self._losses.setdefault((stream, reason), _Loss(now_us))
+        loss.last_us = now_us
+        loss.lines += lines
+        self.dropped_lines += lines
 
     def report_losses(self) -> None:
         """Write a notice for each loss, with the time at which it began. One that the disk refuses is left for the next call."""
         for (stream, reason), loss in list(self._losses.items()):
-            seconds = max(loss.last_us - loss.first_us, 100_000) / 1e6
+            seconds = max(loss.last_us - loss.first_us, _LOSS_US_MIN) / 1e6
             text = f"{loss.lines:,} lines of {stream} were dropped within {seconds:.1f} s, because {reason}\n"
             if not self._writers[NOTICES].write(text.encode(), loss.first_us):
                 del self._losses[stream, reason]

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 DISK_SHARE: Final = 0.1  # of the file system, for the output of all applications
 STEP_S_MIN: Final = 1.0  # a smaller change of the wall clock is followed at once
@@ -19,10 +19,18 @@ ReadClocks = Callable[[], tuple[float, float]]  # returns the seconds of the wal
 def equal_share(amounts: Collection[int], total: int) -> int:
     """Return the highest limit on each amount with which their sum is within `total`."""
     for served, amount in enumerate(sorted(amounts)):
-        if amount > (share := total // (len(amounts) - served)):
+        share = total // (len(amounts) - served)
+        if amount > share:
             return share
         total -= amount
     return max(amounts, default=0)
+
+
+class _Lead(NamedTuple):
+    """The wall clock was `lead_s` ahead of the running time, until the running time `until_s`."""
+
+    lead_s: float
+    until_s: float
 
 
 class ExpiryClock:
@@ -30,34 +38,41 @@ class ExpiryClock:
 
     A step counts once it has lasted as long as output is kept: by then, all that was written before it has really expired.
     The time in which no runner ran looks like a step, and counts as one.
+
+    The *running time* is the total for which runners have run on this node, by the monotonic clock. The wall clock's *lead* over
+    it changes only when the wall clock steps. The history of the leads is stored at `path`.
     """
 
     def __init__(self, path: Path, read_clocks: ReadClocks) -> None:
         self._path = path
         self._read_clocks = read_clocks
-        # How far the wall clock was ahead of the runners' running time, and until which running time. Both ascend.
-        self._leads: list[tuple[float, float]] = []
+        self._leads: list[_Lead] = []  # Both fields ascend.
         with suppress(OSError, ValueError, TypeError):
-            self._leads = [(float(lead_s), float(until_s)) for lead_s, until_s in json.loads(path.read_bytes())]
+            self._leads = [_Lead(float(lead_s), float(until_s)) for lead_s, until_s in json.loads(path.read_bytes())]
         wall_s, monotonic_s = read_clocks()
-        self._leads = self._leads or [(wall_s, 0.0)]
-        self._started_s = monotonic_s - self._leads[-1][1]
+        self._leads = self._leads or [_Lead(wall_s, 0.0)]
+        self._started_s = monotonic_s - self._leads[-1].until_s
         self._save_at_s = 0.0
 
     def cutoff_s(self, keep_ms: int) -> float:
         """Return the wall time up to which files have expired."""
         wall_s, monotonic_s = self._read_clocks()
         running_s = monotonic_s - self._started_s
-        present_s = wall_s - running_s
-        leads = [*self._leads[:-1], (self._leads[-1][0], running_s)]
-        lower = [each for each in leads if each[0] < present_s - STEP_S_MIN]
-        has_stepped = abs(present_s - leads[-1][0]) > STEP_S_MIN
-        self._leads = [*lower, (present_s, running_s)][-STEPS_MAX:]
+        self._record_lead(wall_s - running_s, running_s)
+        # Convert the running time of `keep_ms` ago to a wall time, with the lowest lead since then.
+        since_s = running_s - keep_ms / 1000
+        return since_s + next(lead.lead_s for lead in self._leads if lead.until_s >= since_s)
+
+    def _record_lead(self, lead_s: float, running_s: float) -> None:
+        """Add the present lead to the history. After a step back, the leads above it are forgotten."""
+        *earlier, latest = self._leads
+        leads = [*earlier, _Lead(latest.lead_s, running_s)]
+        lower = [lead for lead in leads if lead.lead_s < lead_s - STEP_S_MIN]
+        self._leads = [*lower, _Lead(lead_s, running_s)][-STEPS_MAX:]
+        has_stepped = abs(lead_s - latest.lead_s) > STEP_S_MIN
         if has_stepped or running_s >= self._save_at_s:
             self._save_at_s = running_s + SAVE_S
             self._save()
-        since_s = running_s - keep_ms / 1000
-        return since_s + next(lead_s for lead_s, until_s in self._leads if until_s >= since_s)
 
     def _save(self) -> None:
         with suppress(OSError):

@@ -2,6 +2,16 @@
 
 A mark is an offset with a time. From there to the next mark, either each line is an entry, or all bytes are one. Marks are never
 changed, so every reader finds the same entries, wherever it begins. A line is judged by as much of it as has arrived.
+
+A traceback is recognised by a small state machine. A line that matches one of _OPENERS starts it, and _STEPS says which lines
+continue it in each state:
+
+- "frames": the indented frames of a Python traceback. The first other line is its exception.
+- "rest": what may follow an exception, such as the frames of Java and Node.js, or the details of an SQL error.
+- "chained": between two chained Python tracebacks.
+- "go": the stacks of goroutines.
+
+The lines just before a traceback, such as a log message, belong to it if they introduce it (`_lead` and `_is_header`).
 """
 
 from __future__ import annotations
@@ -30,6 +40,7 @@ _OPENERS: Final = {
 }
 _OPENER: Final = re.compile(b"|".join(b"(?P<%s>%s)" % (name.encode(), pattern) for name, pattern in _OPENERS.items()))
 _NEXT_OPENER: Final = re.compile(rb"\n(?:[ \t]*\x1b|%s)" % b"|".join(_OPENERS.values()))
+# The state after each opener. After any other it is "rest".
 _FIRST_STATES: Final = {"python": "frames", "file": "frames", "panic": "go", "goroutine": "go", "chain": "chained"}
 _REST: Final = rb"\s|Caused by: |\}\s*$|Node\.js v|(DETAIL|HINT|CONTEXT|LINE \d+):|\[(SQL|parameters):|\(Background on"
 _GO: Final = rb"\s|goroutine |created by |\[signal |exit status |panic\(|[\w/%-]+\.[\w./*%-]*[(\[]|[\w./*%()-]+\Z"
@@ -42,7 +53,8 @@ _STEPS: Final = {
 }
 # What precedes a traceback in the same write: Node's excerpt of the source, a message with a Java exception, or one line.
 _LEAD: Final = re.compile(rb"(?m)^(?:\S+:\d+\n.*\n\s*\^+\n(?:.*\n){1,5}|.+\n(?:[\w$]+\.)+[\w$]*(?:Exception|Error)\b.*\n|.+\n)\Z")
-_ALARM: Final = re.compile(rb"(?i)error|exception|fail|fatal|critical|panic|warn")
+_ALARM: Final = re.compile(rb"(?i)error|exception|fail|fatal|critical|panic|warn")  # in a line that may introduce a traceback
+_CHARACTER_BYTES_MAX: Final = 4  # in UTF-8
 
 
 class Mark(NamedTuple):
@@ -58,7 +70,7 @@ class Marker:
 
     def __init__(self) -> None:
         self._state = ""  # within a traceback, a key of _STEPS
-        self._entry = Mark(0, False, 0)  # where the last entry begins
+        self._entry = Mark(offset=0, is_one_entry=False, time_us=0)  # where the last entry begins
         self._line = b"\n"  # the start of the last line, if that is an entry of its own
         self._is_mid_line = False
         self._last_us = 0
@@ -72,7 +84,7 @@ class Marker:
         while position < len(data):
             end = data.find(b"\n", position) + 1 or len(data)
             line = _COLOURS.sub(b"", data[position : min(end, position + _JUDGED_BYTES)])
-            if self._state:
+            if self._state:  # Within a traceback: this line continues it, or is judged again as an ordinary one.
                 self._state = next((state for pattern, state in _STEPS[self._state] if pattern.match(line)), "")
                 if not self._state:
                     plain_from = position
@@ -80,8 +92,8 @@ class Marker:
                     continue
                 if offset + position - self._entry.offset >= ENTRY_BYTES:
                     self._begin(marks, Mark(offset + position, True, now_us))
-            elif found := _OPENER.match(line):
-                kind = found.lastgroup or ""
+            elif opener := _OPENER.match(line):  # A traceback begins.
+                kind = opener.lastgroup or ""
                 self._state = _FIRST_STATES.get(kind, "rest")
                 if kind == "chain" and ended_at >= 0:  # The lines in between were the rest of an exception's message.
                     del marks[ended_at:]
@@ -90,13 +102,13 @@ class Marker:
                 else:
                     start = position if kind == "panic" else _lead(data, plain_from, position)
                     self._begin(marks, Mark(offset + start, True, now_us))
-            else:
+            else:  # Ordinary lines need one mark, up to the next line that may open a traceback.
                 if position == plain_from:
                     marks.append(Mark(offset + position, False, now_us))
                 following = _NEXT_OPENER.search(data, end - 1)
                 end = following.start() + 1 if following else len(data)
             position = end
-        if marks and not self._state:
+        if marks and not self._state:  # Remember the last line, which may introduce a traceback in the next write.
             start = max(data.rfind(b"\n", 0, -1) + 1, plain_from)
             self._entry = Mark(offset + start, False, now_us)
             self._line = data[start : start + _JUDGED_BYTES]
@@ -111,9 +123,11 @@ class Marker:
         if has_paused or (self._is_mid_line and is_overdue):
             self._state = ""
             self._line = b"\n"
-        if self._is_mid_line and is_overdue:
-            return next((position for position, byte in enumerate(data[:4]) if byte >> 6 != 0b10), 0)  # not within a character
-        return (data.find(b"\n") + 1 or len(data)) if self._is_mid_line else 0
+        if not self._is_mid_line:
+            return 0
+        if is_overdue:  # The unfinished line is cut here.
+            return _first_character(data)
+        return data.find(b"\n") + 1 or len(data)
 
     def _is_header(self, kind: str, now_us: int) -> bool:
         """Return whether the last line of an earlier write introduces the traceback that begins here."""
@@ -126,10 +140,20 @@ class Marker:
         self._entry = mark
 
 
+def _first_character(data: bytes) -> int:
+    """Return the first position that is not within a UTF-8 character, or 0 if there is none nearby."""
+    for position, byte in enumerate(data[:_CHARACTER_BYTES_MAX]):
+        is_continuation = byte >> 6 == 0b10
+        if not is_continuation:
+            return position
+    return 0
+
+
 def _lead(data: bytes, floor: int, position: int) -> int:
     """Return where the lines begin that introduce the traceback at `position`. None begins before `floor`."""
     start = position
-    for _ in range(_LEAD_LINES):
-        start = max(data.rfind(b"\n", floor, max(start - 1, floor)) + 1, floor)
-    found = _LEAD.search(data, start, position)
-    return found.start() if found else position
+    for _ in range(_LEAD_LINES):  # Each turn goes back one line.
+        previous_newline = data.rfind(b"\n", floor, max(start - 1, floor))
+        start = max(previous_newline + 1, floor)
+    lead = _LEAD.search(data, start, position)
+    return lead.start() if lead else position

@@ -1,7 +1,11 @@
-"""Answers a query for one page of entries (fleet/logs/entries.py has both). This runs in a short-lived fork of the runner.
+"""Answers a query for one page of log entries. This runs in a short-lived fork of the runner.
 
-A search merges the spans of all streams by time, and opens each only when the merge reaches it. A read from a position goes by
-offsets, so no clock can make it miss an entry.
+The query and the page arrive and leave as JSON: fleet/logs/entries.py describes their fields, as `Query`, `Position` and `Page`.
+Each task has three streams, and a *span* is a part of one stream whose entries are in the order of time (log_streams.py). A
+task's *serial* numbers it among the node's tasks. A *position* is a serial and the offsets up to which streams have been read.
+
+There are two ways to read. A search merges the spans of all streams by time, and opens each only when the merge reaches it. A
+read from a position goes by offsets, so no clock can make it miss an entry.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ import zlib
 from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from loggos.fleet.runner.log_store import Kept, LogStore
 from loggos.fleet.runner.log_streams import Span, StoredStream
@@ -25,9 +29,15 @@ ENTRIES_MAX: Final = 8_000
 PACKED_BYTES_MAX: Final = 160 << 10  # leaves room for a position within the 256 KiB of a message between agents
 TASKS_MAX: Final = 500  # that one page adds to a position, or names as unstamped
 SCAN_S: Final = 1.0  # after which a search returns what it has
+SHRINK_TENTHS: Final = 9  # A page that is too large is cut to this many tenths of the entries that would fit on average.
 
-Row = tuple[int, int, int, int, bytes]  # the time, task, stream's rank, offset and bytes of an entry
-_RANKED: Final = sorted(STREAM_NAMES)  # so that ranks are ordered as names are
+# These are plain tuples, because a search handles one for every entry that it reads.
+RowKey = tuple[int, ...]  # the time, task, stream's rank and offset of an entry
+Row = tuple[int, int, int, int, bytes]  # those four, and the entry's bytes
+_KEY_FIELDS: Final = 4  # at the start of a Row
+# A span in the merge: its place in the order, whether it is still unopened, a tie-breaker, its next row, and its further rows.
+_Queued = tuple[RowKey, bool, int, Row | None, Iterator[Row]]
+_RANKED: Final = sorted(STREAM_NAMES)  # A stream's rank is its index here, so that ranks are ordered as names are.
 
 
 class PageReader:
@@ -36,14 +46,24 @@ class PageReader:
     def __init__(self, store: LogStore, request: Message) -> None:
         self._store = store
         self._request = request
-        self._query = query = request["query"]
-        self._sign = -1 if query["is_backward"] else 1
+        self._query = request["query"]
+        self._is_backward: bool = self._query["is_backward"]
         self._known = {int(task): workload for task, workload in request["known"].items()}
-        own = {task: store.kept[task] for task in store.tasks_of(query["application"]) if task >= query["first_task"]}
-        own = {task: kept for task, kept in own.items() if query["workload"] in ("", kept.source.workload)}
-        own |= {task: kept for task in self._known.keys() - own.keys() if (kept := store.load(task))}
-        self._tasks: dict[int, Kept] = {task: kept for task, kept in own.items() if query["task"] in (0, task)}
-        self._page: Message = {"trimmed_us": store.trimmed_us.get(query["application"], 0)}
+        self._tasks = self._queried_tasks()
+        self._page: Message = {"trimmed_us": store.trimmed_us.get(self._query["application"], 0)}
+
+    def _queried_tasks(self) -> dict[int, Kept]:
+        """Return the tasks whose output the query covers: those of its application, and those that the cluster has named."""
+        query = self._query
+        tasks = {}
+        for task in self._store.tasks_of(query["application"]):
+            kept = self._store.kept[task]
+            if task >= query["first_task"] and query["workload"] in ("", kept.source.workload):
+                tasks[task] = kept
+        for task in self._known.keys() - tasks.keys():
+            if loaded := self._store.load(task):
+                tasks[task] = loaded
+        return {task: kept for task, kept in tasks.items() if query["task"] in (0, task)}
 
     def read(self) -> Message:
         """Return the page."""
@@ -56,13 +76,15 @@ class PageReader:
         if self._request["mode"] in ("search", "begin"):
             self._search(position or self._present())
         else:
-            self._read_on(position["serial"], {int(task): list(each) for task, each in position["offsets"].items()})
+            offsets = {int(task): list(of_streams) for task, of_streams in position["offsets"].items()}
+            self._read_on(position["serial"], offsets)
         return self._page
 
     def _streams(self, task: int) -> list[StoredStream]:
         return [StoredStream(self._store.layout.output(task), stream) for stream in STREAM_NAMES]
 
     def _settled_end(self, task: int, stream: StoredStream) -> int:
+        """Return the offset up to which a stream is read. An entry that may still grow is left for a later page."""
         if task not in self._store.live or self._request["mode"] == "search":
             return stream.end
         end, is_settling = stream.settled_end(is_eager=self._request["mode"] != "ship" and not self._query["texts"])
@@ -70,46 +92,44 @@ class PageReader:
         return end
 
     def _rows(self, task: int, name: str, stream: StoredStream, span: Span, since_us: int, until_us: int) -> Iterator[Row]:
+        """Yield the entries of a span that match the query, in its direction. `name` is that of the stream."""
         texts = () if name == NOTICES else self._query["texts"]
         ignores_case = self._query["ignores_case"]
         find = (lambda block: find_texts(block, texts, ignores_case)) if texts else None
         rank = _RANKED.index(name)
-        for time_us, offset, data in stream.entries(span, since_us, until_us, find, is_backward=self._sign < 0):
+        for time_us, offset, data in stream.entries(span, since_us, until_us, find, is_backward=self._is_backward):
             if not texts or contains(data.decode(errors="backslashreplace"), texts, ignores_case):
                 yield time_us, task, rank, offset, data
 
     def _fill(self, rows: Iterable[Row]) -> tuple[list[Row], bool]:
         """Put the first rows into the page. Return them, and whether any may be left."""
+        entries_max = min(self._query["entries_max"] or ENTRIES_MAX, ENTRIES_MAX)
         taken: list[Row] = []
-        size = 0
+        text_bytes = 0
         is_full = False
         for row in rows:
             taken.append(row)
-            size += len(row[4])
-            if is_full := size >= TEXT_BYTES_MAX or len(taken) >= min(self._query["entries_max"] or ENTRIES_MAX, ENTRIES_MAX):
+            _, _, _, _, text = row
+            text_bytes += len(text)
+            is_full = text_bytes >= TEXT_BYTES_MAX or len(taken) >= entries_max
+            if is_full:
                 break
         entries = [self._entry(*row) for row in taken]
-        while (
-            len(data := zlib.compress(json.dumps(entries, separators=(",", ":")).encode(), 1)) > PACKED_BYTES_MAX and entries[1:]
-        ):
-            del entries[max(len(entries) * PACKED_BYTES_MAX // len(data) * 9 // 10, 1) :]
+        data = _packed(entries)
+        while len(data) > PACKED_BYTES_MAX and len(entries) > 1:
+            fitting = len(entries) * PACKED_BYTES_MAX // len(data)
+            del entries[max(fitting * SHRINK_TENTHS // 10, 1) :]
+            data = _packed(entries)
             is_full = True
         self._page["data"] = b64encode(data).decode() if entries else ""
         return taken[: len(entries)], is_full
 
     def _entry(self, time_us: int, task: int, rank: int, offset: int, data: bytes) -> tuple[object, ...]:
+        """Return a row as the fields of an `Entry`."""
         source = self._tasks[task].source
+        workload = source.workload or self._known[task]
         raw = data.removesuffix(b"\n").decode(errors="backslashreplace")
-        return (
-            time_us,
-            task,
-            _RANKED[rank],
-            offset,
-            self._request["node"],
-            source.workload or self._known[task],
-            source.release,
-            raw,
-        )
+        return time_us, task, _RANKED[rank], offset, self._request["node"], workload, source.release, raw
 
     # --- by time ----------------------------------------------------------------------------------------------------------------
 
@@ -122,44 +142,58 @@ class PageReader:
         return position
 
     def _search(self, before: Message) -> None:
-        after = self._query["after"] and (
-            *self._query["after"][:2],
-            _RANKED.index(self._query["after"][2]),
-            self._query["after"][3],
-        )
-        since_us, until_us = self._query["since_us"], self._query["until_us"]
-        if after:
-            since_us, until_us = (
-                (max(since_us, after[0]), until_us) if self._sign > 0 else (since_us, min(until_us, after[0] + 1))
-            )
-        ends = {int(task): each for task, each in before["offsets"].items()}
-        queue: list[tuple[Any, ...]] = []
+        """Fill the page with the entries that follow the query's key `after`, among those before the position `before`."""
+        since_us = self._query["since_us"]
+        until_us = self._query["until_us"]
+        after = None
+        if self._query["after"]:
+            time_us, task, name, offset = self._query["after"]
+            after = self._order((time_us, task, _RANKED.index(name), offset))
+            if self._is_backward:
+                until_us = min(until_us, time_us + 1)
+            else:
+                since_us = max(since_us, time_us)
+        queue: list[_Queued] = []
+        for task, name, stream, span in self._spans(before, since_us, until_us):
+            rank = _RANKED.index(name)
+            # This key precedes those of all the span's entries, in the direction of the search.
+            edge = (span.last_us, task, rank, span.stop) if self._is_backward else (span.first_us, task, rank, span.start - 1)
+            rows = self._rows(task, name, stream, span, since_us, until_us)
+            queue.append((self._order(edge), True, len(queue), None, rows))
+        taken, is_full = self._fill(self._merged(queue, after))
+        if is_full:
+            self._set_next(taken[-1][:_KEY_FIELDS])
+
+    def _spans(self, before: Message, since_us: int, until_us: int) -> Iterator[tuple[int, str, StoredStream, Span]]:
+        """Yield each span that overlaps the time and precedes the position, with its task, its stream's name and its stream."""
+        ends = {int(task): offsets for task, offsets in before["offsets"].items()}
         for task, kept in self._tasks.items():
-            if kept.times_us[1] < since_us or kept.times_us[0] >= until_us or kept.serial > before["serial"]:
+            first_us, last_us = kept.times_us
+            if last_us < since_us or first_us >= until_us or kept.serial > before["serial"]:
                 continue
             for number, (name, stream) in enumerate(zip(STREAM_NAMES, self._streams(task), strict=True)):
-                stream.end = min(stream.end, ends[task][number]) if task in ends else stream.end
+                if task in ends:
+                    stream.end = min(stream.end, ends[task][number])
                 spans = list(stream.spans())
                 if stream.start and spans and not kept.source.application:  # Its shim has removed the older segments.
                     self._page["trimmed_us"] = max(self._page["trimmed_us"], spans[-1].first_us)
                 for span in spans:
                     if span.last_us >= since_us and span.first_us < until_us:
-                        edge = (span.first_us, span.start - 1) if self._sign > 0 else (span.last_us, span.stop)
-                        rows = self._rows(task, name, stream, span, since_us, until_us)
-                        queue.append((self._order((edge[0], task, _RANKED.index(name), edge[1])), True, len(queue), None, rows))
-        taken, is_full = self._fill(self._merged(queue, after and self._order(after)))
-        if is_full:
-            self._set_next(taken[-1][:4])
+                        yield task, name, stream, span
 
-    def _order(self, key: tuple[int, ...]) -> tuple[int, ...]:
+    def _order(self, key: RowKey) -> RowKey:
         """Return what sorts a key in the direction of the search. Applied twice, it gives the key."""
-        return key if self._sign > 0 else (-key[0], -key[1], -key[2], -key[3])
+        if not self._is_backward:
+            return key
+        time_us, task, rank, offset = key
+        return -time_us, -task, -rank, -offset
 
-    def _set_next(self, key: tuple[int, ...]) -> None:
-        self._page["next"] = key[0], key[1], _RANKED[key[2]], key[3]
+    def _set_next(self, key: RowKey) -> None:
+        time_us, task, rank, offset = key
+        self._page["next"] = time_us, task, _RANKED[rank], offset
 
-    def _merged(self, queue: list[tuple[Any, ...]], after: tuple[int, ...] | None) -> Iterator[Row]:
-        """Merge spans. Each is queued without a row at first, under a key that precedes all of its own."""
+    def _merged(self, queue: list[_Queued], after: RowKey | None) -> Iterator[Row]:
+        """Yield the rows of the queued spans in order, beyond `after`. After SCAN_S, stop before the next unopened span."""
         heapq.heapify(queue)
         deadline_s = time.monotonic() + SCAN_S
         while queue:
@@ -173,14 +207,18 @@ class PageReader:
             if (row := next(rows, None)) is None:
                 heapq.heappop(queue)
             else:
-                heapq.heapreplace(queue, (self._order(row[:4]), False, number, row, rows))
+                heapq.heapreplace(queue, (self._order(row[:_KEY_FIELDS]), False, number, row, rows))
 
     # --- by position ------------------------------------------------------------------------------------------------------------
 
     def _read_on(self, serial: int, offsets: dict[int, list[int]]) -> None:
+        """Fill the page with the entries after a position, and put the position that follows them into it."""
         later = sorted((kept.serial, task) for task, kept in self._tasks.items() if kept.serial > serial)
-        offsets = {task: each for task, each in offsets.items() if task in self._tasks}
-        for _, task in later[: max(TASKS_MAX - len(offsets.keys() - self._store.live), 0)]:
+        offsets = {task: starts for task, starts in offsets.items() if task in self._tasks}
+        # Begin the tasks that have started since, as far as the position has space for them.
+        ended_count = len(offsets.keys() - self._store.live)
+        begun = later[: max(TASKS_MAX - ended_count, 0)]
+        for _, task in begun:
             serial = self._tasks[task].serial
             offsets[task] = [0] * len(STREAM_NAMES)
         ends: dict[int, list[int]] = {}
@@ -189,18 +227,26 @@ class PageReader:
             for number, (name, stream) in enumerate(zip(STREAM_NAMES, self._streams(task), strict=True)):
                 stream.end = max(self._settled_end(task, stream), starts[number])
                 ends.setdefault(task, []).append(stream.end)
-                self._page["skipped_bytes"] = self._page.get("skipped_bytes", 0) + max(stream.start - starts[number], 0)
-                starts[number] = stream.start = max(stream.start, starts[number])
+                deleted_bytes = max(stream.start - starts[number], 0)
+                self._page["skipped_bytes"] = self._page.get("skipped_bytes", 0) + deleted_bytes
+                stream.start = max(stream.start, starts[number])
+                starts[number] = stream.start
                 sources.append(self._rows_on(task, name, stream))
         taken, is_full = self._fill(heapq.merge(*sources))
         for _, task, rank, offset, data in taken:
             offsets[task][STREAM_NAMES.index(_RANKED[rank])] = offset + len(data)
         reached = offsets if is_full else ends
-        reached = {task: each for task, each in reached.items() if task in self._store.live or each != ends[task]}
-        self._page["position"] = {"serial": serial, "offsets": reached}
-        self._page["has_more"] = is_full or (bool(later) and later[-1][0] > serial)
+        # An ended task that has been read to its end leaves the position.
+        unfinished = {task: read for task, read in reached.items() if task in self._store.live or read != ends[task]}
+        self._page["position"] = {"serial": serial, "offsets": unfinished}
+        self._page["has_more"] = is_full or any(later_serial > serial for later_serial, _ in later)
 
     def _rows_on(self, task: int, name: str, stream: StoredStream) -> Iterator[Row]:
+        """Yield a stream's matching entries from its `start`, in the order of their offsets."""
         for span in reversed(list(stream.spans(stream.start))):
             if span.last_us >= self._query["since_us"]:
                 yield from self._rows(task, name, stream, span, self._query["since_us"], self._query["until_us"])
+
+
+def _packed(entries: list[tuple[object, ...]]) -> bytes:
+    return zlib.compress(json.dumps(entries, separators=(",", ":")).encode(), 1)

@@ -2,6 +2,9 @@
 
 A task's directory has the file `source.json`, unless an older runner has started it. Applications that together exceed the node's
 bound are cut to an equal share, so the one that floods loses its own output first. Files are removed in short steps.
+
+Each stream of a task is stored in *segments*, which are files that are named after their first offset. The segment is the unit
+of removal. The output of tasks that belong to no application has a simpler budget, `LogBudget`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.runner.kernel import now_ms
@@ -30,7 +33,23 @@ TASKS_MAX: Final = 20_000  # of all applications, whose output is kept; each tak
 BLOCK_BYTES: Final = 4_096  # the least that a file takes
 STEP_MS: Final = 20  # of removals, between two turns of the runner's loop
 CHECK_MS_MAX: Final = 3_600_000  # between two checks while there is output, in case the clock was changed
+FILE_TIME_LAG_US: Final = 20_000  # the times of files lag by up to a tick of the kernel
 _SOURCE: Final = "source.json"
+
+
+class Segment(NamedTuple):
+    """A segment that can be removed, ordered by its last write. Without a `stream`, it stands for a task's whole directory."""
+
+    written_s: float
+    stream: str
+    offset: int
+
+
+class _Limits(NamedTuple):
+    """For how long an application's output is kept, and how much of it."""
+
+    keep_ms: int
+    size_bytes: int
 
 
 @dataclass(slots=True)
@@ -40,8 +59,8 @@ class Kept:
     source: LogSource
     serial: int
     size_bytes: int = 0
-    oldest: tuple[float, str, int] | None = None  # the last write, stream and offset of the next segment to remove
-    times_us: tuple[int, int] = (0, NEVER_US)  # between which all its stamps are
+    oldest: Segment | None = None  # the next to remove
+    times_us: tuple[int, int] = (0, NEVER_US)  # All its entries were written between these times.
 
 
 def _host_clocks() -> tuple[float, float]:
@@ -55,20 +74,22 @@ class LogStore:
         self.layout = layout
         self._clock = ExpiryClock(layout.log_clock, read_clocks)
         self._bytes_max = bytes_max
-        found = {int(name): self.load(int(name)) for name in os.listdir(layout.logs) if name.isdecimal()}
-        self.kept = {task: kept for task, kept in found.items() if kept and kept.source.application}
+        stored = {int(name): self.load(int(name)) for name in os.listdir(layout.logs) if name.isdecimal()}
+        self.kept = {task: kept for task, kept in stored.items() if kept and kept.source.application}
         self.live: set[int] = set()
         self.trimmed_us: dict[str, int] = {}  # by application: earlier output may have been removed for lack of space
         with suppress(OSError, ValueError):
             self.trimmed_us = json.loads(layout.trimmed_logs.read_bytes())
-        self._serial = max((kept.serial for kept in found.values() if kept), default=0)
+        self._serial = max((kept.serial for kept in stored.values() if kept), default=0)
         self._others = LogBudget(layout, others=self.kept)
-        self._limits: dict[str, tuple[int, int]] = {}  # the time in ms and the bytes that the agent has last named
-        self._unmeasured = set(self.kept)
+        self._limits: dict[str, _Limits] = {}  # by application, as the agent has last named them
+        self._unmeasured = set(self.kept)  # the tasks whose sizes are outdated
         self._unwanted: set[int] = set()  # ended tasks that no search finds, and whose files have yet to be removed
         self._steps: Iterator[None] | None = None
         self.due_ms = now_ms() if self.kept else 0
-        self.version = self.first_version = time.time_ns() // 1000
+        # The version rises with each write, so that an agent can wait for the next. It begins above those of earlier runners.
+        self.first_version = time.time_ns() // 1000
+        self.version = self.first_version
         self.written = {kept.source.application: self.version for kept in self.kept.values()}  # the version of each last write
 
     def load(self, task: int) -> Kept | None:
@@ -121,12 +142,19 @@ class LogStore:
         return [task for task, kept in self.kept.items() if kept.source.application == application]
 
     def retain(self, applications: Mapping[str, tuple[int, int, int]]) -> bool:
-        """Take each application's first task, time in ms and bytes. Remove all other output, and return whether it is gone."""
-        self._limits = {name: (keep_ms, size_bytes) for name, (_, keep_ms, size_bytes) in applications.items()}
+        """Set each application's first task, time to keep in ms, and bytes to keep.
+
+        The output of earlier tasks and of other applications is removed. Returns whether all of that is gone.
+        """
+        self._limits = {name: _Limits(keep_ms, size_bytes) for name, (_, keep_ms, size_bytes) in applications.items()}
         first_tasks = {name: first_task for name, (first_task, _, _) in applications.items()}
         self.written = {name: version for name, version in self.written.items() if name in applications}
         self.trimmed_us = {name: time_us for name, time_us in self.trimmed_us.items() if name in applications}
-        removed = [task for task, kept in self.kept.items() if task < first_tasks.get(kept.source.application, task + 1)]
+        removed = [
+            task
+            for task, kept in self.kept.items()
+            if kept.source.application not in first_tasks or task < first_tasks[kept.source.application]
+        ]
         return self.discard(removed) and self.live.isdisjoint(removed)
 
     def discard(self, tasks: Collection[int]) -> bool:
@@ -150,6 +178,7 @@ class LogStore:
                 self._steps = None
 
     def _removal_steps(self) -> Iterator[None]:
+        """Remove the unwanted output, update the sizes, and trim each application. This yields after each short step."""
         for task in list(self._unwanted):
             if task in self._unwanted:  # unless its id was used again meanwhile
                 remove_tree(self.layout.output(task))
@@ -159,50 +188,63 @@ class LogStore:
         while self._unmeasured:
             self._measure(self._unmeasured.pop())
             yield
-        groups: dict[str, dict[int, Kept]] = {}
+        groups: dict[str, dict[int, Kept]] = {}  # by application and task
         for task, kept in self.kept.items():
             groups.setdefault(kept.source.application, {})[task] = kept
         limits = {name: self._limits_of(name, group.values()) for name, group in groups.items()}
-        sizes = [min(sum(kept.size_bytes for kept in group.values()), limits[name][1]) for name, group in groups.items()]
+        sizes = [min(_size_of(group), limits[name].size_bytes) for name, group in groups.items()]
         share_bytes = equal_share(sizes, self._node_bytes())
         share_tasks = equal_share([len(group) for group in groups.values()], TASKS_MAX)
-        waits_s: list[float] = []
+        waits_s: list[float] = []  # until each task's oldest segment expires
         for name, group in groups.items():
-            cutoff_s = self._clock.cutoff_s(limits[name][0])
-            yield from self._trim(name, group, cutoff_s, min(limits[name][1], share_bytes), share_tasks)
-            waits_s += [kept.oldest[0] - cutoff_s for kept in group.values() if kept.oldest]
-        wait_ms = 0 if self._unmeasured else min(min(waits_s, default=0) * 1000 + 1, CHECK_MS_MAX)
-        self.due_ms = now_ms() + max(int(wait_ms), 0) if waits_s or self._unmeasured else 0
+            cutoff_s = self._clock.cutoff_s(limits[name].keep_ms)
+            yield from self._trim(name, group, cutoff_s, min(limits[name].size_bytes, share_bytes), share_tasks)
+            waits_s += [kept.oldest.written_s - cutoff_s for kept in group.values() if kept.oldest]
+        self._schedule(waits_s)
 
-    def _limits_of(self, application: str, group: Collection[Kept]) -> tuple[int, int]:
+    def _schedule(self, waits_s: list[float]) -> None:
+        """Set the time of the next removals: at once if a task has grown meanwhile, or else when the next segment expires."""
+        if self._unmeasured:
+            self.due_ms = now_ms()
+        elif waits_s:
+            wait_ms = min(min(waits_s) * 1000 + 1, CHECK_MS_MAX)
+            self.due_ms = now_ms() + max(int(wait_ms), 0)
+        else:
+            self.due_ms = 0
+
+    def _limits_of(self, application: str, group: Collection[Kept]) -> _Limits:
+        """Return the limits that the agent has named, or else those with which the application's newest task was started."""
         newest = max(group, key=lambda kept: kept.serial).source
-        return self._limits.get(application, (newest.keep_ms, newest.size_bytes))
+        return self._limits.get(application, _Limits(newest.keep_ms, newest.size_bytes))
 
     def _node_bytes(self) -> int:
         with suppress(OSError):
             return self._bytes_max or int(shutil.disk_usage(self.layout.logs).total * DISK_SHARE)
-        return NEVER_US
+        return NEVER_US  # so large that it is no limit
 
     def _trim(self, application: str, group: dict[int, Kept], cutoff_s: float, bytes_max: int, tasks_max: int) -> Iterator[None]:
         """Remove an application's oldest segments until the rest is within the limits."""
-        size_bytes = sum(kept.size_bytes for kept in group.values())
+        size_bytes = _size_of(group)
         queue = [(kept.oldest, task) for task, kept in group.items() if kept.oldest]
         heapq.heapify(queue)
         while queue:
-            (written_s, stream, offset), task = heapq.heappop(queue)
-            if self.kept.get(task) is not (kept := group[task]):  # its id was used again, as after a restore
+            segment, task = heapq.heappop(queue)
+            kept = group[task]
+            if self.kept.get(task) is not kept:  # its id was used again, as after a restore
                 continue
-            if written_s > cutoff_s:
+            if segment.written_s > cutoff_s:  # It has not expired, so it is removed only for lack of space.
                 if size_bytes <= bytes_max and len(group) <= tasks_max:
                     return
-                self._record_trim(application, written_s)
+                self._record_trim(application, segment.written_s)
             size_bytes -= kept.size_bytes
-            remove_segment(self.layout.output(task), stream, offset)
+            remove_segment(self.layout.output(task), segment.stream, segment.offset)
             self._measure(task)
-            if task not in self.live and not (kept.oldest and kept.oldest[1]):
+            has_segments = kept.oldest is not None and bool(kept.oldest.stream)
+            if task not in self.live and not has_segments:
                 remove_tree(self.layout.output(task))
                 del self.kept[task], group[task]
-            elif kept.oldest and kept.oldest[1:] == (stream, offset):  # The disk refuses; the next rotation tries again.
+            elif kept.oldest and (kept.oldest.stream, kept.oldest.offset) == (segment.stream, segment.offset):
+                # The disk has refused the removal. The next rotation tries again.
                 kept.oldest = None
             else:
                 size_bytes += kept.size_bytes
@@ -211,13 +253,15 @@ class LogStore:
             yield
 
     def _record_trim(self, application: str, written_s: float) -> None:
-        written_us = int(written_s * 1e6) + 20_000  # the times of files lag by up to a tick of the kernel
+        """Record that an application's output up to this time may be incomplete, so that a search can say so."""
+        written_us = int(written_s * 1e6) + FILE_TIME_LAG_US
         self.trimmed_us[application] = max(self.trimmed_us.get(application, 0), written_us)
         with suppress(OSError):
             self.layout.trimmed_logs.parent.mkdir(mode=0o700, exist_ok=True)
             self.layout.trimmed_logs.write_text(json.dumps(self.trimmed_us))
 
     def _measure(self, task: int) -> None:
+        """Update a task's size and its oldest segment from the disk, and once it has ended, the times of its entries."""
         if (kept := self.kept.get(task)) is None:
             return
         directory = self.layout.output(task)
@@ -226,16 +270,26 @@ class LogStore:
             files = {entry.name: entry.stat() for entry in entries}
         kept.size_bytes = BLOCK_BYTES + sum(max(status.st_size, BLOCK_BYTES) for status in files.values())
         is_live = task in self.live
-        firsts = [
-            (stream, offset) for stream in STREAM_NAMES for offset in segments(directory, stream)[: -1 if is_live else None][:1]
-        ]
-        ages = [(status.st_mtime, stream, offset) for stream, offset in firsts if (status := files.get(f"{stream}.{offset}"))]
-        kept.oldest = min(ages, default=None)
-        if not is_live:
-            kept.oldest = kept.oldest or (files[_SOURCE].st_mtime if _SOURCE in files else 0.0, "", 0)
-            if kept.times_us[1] == NEVER_US:
-                spans = [span for stream in STREAM_NAMES for span in StoredStream(directory, stream).spans()]
-                kept.times_us = (
-                    min((span.first_us for span in spans), default=0),
-                    max((span.last_us for span in spans), default=0),
-                )
+        firsts = []  # the first removable segment of each stream
+        for stream in STREAM_NAMES:
+            offsets = segments(directory, stream)
+            removable = offsets[:-1] if is_live else offsets  # A running task still writes to its last one.
+            status = files.get(f"{stream}.{removable[0]}") if removable else None
+            if status:
+                firsts.append(Segment(status.st_mtime, stream, removable[0]))
+        kept.oldest = min(firsts, default=None)
+        if is_live:
+            return
+        if kept.oldest is None:
+            started_s = files[_SOURCE].st_mtime if _SOURCE in files else 0.0
+            kept.oldest = Segment(started_s, stream="", offset=0)
+        _, last_us = kept.times_us
+        if last_us == NEVER_US:
+            spans = [span for stream in STREAM_NAMES for span in StoredStream(directory, stream).spans()]
+            first_us = min((span.first_us for span in spans), default=0)
+            last_us = max((span.last_us for span in spans), default=0)
+            kept.times_us = (first_us, last_us)
+
+
+def _size_of(group: Mapping[int, Kept]) -> int:
+    return sum(kept.size_bytes for kept in group.values())

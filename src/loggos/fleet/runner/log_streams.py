@@ -1,4 +1,9 @@
-"""Reads the entries of one stream from its segments and their indexes, while a shim may be writing them."""
+"""Reads the entries of one stream of a task's output from its files, while the task's shim may be writing them.
+
+The stream's bytes are stored in *segments*, which are files named STREAM.OFFSET after their first byte. Each segment has an
+*index*, a file of *marks* (log_marks.py). A mark is two integers of 64 bits: its *place* and its time. The place is twice the
+offset, plus 1 if all bytes up to the next mark are one entry, such as a traceback. Otherwise each line there is an entry.
+"""
 
 from __future__ import annotations
 
@@ -53,25 +58,29 @@ class StoredStream:
             if stop <= start:
                 return
             with suppress(OSError), open(f"{self._prefix}{segment}{INDEX}", "rb", buffering=0) as index:
-                if count := os.fstat(index.fileno()).st_size // MARK.size:
-                    place, first_us = MARK.unpack(index.read(MARK.size))
-                    _, last_us = MARK.unpack(os.pread(index.fileno(), MARK.size, (count - 1) * MARK.size))
-                    if first_us and place >> 1 < stop:  # A loss of power can leave a file of zeros.
-                        yield Span(segment, first_us, last_us or NEVER_US - 1, max(place >> 1, self.start), stop)
-                        stop = place >> 1
+                count = os.fstat(index.fileno()).st_size // MARK.size
+                if not count:
+                    continue
+                place, first_us = MARK.unpack(index.read(MARK.size))
+                _, last_us = MARK.unpack(os.pread(index.fileno(), MARK.size, (count - 1) * MARK.size))
+                first_offset = place >> 1
+                if first_us and first_offset < stop:  # A loss of power can leave a file of zeros.
+                    yield Span(segment, first_us, last_us or NEVER_US - 1, max(first_offset, self.start), stop)
+                    stop = first_offset
 
     def settled_end(self, *, is_eager: bool) -> tuple[int, bool]:
-        """Return where the entries of a running task end that cannot grow, and whether time alone will move that.
+        """Return the offset up to which a running task's entries can no longer grow, and whether waiting will move it on.
 
         With `is_eager`, a complete line counts, although it may yet turn out to introduce a traceback.
         """
         span = next(self.spans(), None)
-        last = span and next(self.entries(span, is_backward=True), None)
+        last = next(self.entries(span, is_backward=True), None) if span else None
         if not last:
             return self.end, False
         _, offset, data = last
         is_complete = data.endswith(b"\n")
-        if is_complete and (abs(time.time() - self._written_s) > SETTLE_S or (is_eager and data.count(b"\n") == 1)):
+        has_settled = abs(time.time() - self._written_s) > SETTLE_S
+        if is_complete and (has_settled or (is_eager and data.count(b"\n") == 1)):
             return self.end, False
         return offset, is_complete
 
@@ -92,29 +101,41 @@ class StoredStream:
         def offset_of(mark: int) -> int:
             return min(max(places[mark] >> 1, span.start), span.stop) if mark < len(places) else span.stop
 
-        marks = [max(bisect_left(times, since_us), bisect_right(places, span.start << 1 | 1) - 1)]
-        last = min(bisect_left(times, until_us), bisect_left(places, span.stop << 1))
-        while marks[-1] < last:
-            marks.append(bisect_left(places, (offset_of(marks[-1]) + BLOCK_BYTES) << 1, marks[-1] + 1, last))
+        def mark_at(offset: int) -> int:
+            return bisect_right(places, offset << 1 | 1) - 1
+
+        # Divide the wanted marks into blocks of about BLOCK_BYTES. `bounds` has the first mark of each, and then `end`.
+        bounds = [max(bisect_left(times, since_us), mark_at(span.start))]
+        end = min(bisect_left(times, until_us), bisect_left(places, span.stop << 1))
+        while bounds[-1] < end:
+            next_offset = offset_of(bounds[-1]) + BLOCK_BYTES
+            bounds.append(bisect_left(places, next_offset << 1, bounds[-1] + 1, end))
+
         step = -1 if is_backward else 1
-        for first, following in list(pairwise(marks))[::step]:
+        for first, following in list(pairwise(bounds))[::step]:
             base = offset_of(first)
             block = self._read(base, offset_of(following))
             hits = find(block) if find else None
-            wanted = (
-                range(first, following) if hits is None else {bisect_right(places, (base + hit) << 1 | 1) - 1 for hit in hits}
-            )
-            for mark in sorted(wanted, reverse=is_backward) if block else ():
+            if not block:  # Its segment has been removed.
+                continue
+            marks = range(first, following) if hits is None else {mark_at(base + hit) for hit in hits}
+            for mark in sorted(marks, reverse=is_backward):
                 offset = offset_of(mark)
                 data = block[offset - base : offset_of(mark + 1) - base]
-                parts = [(0, len(data))] if places[mark] & 1 and data else _lines(data, find(data) if find and hits else None)
-                for start, stop in parts[::step]:
+                is_one_entry = places[mark] & 1
+                if is_one_entry and data:
+                    yield times[mark], offset, data
+                    continue
+                line_hits = find(data) if find and hits else None
+                for start, stop in _lines(data, line_hits)[::step]:
                     yield times[mark], offset + start, data[start:stop]
 
     def _read(self, start: int, stop: int) -> bytes:
+        """Return the bytes between two offsets, or their beginning if a segment cannot be read."""
+        first = max(bisect_right(self._segments, start) - 1, 0)
         data = b""
         with suppress(OSError):
-            for segment in self._segments[max(bisect_right(self._segments, start) - 1, 0) : bisect_left(self._segments, stop)]:
+            for segment in self._segments[first : bisect_left(self._segments, stop)]:
                 with open(f"{self._prefix}{segment}", "rb", buffering=0) as file:
                     data += os.pread(file.fileno(), stop - start - len(data), start + len(data) - segment)
         return data

@@ -24,20 +24,33 @@ def readable(raw: str) -> str:
 def _last_states(line: str) -> str:
     """Drop what a carriage return overwrites with the same words. Other text stays, so that no output can hide another."""
     states = [(state, _NOT_LETTERS.sub("", state)) for state in line.split("\r") if state.strip()]
-    return "\r".join(state for (state, words), (_, following) in pairwise([*states, ("", None)]) if words != following)
+    kept = [state for (state, words), (_, next_words) in pairwise(states) if words != next_words]
+    if states:
+        last_state, _ = states[-1]
+        kept.append(last_state)
+    return "\r".join(kept)
+
+
+def _has_any(text: str, texts: Sequence[str], ignores_case: bool) -> bool:
+    if ignores_case:
+        lowered = text.lower()
+        return any(wanted.lower() in lowered for wanted in texts)
+    return any(wanted in text for wanted in texts)
 
 
 def contains(raw: str, texts: Sequence[str], ignores_case: bool) -> bool:
     """Return whether the readable form of output contains any of `texts`."""
-    text = readable(raw).lower() if ignores_case else readable(raw)
-    return any((each.lower() if ignores_case else each) in text for each in texts)
+    return _has_any(readable(raw), texts, ignores_case)
 
 
 def find_texts(block: bytes, texts: Sequence[str], ignores_case: bool) -> list[int] | None:
-    """Return the positions at which raw output has any of `texts`, or None if only `contains` can tell which lines have."""
+    """Return the positions at which raw output has any of `texts`: for each text, the first in each line.
+
+    Returns None if the block has a hit, but colours or letter case hide its position. Then try each line with `contains`.
+    """
     if b"\x1b" in block or (ignores_case and not all(text.isascii() for text in texts)):
         text = _CONTROL_SEQUENCES.sub("", block.decode(errors="replace"))
-        return None if any((each.lower() in text.lower()) if ignores_case else (each in text) for each in texts) else []
+        return None if _has_any(text, texts, ignores_case) else []
     block = block.lower() if ignores_case else block
     hits = []
     for text in texts:
@@ -45,5 +58,6 @@ def find_texts(block: bytes, texts: Sequence[str], ignores_case: bool) -> list[i
         position = block.find(wanted)
         while 0 <= position < len(block):
             hits.append(position)
-            position = block.find(wanted, block.find(b"\n", position) + 1 or len(block))
+            next_line = block.find(b"\n", position) + 1 or len(block)
+            position = block.find(wanted, next_line)
     return hits

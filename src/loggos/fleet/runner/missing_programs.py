@@ -37,11 +37,13 @@ _NO_GO_DOWNLOAD: Final = r"(?m)^go: download go(\d[\w.]*)[^:\n]*: (.{1,300})"
 
 def missing_program(output: str) -> str:
     """Return which program the output reports as missing and what to install, or "" if it reports none."""
-    if found := re.search(_OLD_GO, output):
+    if old_go := re.search(_OLD_GO, output):
+        needed, present = old_go.groups()
         advice = 'install it on every node, or set GOTOOLCHAIN = "auto" in `env`'
-        return f"Go {found[1]} is needed, and the node's Go {found[2]} is set not to download it: {advice}"
-    if found := re.search(_NO_GO_DOWNLOAD, output):
-        return f"Go {found[1]} is needed, and cannot be downloaded ({found[2]}): install it on every node"
+        return f"Go {needed} is needed, and the node's Go {present} is set not to download it: {advice}"
+    if failed_download := re.search(_NO_GO_DOWNLOAD, output):
+        needed, reason = failed_download.groups()
+        return f"Go {needed} is needed, and cannot be downloaded ({reason}): install it on every node"
     names = [name for message in _MESSAGES for name in re.findall(message, output)]
     for name in names:
         if package := _PACKAGES.get(name.rpartition("-gnu-")[2]):  # Python calls x86_64-linux-gnu-gcc.

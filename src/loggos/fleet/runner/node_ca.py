@@ -1,6 +1,7 @@
 """The variable through which Node.js trusts a task's servers (https://nodejs.org/api/cli.html#node_extra_ca_certsfile).
 
-It names one file, so the agent's default has all CAs. It yields to an image's value, and to the machine's in a build.
+The variable can name only one file, so the agent's default is a file with all CAs. An image's own value overrides that default,
+and so does the machine's value during a build.
 """
 
 from __future__ import annotations

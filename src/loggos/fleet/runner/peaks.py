@@ -26,19 +26,23 @@ FILLED_SHARE: Final = 0.98  # of the limit; from here the kernel evicts page cac
 
 
 def _largest_child_bytes() -> int:
-    return resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << (0 if sys.platform == "darwin" else 10)
+    """Return the high-water mark of the largest child that has exited. macOS reports it in bytes, and Linux in KiB."""
+    largest = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
+    return largest if sys.platform == "darwin" else largest << 10
 
 
 def _marks(process: Process) -> tuple[int, int]:
-    """Return how far a process is below its high-water mark, and its present memory without mapped files."""
+    """Return a process's *fall*, which is how far it is below its high-water mark, and its memory without mapped files."""
     rows = map(bytes.split, read_proc(f"/proc/{process.pid}/status").splitlines())
     kib = {row[0]: int(row[1]) for row in rows if len(row) == 3 and row[0].startswith((b"Vm", b"Rss"))}
     resident_kib = kib.get(b"VmRSS:", 0)
-    return max(kib.get(b"VmHWM:", 0) - resident_kib, 0) << 10, (resident_kib - kib.get(b"RssFile:", 0)) << 10
+    fall_kib = max(kib.get(b"VmHWM:", 0) - resident_kib, 0)
+    unmapped_kib = resident_kib - kib.get(b"RssFile:", 0)
+    return fall_kib << 10, unmapped_kib << 10
 
 
 class Reading(NamedTuple):
-    """A cgroup's mark, whether that could then be reset, and its memory."""
+    """A cgroup's high-water mark (`charged`), whether that mark could then be reset, and the cgroup's present memory."""
 
     charged: int = 0
     is_reset: bool = True
@@ -46,22 +50,38 @@ class Reading(NamedTuple):
 
 
 def between(before: Reading, now: Reading, limit: int, falls: list[int], exited: int) -> tuple[int, int]:
-    """Return the peak and the ceiling between two readings. `falls` and `exited` are from the marks of the processes."""
-    old, new = before.memory, now.memory
-    faulted = old.held + new.faulted - old.faulted
-    marked = max(new.held + sum(falls), exited)
+    """Return the peak and the ceiling between two readings. All amounts are in bytes.
+
+    `falls` says how far each process is below its high-water mark, and `exited` is the mark of the largest one that has exited.
+    """
+    old = before.memory
+    new = now.memory
+
+    # There are three estimates of the most that was held: by page faults, by the processes' marks, and by the cgroup's mark.
+    by_faults = old.held + new.faulted - old.faulted
+    by_processes = max(new.held + sum(falls), exited)
     is_filled = now.charged >= FILLED_SHARE * limit  # then a spike shows as the cache that it has evicted
-    uncached = now.charged - (new.cache if is_filled else max(new.cache, old.cache))
+    cache = new.cache if is_filled else max(new.cache, old.cache)
+    by_cgroup = now.charged - cache
     if not before.is_reset and now.charged == before.charged:  # the cgroup's mark may be from any earlier time
-        uncached = min(uncached, marked, faulted)
-    stayed = max(min(old.cache, new.cache) - (new.evicted - old.evicted), 0)
-    hidden = min(now.charged - stayed, faulted)  # by cache that has grown since
-    largest = min(now.charged, max(new.held + max(falls, default=0), exited))
-    return max(min(uncached, max(marked, faulted)), new.held), max(uncached, hidden, largest, new.held + new.mapped)
+        by_cgroup = min(by_cgroup, by_processes, by_faults)
+
+    # The peak is what the cgroup's mark and one of the others confirm, and at least what is held at present.
+    confirmed = min(by_cgroup, max(by_processes, by_faults))
+    peak = max(confirmed, new.held)
+
+    # The ceiling also allows for a spike that the cache has hidden by growing since, and for that of any single process.
+    evicted = new.evicted - old.evicted
+    lasting_cache = max(min(old.cache, new.cache) - evicted, 0)
+    hidden_spike = min(now.charged - lasting_cache, by_faults)
+    by_one_process = max(new.held + max(falls, default=0), exited)
+    process_spike = min(now.charged, by_one_process)
+    ceiling = max(by_cgroup, hidden_spike, process_spike, new.held + new.mapped)
+    return peak, ceiling
 
 
 class PeakMeter:
-    """The peak of the calling shim's task, over all starts of its command."""
+    """The peak memory of the task that the calling process, its shim, runs. It covers all starts of the task's command."""
 
     def __init__(self, limit_bytes: int, cgroup: Cgroup | None) -> None:
         self._limit_bytes = limit_bytes
@@ -99,14 +119,18 @@ class PeakMeter:
         marks = list(map(_marks, processes))
         falls = [fall for fall, _ in marks]
         exited = _largest_child_bytes()
-        exited = exited if exited > self._exited_bytes else 0
+        if exited <= self._exited_bytes:  # That child was from before the command's start.
+            exited = 0
         if self._cgroup is not None and self._mark is not None:
             with suppress(OSError):
                 self._read_cgroup(self._cgroup, self._mark, falls, exited)
-        elif (summed := sum(map(sum, marks)) + exited) > self._summed_bytes:
+            return
+        # Without a cgroup's mark, the processes' memory is added up whenever the sum of their marks reaches a new high.
+        summed = sum(fall + unmapped for fall, unmapped in marks) + exited
+        if summed > self._summed_bytes:
             self._summed_bytes = summed
             held = sum(map(proportional_bytes, processes))
-            self._note(max(held + max(falls, default=0), exited), held + sum(falls))
+            self._note(peak_bytes=max(held + max(falls, default=0), exited), ceiling_bytes=held + sum(falls))
 
     def _read_cgroup(self, cgroup: Cgroup, mark: int, falls: list[int], exited: int) -> None:
         charged = int(os.pread(mark, 64, 0))

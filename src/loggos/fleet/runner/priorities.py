@@ -1,4 +1,4 @@
-"""The order on a machine that is short of CPU or memory: the node, critical tasks, services, and batch tasks (F10).
+"""Ranks what runs on a machine that is short of CPU or memory: the node, then critical tasks, services and batch tasks (F10).
 
 Linux divides the CPU among cgroups first. Where no cgroup has the CPU controller, it divides it among sessions (autogroups), and
 then among a session's processes by their niceness. A task has a cgroup or a session of its own, so all three are set.
@@ -29,9 +29,10 @@ class Rank(NamedTuple):
 
 
 RANKS: Final[dict[Priority, Rank]] = {
-    "critical": Rank(1, 200, 10, cpu_milli_min=1_000),  # every request needs these, however little they have reserved
-    "service": Rank(SERVICE_NICENESS, 800, 1),
-    "batch": Rank(BATCH_NICENESS, OOM_FIRST, 0.1),
+    # Every request needs the critical tasks, however little they have reserved.
+    "critical": Rank(niceness=1, oom_score_adjustment=200, weight_factor=10, cpu_milli_min=1_000),
+    "service": Rank(niceness=SERVICE_NICENESS, oom_score_adjustment=800, weight_factor=1),
+    "batch": Rank(niceness=BATCH_NICENESS, oom_score_adjustment=OOM_FIRST, weight_factor=0.1),
 }
 
 
@@ -48,7 +49,8 @@ def weight_milli(priority: Priority, cpu_milli: int) -> int:
 
 def process_weight() -> float:
     """Return how many ordinary processes the calling one counts as. It is at least 1."""
-    return float(WEIGHT_PER_NICENESS ** -min(os.nice(0), 0))
+    steps_ahead = max(-os.nice(0), 0)
+    return float(WEIGHT_PER_NICENESS**steps_ahead)
 
 
 def take_precedence() -> None:

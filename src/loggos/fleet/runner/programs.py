@@ -22,11 +22,19 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 _FILE_BYTES_MAX: Final = 4_096  # the files that are read of a process have one page at most
 _KERNEL_THREAD: Final = 0x0020_0000  # PF_KTHREAD, among the flags of proc_pid_stat(5)
 _UNUSUAL: Final = re.compile(r"[^A-Za-z0-9 _.:+@/-]")  # a process chooses its name, which is shown in messages and commands
+# The fields of proc_pid_stat(5), counted from the first one after the name.
+_PARENT: Final = 1
+_FLAGS: Final = 6
+_TIMES: Final = slice(11, 15)  # utime, stime, cutime and cstime
+_START_TIME: Final = 19
 
 
 @dataclass(frozen=True, slots=True)
 class Programs:
-    """The machine's use since the previous reading. The maps have the largest program outside Loggos, or for I/O of all."""
+    """The machine's use since the previous reading.
+
+    Each map has at most one entry, by name: the largest program outside Loggos, or for I/O the largest of all programs.
+    """
 
     foreign_cores: float = 0.0  # including the programs that the runner cannot see, as from inside a container
     foreign_bytes: int = 0  # without mapped files, but pages that forks share count several times
@@ -66,9 +74,10 @@ class ProgramMeter:
         """Return the use since the previous call, or None if there was none, or the system has no /proc."""
         last = self._last
         try:
-            now = self._last = self._read(time.monotonic() if now_s is None else now_s, with_io)
+            now = self._read(time.monotonic() if now_s is None else now_s, with_io)
         except (OSError, ValueError, IndexError):
             return None
+        self._last = now
         return _compared(last, now) if last is not None and now.at_s > last.at_s else None
 
     def _read(self, now_s: float, with_io: bool) -> _Reading:
@@ -97,20 +106,20 @@ def _read_process(directory: str, known: _Process | None, with_io: bool) -> _Pro
     stat = _read_small(f"{directory}/stat")
     if known is not None and known.stat == stat:  # most processes sleep; the file has their time and their resident memory
         return known
-    head, _, rest = stat.rpartition(b")")
-    values = rest.split()  # from the third field of proc_pid_stat(5)
-    started = values[19]
+    head, _, after_name = stat.rpartition(b")")
+    values = after_name.split()
+    started = values[_START_TIME]
     pid, _, raw_name = head.partition(b" (")
     name = _UNUSUAL.sub("?", raw_name.decode(errors="replace"))
-    is_own = name.partition("-")[0] == "loggos" or bool(int(values[6]) & _KERNEL_THREAD)
+    is_own = name.partition("-")[0] == "loggos" or bool(int(values[_FLAGS]) & _KERNEL_THREAD)
     io_rows = map(bytes.split, _read_small(f"{directory}/io").splitlines()) if with_io else ()
     io_bytes = sum(int(row[1]) for row in io_rows if row[0] in (b"read_bytes:", b"write_bytes:"))
-    ticks = sum(map(int, values[11:15]))
+    ticks = sum(map(int, values[_TIMES]))
     held_pages = 0
     if not is_own:
         resident, shared = _read_small(f"{directory}/statm").split()[1:3] or (b"0", b"0")
         held_pages = int(resident) - int(shared)
-    return _Process(int(pid), started, int(values[1]), name, is_own, held_pages * _PAGE_BYTES, ticks, io_bytes, stat)
+    return _Process(int(pid), started, int(values[_PARENT]), name, is_own, held_pages * _PAGE_BYTES, ticks, io_bytes, stat)
 
 
 def _lineage(process: _Process, processes: Mapping[int, _Process]) -> Iterator[_Process]:
@@ -137,6 +146,7 @@ def _counted_before(last: _Reading, now: _Reading) -> tuple[Counter[int], Counte
 
 
 def _compared(last: _Reading, now: _Reading) -> Programs:
+    """Return what the programs have used between two readings."""
     span_s = now.at_s - last.at_s
     ticks_before, io_before = _counted_before(last, now)
     own_ticks = 0
@@ -144,7 +154,7 @@ def _compared(last: _Reading, now: _Reading) -> Programs:
     memory: Counter[str] = Counter()
     io: Counter[tuple[str, bool]] = Counter()
     for pid, process in now.processes.items():
-        is_foreign = not any(each.is_own for each in _lineage(process, now.processes))
+        is_foreign = not any(ancestor.is_own for ancestor in _lineage(process, now.processes))
         added_ticks = max(process.ticks - ticks_before[pid], 0)
         if is_foreign:
             ticks[process.name] += added_ticks
@@ -153,7 +163,7 @@ def _compared(last: _Reading, now: _Reading) -> Programs:
             own_ticks += added_ticks
         if last.has_io and now.has_io:
             io[process.name, is_foreign] += max(process.io_bytes - io_before[pid], 0)
-    busiest_io = (+io).most_common(1)
+    busiest_io = (+io).most_common(1)  # The unary plus drops the counts that are 0.
     return Programs(
         foreign_cores=max(now.busy_ticks - last.busy_ticks - own_ticks, 0) / _TICKS_PER_S / span_s,
         foreign_bytes=memory.total(),

@@ -20,9 +20,10 @@ from loggos.fleet.runner.processes import descendants
 from loggos.fleet.runner.trees import walk
 
 NAMED_MAX: Final = 100  # files of each kind
-STEP_MS: Final = 20  # of one call, which keeps the runner from its other work
-ABANDONED_MS: Final = 10_000  # without a call, after which a search begins again
+STEP_MS: Final = 20  # the longest that one call searches, since that keeps the runner from its other work
+ABANDONED_MS: Final = 10_000  # After this time without a call, a search begins again.
 _SQLITE_HEADERS: Final = (b"SQLite format 3\0", b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83")  # of a database, and of its WAL
+# Caches, logs, bytecode, pid and lock files, and the files of schedulers.
 _NOT_DATA: Final = re.compile(r"(?i)cache|(^|/)\.?(_?logs?|npm)/|\.(pyc|pid|lock|log(\.[\w-]+)?)$|-schedule[^/]*$")
 _TEMPORARY: Final = re.compile(r"(?i)(^|/)(tmp|temp|run)/|\.tmp$")
 
@@ -47,7 +48,9 @@ class WrittenFiles:
     def advance(self, task: int, writer: Writer) -> dict[str, list[str]] | None:
         """Return the paths of a task's "databases" and other "files", or None if more is to be read."""
         began_ms = now_ms()
-        self._searches = {number: each for number, each in self._searches.items() if began_ms - each.asked_ms < ABANDONED_MS}
+        self._searches = {
+            number: search for number, search in self._searches.items() if began_ms - search.asked_ms < ABANDONED_MS
+        }
         search = self._searches.setdefault(task, _Search(writer))
         search.asked_ms = began_ms
         for _ in search.steps:
@@ -58,6 +61,8 @@ class WrittenFiles:
 
 
 class _Search:
+    """The search for one task's files. Each item of `steps` examines one file, so that the caller can pause at any time."""
+
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self.asked_ms = 0
@@ -91,6 +96,7 @@ class _Search:
         return stat.S_ISREG(status.st_mode) and status.st_size > 0 and status.st_mtime_ns >= self._writer.started_ns
 
     def _judge(self, path: str, status: os.stat_result, is_sqlite: bool) -> None:
+        """Record a changed file as a database or as other data, unless its path shows that it is neither."""
         if _NOT_DATA.search(path) or path.endswith(("-shm", "-journal")):
             return
         is_temporary = path.startswith("$TMPDIR/") or _TEMPORARY.search(path)

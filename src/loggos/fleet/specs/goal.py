@@ -31,7 +31,8 @@ class Goal(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         within = f" within {self.latency_text}" if self.latency_s else ""
-        return f"{100 * self.availability:g}% of requests served{within}{' (the default)' * self.is_default}"
+        remark = " (the default)" if self.is_default else ""
+        return f"{100 * self.availability:g}% of requests served{within}{remark}"
 
     @property
     def latency_text(self) -> str:
@@ -46,8 +47,12 @@ class Goal(msgspec.Struct, frozen=True):
 
 def goal_of(spec: WorkloadSpec) -> Goal:
     """Return the objective that applies to a routed service."""
-    own = spec.objective or Objective()
-    return Goal(own.availability_ppm / 1e6 or DEFAULT_AVAILABILITY, own.latency_ms / 1000 or None, spec.objective is None)
+    objective = spec.objective or Objective()
+    return Goal(
+        availability=objective.availability_ppm / 1e6 or DEFAULT_AVAILABILITY,
+        latency_s=objective.latency_ms / 1000 or None,
+        is_default=spec.objective is None,
+    )
 
 
 def probed_route(probe: str, routes: Sequence[str]) -> Route | None:
@@ -57,18 +62,18 @@ def probed_route(probe: str, routes: Sequence[str]) -> Route | None:
     return min(serving, key=lambda route: route.is_wildcard, default=None)
 
 
-def objective_problem(own: Objective, routes: Sequence[str]) -> tuple[str, str] | None:
+def objective_problem(objective: Objective, routes: Sequence[str]) -> tuple[str, str] | None:
     """Return the key of the objective that is wrong and the reason, or None."""
-    if own.availability_ppm and not AVAILABILITY_PPM_MIN <= own.availability_ppm < 1_000_000:
+    if objective.availability_ppm and not AVAILABILITY_PPM_MIN <= objective.availability_ppm < 1_000_000:
         return "availability", "the availability must be from 50% to 99.9999%"
-    if not 0 <= own.latency_ms <= LATENCY_MS_MAX:
+    if not 0 <= objective.latency_ms <= LATENCY_MS_MAX:
         return "latency", 'the latency must be at most an hour: check its unit, as in "300ms"'
-    if (own.latency_ms or own.probe) and all(split_route(route).port for route in routes):
-        key = "probe" if own.probe else "latency"
+    if (objective.latency_ms or objective.probe) and all(split_route(route).port for route in routes):
+        key = "probe" if objective.probe else "latency"
         return key, f"the proxy sees no requests on a TCP route: add an HTTP route, or remove {key}"
-    if own.probe and not _PROBE.fullmatch(own.probe):
+    if objective.probe and not _PROBE.fullmatch(objective.probe):
         return "probe", 'the probe must be a path like "/health", in ASCII and without a host, spaces or "#"'
-    if own.probe and probed_route(own.probe, routes) is None:
+    if objective.probe and probed_route(objective.probe, routes) is None:
         paths = " or ".join(dict.fromkeys(route.path for route in map(split_route, routes) if route.path))
         return "probe", f"no route of the service serves the probe's path: start it with {paths}"
     return None

@@ -15,7 +15,8 @@ PASSWORD_LEVEL: Final = 8  # a service's password
 ENTRANCE_LEVEL: Final = 8  # DNS records, the nodes' public addresses, the proxy's stop delay, and a singleton that follows it
 BACKLOG_LEVEL: Final = 8  # autoscaling by the length of job queues
 
-# By the field that holds the record. Any other field needs at least SPEC_LEVEL.
+# The names of the fields that nodes of level 5 know, by the field that holds their record ("" for the specification itself).
+# Any other field needs at least SPEC_LEVEL.
 LEVEL_5_FIELDS: Final = {
     "": """name kind command resources timing count is_exclusive is_on_every_node code image environment secrets roles may_submit
         port needs_port ready routes policy autoscale queue priority is_gang constraints tolerates spread cron zone retries

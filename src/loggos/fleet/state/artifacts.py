@@ -1,7 +1,8 @@
 """The rows and commands that say from which stored files a revision starts on each platform (docs/decisions/packaging.md).
 
-A row is created by the claim of the task that makes its file, and is final once it has a digest. A revision is bound to a row
-when its first task asks for it, and from then on starts from nothing else.
+An *artifact* is the stored result of a build, or an installed Python environment. Its row is created by the *claim* of the task
+that makes its file, and is final once it has a digest. A revision is *bound* to a row when its first task asks for it, and from
+then on starts from nothing else. A promoted specification *pins* the files with which it ran in its source application.
 """
 
 from __future__ import annotations
@@ -87,7 +88,8 @@ def key_of(spec: WorkloadSpec, kind: str, inputs: str, platform: str) -> tuple[s
 
 def pin_of(spec: WorkloadSpec, kind: str, platform: str) -> Pinned | None:
     """Return the file that a specification pins for a platform."""
-    return next((pin for pin in (spec.code.pinned if spec.code else ()) if (pin.kind, pin.platform) == (kind, platform)), None)
+    pins = spec.code.pinned if spec.code else ()
+    return next((pin for pin in pins if pin.kind == kind and pin.platform == platform), None)
 
 
 def binding_of(revision: Revision) -> Binding:
@@ -97,19 +99,25 @@ def binding_of(revision: Revision) -> Binding:
 
 def kept_bindings(tables: FleetTables, row: Artifact) -> tuple[Binding, ...]:
     """Return the bindings of a row whose revisions exist. A row without any is never used again."""
-    return tuple(each for each in row.bindings if (found := tables.revisions.get(each[:2])) and binding_of(found) == each)
+    kept = []
+    for binding in row.bindings:
+        workload, number, _ = binding
+        revision = tables.revisions.get((workload, number))
+        if revision and binding_of(revision) == binding:
+            kept.append(binding)
+    return tuple(kept)
 
 
 def artifacts_of(tables: FleetTables, revisions: Iterable[Revision]) -> list[Artifact]:
     """Return the rows to which any of these revisions is bound."""
-    bindings = {binding_of(each): owner_of(each.spec) for each in revisions}
+    bindings = {binding_of(revision): owner_of(revision.spec) for revision in revisions}
     rows = (tables.artifacts[key] for owner in sorted(set(bindings.values())) for key in tables.artifacts_by_owner.of(owner))
     return [row for row in rows if not bindings.keys().isdisjoint(row.bindings)]
 
 
 def needed_artifacts(tables: FleetTables) -> set[str]:
     """Return the digests of the files that kept revisions start from."""
-    pinned = {pin.sha256 for each in tables.revisions if each.spec.code for pin in each.spec.code.pinned}
+    pinned = {pin.sha256 for revision in tables.revisions if revision.spec.code for pin in revision.spec.code.pinned}
     return pinned | {row.sha256 for row in tables.artifacts if row.sha256 and kept_bindings(tables, row)}
 
 
@@ -123,6 +131,7 @@ def is_being_made(tables: FleetTables, row: Artifact) -> bool:
 def failure_holds(tables: FleetTables, row: Artifact, task: Task, wall_ms: int) -> bool:
     """Return whether a build has failed during a task's own rollout or run, and so is not repeated for it."""
     run = tables.runs.get(task.run)
+    # Whether the run, or else the rollout, began before the failure.
     began_before = run.began_wall_ms < row.wall_ms if run else tables.workloads[task.workload].rollout_index < row.index
     return bool(row.failure) and began_before and wall_ms - row.wall_ms < FAILURE_MS
 
@@ -140,7 +149,7 @@ def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:
         return spec
     releases = reversed(tables.releases_of(spec.application))
     earlier = (tables.revisions[member].spec.code for release in releases for member in release.members)
-    rebuild = next((each.rebuild for each in earlier if each and each.archive == code.archive and each.rebuild), 0)
+    rebuild = next((other.rebuild for other in earlier if other and other.archive == code.archive and other.rebuild), 0)
     return replace(spec, code=replace(code, rebuild=rebuild))
 
 
@@ -154,7 +163,8 @@ def pinned_code(tables: FleetTables, release: AppRelease, workload: str) -> Code
     if code is None:
         return None
     members = map(tables.revisions.__getitem__, release.members)
-    alike = [each for each in members if (each.spec.code, each.spec.build) == (code, revision.spec.build)]
+    alike = [member for member in members if (member.spec.code, member.spec.build) == (code, revision.spec.build)]
+    # Later entries win: the member's own files over those of the others, and its pins over both.
     rows = (row for row in (*artifacts_of(tables, alike), *artifacts_of(tables, [revision])) if row.sha256)
     pins = {(row.kind, row.platform): Pinned(row.kind, row.platform, row.sha256, row.variables) for row in rows}
     pins |= {(pin.kind, pin.platform): pin for pin in code.pinned}

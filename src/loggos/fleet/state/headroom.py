@@ -72,7 +72,8 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
         """
         if self.replica_per_s is None:
             return None
-        return min(replicas * self.replica_per_s + (replicas - sqrt(replicas)) * self.reserve_per_s, self.shared_per_s or inf)
+        shared_reserve_per_s = (replicas - sqrt(replicas)) * self.reserve_per_s
+        return min(replicas * self.replica_per_s + shared_reserve_per_s, self.shared_per_s or inf)
 
     def replicas_for(self, load_per_s: float) -> int | None:
         """Return the replicas to run at a load, with a tenth to spare, or None if that is unknown, or no number is enough."""
@@ -92,7 +93,9 @@ class Headroom(msgspec.Struct, frozen=True, kw_only=True):
         basis = f"{self.basis} on an earlier revision" if self.is_outdated else self.basis
         if self.is_extrapolated:
             basis += f", tried up to {rate(self.tried_per_s)}"
-        return f"{'at least ' * self.is_lower_bound}{amount} ({basis})"
+        if self.is_lower_bound:
+            amount = f"at least {amount}"
+        return f"{amount} ({basis})"
 
 
 def figure(value: float) -> str:

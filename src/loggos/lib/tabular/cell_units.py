@@ -49,10 +49,11 @@ def is_unit(text: str) -> bool:
 def split_cell(cell: str) -> tuple[str, str]:
     """Return the number and the unit of a cell such as "1.2K req/s". A cell of another form is returned whole, with ""."""
     text = normalize(cell).strip()
-    found = _CELL.fullmatch(text)
-    if found is None or scale_of(found[2]) is None:
+    match = _CELL.fullmatch(text)
+    if match is None:
         return text, ""
-    return found[1], found[2]
+    number, unit = match.groups()
+    return (text, "") if scale_of(unit) is None else (number, unit)
 
 
 @lru_cache(maxsize=256)
@@ -63,7 +64,8 @@ def scale_of(unit: str) -> Scale | None:
     if seconds := _SECONDS.get(unit) or _SECONDS.get(unit.removesuffix("s")):
         return Scale("s", seconds)
     if prefixed := _PREFIXED.fullmatch(unit):
-        return Scale(prefixed[2], _PREFIXES[prefixed[1]])
+        prefix, base = prefixed.groups()
+        return Scale(base, _PREFIXES[prefix])
     multiple, _, base = unit.partition(" ")
     if multiple in _MULTIPLES and unit != "B" and (not base or is_unit(base)):  # "B" alone means bytes, not billions
         return Scale(base, _MULTIPLES[multiple])

@@ -107,6 +107,7 @@ def _start_of(path: str, lines: list[str]) -> _Start:
 
 
 def _layout_of(starts: Sequence[_Start]) -> PartLayout:
+    """Return the layout of a folder whose parts begin like these. Raises InputError if that is unclear."""
     if _have_header(starts):
         first, *others = starts
         if others or first.shows_header():
@@ -120,6 +121,7 @@ def _layout_of(starts: Sequence[_Start]) -> PartLayout:
 
 
 def _have_header(starts: Sequence[_Start]) -> bool:
+    """Return whether the parts of one folder begin with a header. Raises InputError if the evidence is divided."""
     unproven = [start for start in starts if not start.shows_header()]
     if not unproven:
         return True
@@ -130,7 +132,7 @@ def _have_header(starts: Sequence[_Start]) -> bool:
     if all(len(start.rows) == 1 for start in starts) and not may_be_empty_table:
         return False
     widths = {len(start.names()) for start in starts}
-    if len(names) == 1 or len(widths) > 1:
+    if len(names) == 1 or len(widths) > 1:  # The parts begin alike, or have different columns.
         return True
     if len(unproven) == len(starts) and any(len(start.rows) == 1 for start in starts):
         return False
@@ -144,17 +146,20 @@ def begins_with_data(rows: Sequence[Row]) -> bool:
     """Return whether the first row has a value and no name above the columns of numbers, times and booleans."""
     first, *body = ([cell.strip() for cell in row.cells] for row in rows)
     values = list(filter(_is_value, first))
-    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]
-    if not values or is_from_pandas or (_has_rising_years(first) and not any(map(_has_rising_years, body))):
+    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]  # its header for columns without names
+    if not values or is_from_pandas:
+        return False
+    if _has_rising_years(first) and not any(map(_has_rising_years, body)):  # The columns are named after years.
         return False
     if not body:
         return any(map(is_number_or_date, values))
-    above = []
+    is_like_column = []  # for each column of values, whether its first cell is such a value too
     for place, cell in enumerate(first):
-        below = [row[place] for row in body if any(row[place : place + 1])]
+        below = [row[place] for row in body if place < len(row) and row[place]]
         if cell and below and all(map(_is_value, below)):
-            above.append(_is_value(cell) and any(each.isalpha() == cell.isalpha() for each in below))  # "t" above numbers
-    return bool(above) and all(above)
+            is_same_sort = any(other.isalpha() == cell.isalpha() for other in below)  # "t" above numbers is a name
+            is_like_column.append(_is_value(cell) and is_same_sort)
+    return bool(is_like_column) and all(is_like_column)
 
 
 def _is_value(cell: str) -> bool:
@@ -163,4 +168,5 @@ def _is_value(cell: str) -> bool:
 
 def _has_rising_years(cells: Sequence[str]) -> bool:
     values = list(filter(_is_value, cells))
-    return len(values) > 1 and values == sorted(set(values)) and all(re.fullmatch(r"(19|20)\d\d", each) for each in values)
+    are_years = all(re.fullmatch(r"(19|20)\d\d", value) for value in values)
+    return len(values) > 1 and are_years and values == sorted(set(values))

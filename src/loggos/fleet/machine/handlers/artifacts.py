@@ -1,4 +1,9 @@
-"""The handlers that decide which task makes an artifact, and which file all others start from."""
+"""The handlers that decide which task makes an artifact, and which file all others start from.
+
+An *artifact* is the stored result of a build, or an installed Python environment, for one platform. A task first *claims* the
+artifact that it needs, which *binds* the row to the task's revision. If the row has no file and no other task is making one, the
+task makes it, and then *publishes* its digest or its failure. A *pin* names the file that a promoted revision must use.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +50,7 @@ class ArtifactHandlers(FleetTables):
     """The values of these commands come from a task's own processes, so each is checked."""
 
     def _claim_artifact(self, command: ClaimArtifact, index: Index, stamps: Stamps) -> int:
+        """Bind the artifact to the task's revision, and assign it to the task if it has yet to be made."""
         task = self._require_preparing(command, stamps)
         revision = self.revisions[task.workload, task.revision]
         spec = revision.spec
@@ -62,13 +68,15 @@ class ArtifactHandlers(FleetTables):
         row = self.artifacts.get(key) or row
         row = replace(row, bindings=tuple(sorted({*row.bindings, binding_of(revision)})))
         if command.kind == ENVIRONMENT and row.sha256 == command.lost and pin is None:
-            row = replace(row, sha256="")
-        if not (row.sha256 or is_being_made(self, row) or failure_holds(self, row, task, stamps.wall_ms)):
+            row = replace(row, sha256="")  # Its file is lost, and an environment can be installed again.
+        needs_maker = not (row.sha256 or is_being_made(self, row) or failure_holds(self, row, task, stamps.wall_ms))
+        if needs_maker:
             row = replace(row, task=task.id, workload=task.workload, failure="", index=int(index), wall_ms=stamps.wall_ms)
         self.artifacts.put(row)
         return 0
 
     def _publish_artifact(self, command: PublishArtifact, index: Index, stamps: Stamps) -> int:
+        """Record an artifact's file, or the failure to make it. The first file wins."""
         task = self._require_preparing(command, stamps)
         row = self.artifacts.get(key_of(self.spec_of(task), command.kind, command.inputs, command.platform))
         is_bound = row is not None and binding_of(self.revisions[task.workload, task.revision]) in row.bindings
@@ -83,6 +91,7 @@ class ArtifactHandlers(FleetTables):
         return 0
 
     def _require_preparing(self, command: ClaimArtifact | PublishArtifact, stamps: Stamps) -> Task:
+        """Return the command's task, which its node must be preparing to start. Raises CommandRejectedError."""
         if stamps.level < RELEASES_LEVEL:
             raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
         self._require_agent(command.node, command.epoch)

@@ -34,6 +34,10 @@ def _require_level(stamps: Stamps) -> None:
         raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
 
 
+def _texts_of(pages: Pages | None) -> list[str]:
+    return [text for text in astuple(pages) if text] if pages else []
+
+
 class ChoiceHandlers(ReleaseHandlers):
     """A start is a release, so it waits for the databases, and its failure is reported like that of any other."""
 
@@ -46,10 +50,12 @@ class ChoiceHandlers(ReleaseHandlers):
         good = self.releases[name, self.applications[name].good]
         for database in self.databases_to_start(name):
             self._start_workload(database, database.revision, command.user, index, stamps)
-        secrets = {each.name for revision in revisions for each in self._changed_secrets(revision)}
-        names = ", ".join(sorted(each.removeprefix(prefix_of(name)) for each in secrets))
-        reason = f"start of release {good.number}" + (f", with the changed secrets {names}" if names else "")
-        members = self._stored_members(((each.spec, each.user) for each in revisions), stamps, good.commit)
+        secrets = {secret.name for revision in revisions for secret in self._changed_secrets(revision)}
+        names = ", ".join(sorted(secret.removeprefix(prefix_of(name)) for secret in secrets))
+        reason = f"start of release {good.number}"
+        if names:
+            reason += f", with the changed secrets {names}"
+        members = self._stored_members(((revision.spec, revision.user) for revision in revisions), stamps, good.commit)
         draft = AppRelease(name, 0, members, reason, command.user, starts=good.number, commit=good.commit, pages=good.pages)
         return self._add_release(replace(draft, commands_since=good.commands_since), index, stamps)
 
@@ -63,11 +69,11 @@ class ChoiceHandlers(ReleaseHandlers):
         versions = self.secrets_of(name)
         revisions = [self.revisions[member] for member in good.members]
         for revision in revisions:
-            if missing := next((each.name for each in listed_secrets(revision.spec) if each.name not in versions), ""):
+            if missing := next((secret.name for secret in listed_secrets(revision.spec) if secret.name not in versions), ""):
                 advice = f"run `loggos secret set {missing.removeprefix(prefix_of(name))} --app {name}` first"
                 raise CommandRejectedError(f"{revision.workload} lists the secret {missing}, which was removed: {advice}")
-        revisions = [replace(each, spec=with_current_secrets(each.spec, versions)) for each in revisions]
-        self.checked_specs(Apply(tuple(each.spec for each in revisions)), name)
+        revisions = [replace(revision, spec=with_current_secrets(revision.spec, versions)) for revision in revisions]
+        self.checked_specs(Apply(tuple(revision.spec for revision in revisions)), name)
         return revisions
 
     def _changed_secrets(self, revision: Revision) -> set[SecretRef]:
@@ -75,8 +81,8 @@ class ChoiceHandlers(ReleaseHandlers):
 
     def databases_to_start(self, name: str) -> list[Workload]:
         """Return the databases that were stopped with an application. They belong to no release."""
-        stopped = (each for each in self.workloads_of(name) if each.is_stopped and not each.is_removed)
-        return [each for each in stopped if is_database(self.spec_of(each)) and not choices_of(self, each)]
+        stopped = (row for row in self.workloads_of(name) if row.is_stopped and not row.is_removed)
+        return [row for row in stopped if is_database(self.spec_of(row)) and not choices_of(self, row)]
 
     def _resume(self, command: Resume, index: Index, stamps: Stamps) -> int:
         _require_level(stamps)
@@ -87,7 +93,8 @@ class ChoiceHandlers(ReleaseHandlers):
 
     def checked_resumption(self, workload: Workload) -> Revision:
         """Return the revision with which a stopped workload would start, or raise CommandRejectedError."""
-        name, spec = workload.name, self.spec_of(workload)
+        name = workload.name
+        spec = self.spec_of(workload)
         application = self.applications.get(spec.application)
         if application is None or workload.is_removed or spec.is_temporary or is_release_command(spec):
             raise CommandRejectedError(f"{name} cannot be started again: apply its fleet file")
@@ -113,14 +120,19 @@ class ChoiceHandlers(ReleaseHandlers):
         self._record(workload.name, stamps, f"started revision {number}", user)
 
     def _check_pages(self, pages: Pages | None) -> None:
-        added = [len(text.encode()) for text in (astuple(pages) if pages else ()) if text and page_digest(text) not in self.pages]
-        if max(added, default=0) > PAGE_BYTES_MAX:
+        """Raise CommandRejectedError if a new page is too large, or if all stored pages together would be."""
+        added_bytes = [len(text.encode()) for text in _texts_of(pages) if page_digest(text) not in self.pages]
+        if not added_bytes:
+            return
+        if max(added_bytes) > PAGE_BYTES_MAX:
             raise CommandRejectedError(f"a page may have at most {PAGE_BYTES_MAX >> 10} KiB: shorten it")
-        if added and sum(added) + sum(len(each.text.encode()) for each in self.pages) > ALL_PAGES_BYTES_MAX:
+        stored_bytes = sum(len(page.text.encode()) for page in self.pages)
+        if stored_bytes + sum(added_bytes) > ALL_PAGES_BYTES_MAX:
             raise CommandRejectedError(f"the pages of all kept releases may have {ALL_PAGES_BYTES_MAX >> 20} MiB: shorten them")
 
     def _store_pages(self, pages: Pages | None) -> Pages | None:
-        for text in filter(None, astuple(pages) if pages else ()):
+        """Store the texts of the pages, and return their digests."""
+        for text in _texts_of(pages):
             self.pages.put(Page(page_digest(text), text))
         return page_digests(pages)
 

@@ -1,4 +1,8 @@
-"""The handlers that begin and end the destruction of an application. state/removal_commands.py describes its steps."""
+"""The handlers that begin and end the destruction of an application. state/removal_commands.py describes its steps.
+
+A destruction's row lists the steps that are `pending`: one for each node, and SHARED for the data that belongs to no single node.
+Agents report each step, and the row is dropped after the last.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ class DestructionHandlers(ApplicationHandlers):
     """Nothing is stored under an application's name while the agents delete by that name."""
 
     def is_being_destroyed(self, application: str) -> bool:
-        """Return whether a destruction has more left to do than the part of nodes that were down."""
+        """Return whether a destruction's SHARED step is pending. After that, it waits only for nodes that were down."""
         row = self.destructions.get(application)
         return row is not None and SHARED in row.pending
 
@@ -44,7 +48,7 @@ class DestructionHandlers(ApplicationHandlers):
         if self.is_being_destroyed(name):
             return 0
         self.check_destruction(command)
-        hosts = hosts_of(each.spec for each in self.revisions if each.spec.application == name)
+        hosts = hosts_of(revision.spec for revision in self.revisions if revision.spec.application == name)
         if name in self.applications:
             self._stop_application(StopApplication(name, True, command.user), index, stamps)
         pending = (SHARED, *sorted(self.nodes.keys()))
@@ -75,13 +79,14 @@ class DestructionHandlers(ApplicationHandlers):
             return 0
         if command.node == SHARED:
             self._drop_remains(row.name)
-        if pending := tuple(each for each in row.pending if each != command.node):
+        if pending := tuple(step for step in row.pending if step != command.node):
             self.destructions.put(replace(row, pending=pending, failure=""))
         else:
             self.destructions.drop(row.name)
         return 0
 
     def _drop_remains(self, name: str) -> None:
+        """Drop an application's secrets, rotations and owners. Raises CommandRejectedError if it has workloads or volumes."""
         if name in self.applications or self.workloads_by_scope.count(name) or self.has_volumes(prefix_of(name)):
             raise CommandRejectedError(f"{name} still has workloads or volumes")
         for database in seeded_databases(self, name):
@@ -90,12 +95,13 @@ class DestructionHandlers(ApplicationHandlers):
         for key in self.secrets_by_scope.of(name):
             self.secrets.drop(key)
         for table in self.rotations, self.owners:
-            for owned in sorted(each for each in table.keys() if scope_of(each) == name):  # noqa: SIM118  # a table yields rows
+            for owned in sorted(key_name for key_name in table.keys() if scope_of(key_name) == name):  # noqa: SIM118  # a table yields rows
                 table.drop(owned)
 
     def checked_specs(self, command: Apply, released: str = "") -> list[WorkloadSpec]:
         """Return the specifications as they would be stored, unless they name what is being destroyed."""
-        self._refuse_destroyed(name for spec in command.specs for name in (spec.name, *(each.name for each in spec.secrets)))
+        for spec in command.specs:
+            self._refuse_destroyed([spec.name, *(secret.name for secret in spec.secrets)])
         return super().checked_specs(command, released)
 
     def _check_values(self, values: Mapping[str, bytes], stamps: Stamps) -> None:

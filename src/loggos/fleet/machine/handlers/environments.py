@@ -1,4 +1,6 @@
-"""Marks applications as environments and previews.
+"""The handler that deploys an application as an environment, such as staging, or as the preview of a branch.
+
+A preview gets *copies* of its environment's secrets. `Deploy.copies` holds each by name, and an empty value removes a copy.
 
 A preview is destroyed without a user when it expires. So only the deployment that creates an application can make it a preview,
 only under a name without data, and only a deployment of the same branch can change it.
@@ -29,13 +31,8 @@ class EnvironmentHandlers(DestructionHandlers):
         if environment is not None and stamps.level < RELEASES_LEVEL:
             raise CommandRejectedError(f"an environment needs feature level {RELEASES_LEVEL}: upgrade all nodes")
         name = self.released_application(command.specs)
-        copies = {secret: sealed for secret, sealed in command.copies if sealed}
         if command.copies and environment is not None:
-            self.checked_deployment(command)
-            self._check_values(copies, stamps)
-            self._store_values(copies, environment.copier, index, stamps, is_temporary=False)
-            for secret in sorted(dict(command.copies).keys() - copies.keys()):
-                self._select_secret(secret, 0)
+            self._store_copies(command, environment, index, stamps)
         number = super()._deploy(replace(command, copies=()), index, stamps)
         self._trim_secrets([secret for secret, _ in command.copies])
         if environment is not None and environment.branch:
@@ -46,6 +43,15 @@ class EnvironmentHandlers(DestructionHandlers):
             self.applications.put(replace(self.applications[name], term=int(index), environment=environment))
         return number
 
+    def _store_copies(self, command: Deploy, environment: Environment, index: Index, stamps: Stamps) -> None:
+        """Store and remove a preview's copies of secrets, once it is certain that its deployment will be accepted."""
+        self.checked_deployment(command)
+        values = {secret: sealed for secret, sealed in command.copies if sealed}
+        self._check_values(values, stamps)
+        self._store_values(values, environment.copier, index, stamps, is_temporary=False)
+        for removed in sorted(dict(command.copies).keys() - values.keys()):
+            self._select_secret(removed, 0)
+
     def checked_deployment(self, command: Deploy) -> list[WorkloadSpec]:
         """Return the specifications as they would be stored, or raise CommandRejectedError. This changes nothing."""
         name = self.released_application(command.specs)
@@ -54,23 +60,38 @@ class EnvironmentHandlers(DestructionHandlers):
         if len(msgspec.msgpack.encode(environment)) > PROJECT_BYTES_MAX:
             raise CommandRejectedError(f"the description of an environment may have at most {PROJECT_BYTES_MAX} bytes")
         is_preview = environment is not None and bool(environment.branch)
-        if any(not (is_preview and name) or scope_of(secret) != name for secret in copies):
+        may_have_copies = is_preview and bool(name)
+        if copies and not (may_have_copies and all(scope_of(secret) == name for secret in copies)):
             raise CommandRejectedError("only a preview gets copies of secrets")
-        if any(copies.get(each.name) == b"" for spec in command.specs for each in spec.secrets):
+        if any(copies.get(secret.name) == b"" for spec in command.specs for secret in spec.secrets):
             raise CommandRejectedError(f"{name} lists a secret that its environment lacks")
         if name:
             self._check_preview(name, environment if is_preview else None, command)
-        specs = [replace(one, secrets=tuple(each for each in one.secrets if not copies.get(each.name))) for one in command.specs]
+        # The copies are not stored yet, so the other checks must not see the references to them.
+        specs = [
+            replace(spec, secrets=tuple(secret for secret in spec.secrets if not copies.get(secret.name)))
+            for spec in command.specs
+        ]
         stored = super().checked_deployment(replace(command, specs=tuple(specs)))
         if not copies:
             return stored
-        latest = {secret: max((key[1] for key in self.secrets_by_name.of(secret)), default=0) for secret in copies}
-        versions = self.secrets_of(name) | {secret: version + 1 for secret, version in latest.items()}
-        versions = {secret: version for secret, version in versions.items() if copies.get(secret, True)}
+        versions = self._versions_after(name, copies)
         pairs = zip(stored, command.specs, strict=True)
         return [with_current_secrets(replace(spec, secrets=given.secrets), versions) for spec, given in pairs]
 
+    def _versions_after(self, name: str, copies: dict[str, bytes]) -> dict[str, int]:
+        """Return the version that each of an application's secrets will have once the copies are stored."""
+        versions = self.secrets_of(name)
+        for secret, sealed in copies.items():
+            if sealed:
+                latest = max((version for _, version in self.secrets_by_name.of(secret)), default=0)
+                versions[secret] = latest + 1
+            else:
+                versions.pop(secret, None)
+        return versions
+
     def _check_preview(self, name: str, preview: Environment | None, command: Deploy) -> None:
+        """Raise CommandRejectedError unless a deployment keeps the rules for previews. `preview` is None if it is not one."""
         application = self.applications.get(name)
         known = application.environment if application is not None else None
         if known is not None and known.branch:
@@ -82,6 +103,7 @@ class EnvironmentHandlers(DestructionHandlers):
             raise CommandRejectedError(f"{what}, and a preview expires: rename the branch, or run `loggos fleet destroy {name}`")
         if preview is None:
             return
-        is_own = all(is_preview_bucket(name, spec.bucket) for spec in command.specs if spec.bucket)
-        if not (is_own and name.startswith(preview_prefix(preview.base)) and 0 < preview.lifetime_ms <= AMOUNT_MAX):
+        has_preview_buckets = all(is_preview_bucket(name, spec.bucket) for spec in command.specs if spec.bucket)
+        has_preview_name = name.startswith(preview_prefix(preview.base))
+        if not (has_preview_buckets and has_preview_name and 0 < preview.lifetime_ms <= AMOUNT_MAX):
             raise CommandRejectedError(f"{name} lacks the name, the buckets or the lifetime of a preview")

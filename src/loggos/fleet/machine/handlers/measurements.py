@@ -1,4 +1,8 @@
-"""The handlers of measurements. A service has at most one at a time, and no spare replica outlives its measurement's row."""
+"""The handlers of measurements, which find out how many requests one replica of a service can take.
+
+A measurement may load *spare* replicas, which are temporary copies of the service's own. A service has at most one measurement at
+a time, and no spare replica outlives its measurement's row.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,9 @@ class MeasurementHandlers(WorkloadHandlers):
             return 0
         result = replace(command.result, service=row.service, revision=row.revision, wall_ms=stamps.wall_ms)
         self.measurements.put(result)
-        taken = f"{'at least ' * result.is_lower_bound}{rate(result.requests_per_s)}"
+        taken = rate(result.requests_per_s)
+        if result.is_lower_bound:
+            taken = f"at least {taken}"
         self._record(row.service, stamps, f"measured {taken} for a replica of revision {row.revision}", row.user)
         return 1
 

@@ -1,4 +1,4 @@
-"""What an instance publishes about its disk, for the other instances and for the node's problems (disk_guard.py).
+"""What a PostgreSQL instance publishes about its disk, for the other instances and for the node's problems (disk_guard.py).
 
 Each running instance has one ephemeral znode, SPACE_ZNODE/REPLICA.STAGE. The stage is part of the name, because a cluster whose
 disks are all full still deletes znodes but changes none: a stage may be unknown, but it does not stay outdated.

@@ -1,4 +1,4 @@
-"""The names that a database's launcher, the agents and the state machine share."""
+"""The names that a PostgreSQL database's launcher, the agents and the state machine share."""
 
 import hashlib
 import re
@@ -30,6 +30,7 @@ def archive_bucket(database: str) -> str:
     name = ARCHIVE_PREFIX + database
     if BUCKET_NAME.fullmatch(name) and "--" not in name:
         return name
+    # The name is no valid bucket name, or could be mistaken for one of this form. So a digest keeps it unique.
     digest = hashlib.sha256(database.encode()).hexdigest()[:24]
     return f"{ARCHIVE_PREFIX}{re.sub('[^a-z0-9]', '-', database.lower())[:28]}--{digest}"
 
@@ -53,4 +54,7 @@ def login_variables(prefix: str, url: str, password: str, authority: str, *, is_
     """Return what a workload gets for a database besides its address. Many programs cannot take libpq's URL, only its parts."""
     parts = {"URL": url, "USER": user, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
     parts["TLS_MODE"] = "verify-full" if "sslmode=" in url else "disable"  # not SSLMODE, which many programs already read
-    return {f"{prefix}_{part}": value for part, value in parts.items()} | ({"DATABASE_URL": url} if is_only else {})
+    variables = {f"{prefix}_{part}": value for part, value in parts.items()}
+    if is_only:  # The workload uses no other PostgreSQL database.
+        variables["DATABASE_URL"] = url
+    return variables

@@ -1,4 +1,4 @@
-"""Which roles a fleet file may declare."""
+"""Which PostgreSQL roles a fleet file may declare for a database, and the built-in roles that give each its access."""
 
 from __future__ import annotations
 

@@ -40,7 +40,10 @@ def settings_loss(database: str, before: Mapping[str, str], after: Mapping[str, 
 def _archive_delay_s(settings: Mapping[str, str]) -> float:
     """Return how long a commit may wait for its WAL segment to be closed. An unusual spelling counts as no limit."""
     duration = re.fullmatch(r"\s*([0-9]+[.]?[0-9]*)\s*([a-z]*)\s*", settings.get("archive_timeout", str(ARCHIVE_TIMEOUT_S)))
-    if duration is None or duration[2] not in _SECONDS:
+    if duration is None:
         return math.inf
-    delay_s = float(duration[1]) * _SECONDS[duration[2]]
+    number, unit = duration.groups()
+    if unit not in _SECONDS:
+        return math.inf
+    delay_s = float(number) * _SECONDS[unit]
     return delay_s if delay_s >= 1 else math.inf  # PostgreSQL rounds to seconds, and 0 turns the timeout off

@@ -22,4 +22,7 @@ def namespace_of(name: str) -> str:
 def login_variables(prefix: str, url: str, user: str, password: str, authority: str, *, is_only: bool) -> dict[str, str]:
     """Return what a workload gets for a Redis besides its address."""
     parts = {"URL": url, "USER": user, "PASSWORD": password, "CA_FILE": authority}
-    return {f"{prefix}_{part}": value for part, value in parts.items()} | ({"REDIS_URL": url} if is_only else {})
+    variables = {f"{prefix}_{part}": value for part, value in parts.items()}
+    if is_only:  # The workload uses no other Redis.
+        variables["REDIS_URL"] = url
+    return variables

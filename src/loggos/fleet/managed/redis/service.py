@@ -37,7 +37,7 @@ class _Redis(Managed):
         return ""
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
-        return login_variables(prefix, "", "", "", "", is_only=is_only)
+        return login_variables(prefix, url="", user="", password="", authority="", is_only=is_only)  # only the names count
 
     def znodes(self, name: str) -> str:
         return namespace_of(name)

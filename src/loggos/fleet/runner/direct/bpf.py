@@ -11,14 +11,37 @@ from typing import Final, NamedTuple
 from loggos.fleet.runner.kernel import checked, libc
 
 R0, R1, R2, R3, R4, R5, R6, R7 = range(8)  # a call takes R1 to R5, returns R0, and preserves the others
-STACK: Final = 10
+STACK: Final = 10  # the register that points to the top of the stack
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280}  # both are little-endian
-_MAP_CREATE, _MAP_UPDATE, _PROG_LOAD, _BTF_LOAD, _LINK_CREATE = 0, 2, 5, 18, 28
-_ARRAY, _SK_STORAGE = 2, 24
+# The commands of bpf(2).
+_MAP_CREATE: Final = 0
+_MAP_UPDATE: Final = 2
+_PROG_LOAD: Final = 5
+_BTF_LOAD: Final = 18
+_LINK_CREATE: Final = 28
+# Types of maps, a flag for them, and the type of our programs.
+_ARRAY: Final = 2
+_SK_STORAGE: Final = 24
 _NO_PREALLOC: Final = 1
 _CGROUP_SOCK_ADDR: Final = 18
+# Opcodes.
+_MOVE_32: Final = 0xB4
+_LOAD_64_IMMEDIATE: Final = 0x18  # takes two instructions
+_MOVE_REGISTER: Final = 0xBF
+_ADD: Final = 0x07
+_LOADS: Final = {4: 0x61, 8: 0x79}  # by the size in bytes
+_STORE_32: Final = 0x63
+_CALL: Final = 0x85
+_EXIT: Final = 0x95
 _JUMPS: Final = {"==": 0x15, "!=": 0x55, ">=": 0x35}
-_FROM_REGISTER: Final = 0x08
+_FROM_REGISTER: Final = 0x08  # makes a jump compare with a register, and not with a constant
+
+_PSEUDO_MAP_FD: Final = 1  # as the source of _LOAD_64_IMMEDIATE: the value is a map's descriptor
+_INSTRUCTION: Final = struct.Struct("BBhI")  # the opcode, both registers, the offset and the value
+_BTF_MAGIC: Final = 0xEB9F
+_BTF_HEADER: Final = struct.Struct("HBB5I")  # magic, version, flags, own length, then offset and length of types and of names
+_BTF_KIND_INTEGER: Final = 1 << 24
+_INTEGER_BYTES: Final = 4
 
 
 class Instruction(NamedTuple):
@@ -33,55 +56,59 @@ class Instruction(NamedTuple):
 
 def assign(register: int, value: int) -> Instruction:
     """Set a register to an unsigned constant of 32 bits."""
-    return Instruction(0xB4, register, value=value)
+    return Instruction(_MOVE_32, register, value=value)
 
 
 def assign_map(register: int, descriptor: int) -> list[Instruction]:
     """Make a register refer to a map."""
-    return [Instruction(0x18, register, source=1, value=descriptor), Instruction(0)]
+    return [Instruction(_LOAD_64_IMMEDIATE, register, source=_PSEUDO_MAP_FD, value=descriptor), Instruction(0)]
 
 
 def copy(register: int, source: int) -> Instruction:
     """Set a register to another."""
-    return Instruction(0xBF, register, source)
+    return Instruction(_MOVE_REGISTER, register, source)
 
 
 def add(register: int, value: int) -> Instruction:
     """Add a constant to a register."""
-    return Instruction(0x07, register, value=value)
+    return Instruction(_ADD, register, value=value)
 
 
 def load(register: int, base: int, offset: int, size: int = 4) -> Instruction:
     """Read memory into a register."""
-    return Instruction({4: 0x61, 8: 0x79}[size], register, base, offset)
+    return Instruction(_LOADS[size], register, base, offset)
 
 
 def store(base: int, offset: int, register: int) -> Instruction:
     """Write 4 bytes of a register to memory."""
-    return Instruction(0x63, base, register, offset)
+    return Instruction(_STORE_32, base, register, offset)
 
 
 def call(helper: int) -> Instruction:
     """Call one of the kernel's helper functions."""
-    return Instruction(0x85, value=helper)
+    return Instruction(_CALL, value=helper)
 
 
 def end_if(register: int, comparison: str, other: int) -> Instruction:
     """End the program if a comparison of two registers holds."""
-    return Instruction(_JUMPS[comparison] | _FROM_REGISTER, register, other, None)
+    return Instruction(_JUMPS[comparison] | _FROM_REGISTER, register, other, offset=None)
 
 
 def end_if_value(register: int, comparison: str, value: int) -> Instruction:
     """End the program if a comparison with a constant holds."""
-    return Instruction(_JUMPS[comparison], register, 0, None, value)
+    return Instruction(_JUMPS[comparison], register, offset=None, value=value)
+
+
+def _address_of(data: bytes) -> int | None:
+    return ctypes.cast(ctypes.c_char_p(data), ctypes.c_void_p).value
 
 
 def _bpf(action: str, command: int, layout: str, *fields: int | bytes) -> int:
-    """Make the system call. A field of bytes is passed as a pointer."""
+    """Make the system call. `layout` is the struct format of the command's bpf_attr. A field of bytes is passed as a pointer."""
     number = _SYSTEM_CALLS.get(os.uname().machine)
     if number is None or struct.calcsize("P") != 8:
         raise OSError("the machine is neither x86-64 nor ARM64")
-    values = [ctypes.cast(ctypes.c_char_p(each), ctypes.c_void_p).value if isinstance(each, bytes) else each for each in fields]
+    values = [_address_of(field) if isinstance(field, bytes) else field for field in fields]
     attributes = struct.pack(layout, *values)
     return checked(libc.syscall(ctypes.c_long(number), command, attributes, len(attributes)), action)
 
@@ -91,18 +118,20 @@ def create_table(value_bytes: int, entries: int) -> int:
 
     A hash map would reuse a replaced value's memory for another key, even while a program reads it.
     """
-    return _bpf("create a BPF map", _MAP_CREATE, "4I", _ARRAY, 4, value_bytes, entries)
+    return _bpf("create a BPF map", _MAP_CREATE, "4I", _ARRAY, _INTEGER_BYTES, value_bytes, entries)
 
 
 def create_socket_storage() -> int:
     """Return the descriptor of a map that keeps 4 bytes with a socket. The kernel demands their type, in the format BTF."""
     names = b"\0int\0"
-    integer = struct.pack("4I", 1, 1 << 24, 4, 32)  # type 1: its name, kind, bytes and bits
-    header = struct.pack("HBB5I", 0xEB9F, 1, 0, 24, 0, len(integer), len(integer), len(names))
+    integer = struct.pack("4I", 1, _BTF_KIND_INTEGER, _INTEGER_BYTES, 32)  # type 1: the offset of its name, kind, bytes and bits
+    header = _BTF_HEADER.pack(_BTF_MAGIC, 1, 0, _BTF_HEADER.size, 0, len(integer), len(integer), len(names))
     encoded = header + integer + names
     types = _bpf("load BPF types", _BTF_LOAD, "Q8xI", encoded, len(encoded))
     try:
-        return _bpf("create BPF socket storage", _MAP_CREATE, "5I28x3I", _SK_STORAGE, 4, 4, 0, _NO_PREALLOC, types, 1, 1)
+        sizes = (_INTEGER_BYTES, _INTEGER_BYTES, 0)  # of a key, of a value, and the number of entries, which must be 0
+        btf = (types, 1, 1)  # the types, and the ids of the key's and the value's
+        return _bpf("create BPF socket storage", _MAP_CREATE, "5I28x3I", _SK_STORAGE, *sizes, _NO_PREALLOC, *btf)
     finally:
         os.close(types)
 
@@ -114,12 +143,16 @@ def put(table: int, key: bytes, value: bytes) -> None:
 
 def attach(body: Sequence[Instruction], cgroup: int, hook: int) -> int:
     """Run a program, which allows every call, at a cgroup's hook until the returned descriptor is closed."""
-    allow = [assign(R0, 1), Instruction(0x95)]
+    allow = [assign(R0, 1), Instruction(_EXIT)]
+    program_code = [*body, *allow]
     code = b""
-    for index, each in enumerate([*body, *allow]):
-        offset = len(body) - index - 1 if each.offset is None else each.offset
-        code += struct.pack("BBhI", each.code, each.source << 4 | each.destination, offset, each.value & 0xFFFF_FFFF)
-    program = _bpf("load a BPF program", _PROG_LOAD, "IIQQ44xI", _CGROUP_SOCK_ADDR, len(code) // 8, code, b"", hook)
+    for index, instruction in enumerate(program_code):
+        offset_of_end = len(body) - index - 1
+        offset = offset_of_end if instruction.offset is None else instruction.offset
+        registers = instruction.source << 4 | instruction.destination
+        code += _INSTRUCTION.pack(instruction.code, registers, offset, instruction.value & 0xFFFF_FFFF)
+    licence = b""
+    program = _bpf("load a BPF program", _PROG_LOAD, "IIQQ44xI", _CGROUP_SOCK_ADDR, len(program_code), code, licence, hook)
     try:
         return _bpf("attach a BPF program", _LINK_CREATE, "3I", program, cgroup, hook)
     finally:

@@ -1,4 +1,9 @@
-"""The BPF program that changes the address in a task's connect(2), and tags the socket so that it can be reset later."""
+"""The BPF program that changes the address in a task's connect(2), and tags the socket so that it can be reset later.
+
+A task connects to a database's *stable port* on loopback, where the relay listens. A *lease* is an entry in a BPF map, with that
+port as its index. Until it expires, it makes the kernel connect straight to the database's primary instead. Each redirected
+socket gets the *tag* of its route, by which sock_diag.py finds it once the primary has changed.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +24,35 @@ from loggos.fleet.runner.settings import KEEPALIVE, LOOPBACK
 
 PORTS: Final = 1 << 16  # each has room for a lease, which makes 2 MiB
 PROBE_S: Final = 0.5  # a connection on loopback takes this long only if a firewall drops it
+PROBE_LEASE_MS: Final = 60_000
 _SO_NETNS_COOKIE: Final = 71
-_CONNECT4, _CONNECT6 = 10, 11  # hooks
-_LOOKUP, _SETSOCKOPT, _SK_STORAGE_GET, _NETNS_COOKIE, _BOOT_NS = 1, 49, 107, 122, 125  # helper functions
-_USER_IP4, _USER_IP6, _USER_PORT, _PROTOCOL, _SOCKET = 4, 8, 24, 36, 64  # offsets in bpf_sock_addr
+# The hooks of connect(2).
+_CONNECT4: Final = 10
+_CONNECT6: Final = 11
+# The kernel's helper functions.
+_LOOKUP: Final = 1
+_SETSOCKOPT: Final = 49
+_SK_STORAGE_GET: Final = 107
+_NETNS_COOKIE: Final = 122
+_BOOT_NS: Final = 125
+_CREATE_STORAGE: Final = 1  # a flag of _SK_STORAGE_GET
+# Offsets in bpf_sock_addr, which describes the call, and in bpf_sock.
+_USER_IP4: Final = 4
+_USER_IP6: Final = 8
+_USER_PORT: Final = 24
+_PROTOCOL: Final = 36
+_SOCKET: Final = 64
 _SOURCE_IP4: Final = 24  # in bpf_sock
-_LEASE: Final = struct.Struct("8s4sIIQ")  # the time comes last, since it makes the rest valid
-_NETWORK, _HOST, _PORT, _TAG, _UNTIL_NS = 0, 8, 12, 16, 24  # offsets in a lease
-_CALL, _FOUND = R6, R7  # point to the bpf_sock_addr and to the lease
+# A lease, and the offsets in it. The time comes last, since it makes the rest valid.
+_LEASE: Final = struct.Struct("8s4sIIQ")
+_NETWORK: Final = 0
+_HOST: Final = 8
+_PORT: Final = 12
+_TAG: Final = 16
+_UNTIL_NS: Final = 24
+# The registers that survive a call of a helper.
+_CALL: Final = R6  # points to the bpf_sock_addr
+_FOUND: Final = R7  # points to the lease
 
 
 class Route(NamedTuple):
@@ -44,20 +70,27 @@ class Route(NamedTuple):
 
 
 def _require(base: int, offset: int, value: int) -> list[Instruction]:
+    """End the program unless the 4 bytes at an offset from the register `base` have this value."""
     return [bpf.load(R2, base, offset), bpf.assign(R3, value), bpf.end_if(R2, "!=", R3)]
 
 
 def _by_reference(register: int) -> list[Instruction]:
+    """Move a register's 4 bytes to the stack, and make the register point to them."""
     return [bpf.store(STACK, -4, register), bpf.copy(register, STACK), bpf.add(register, -4)]
 
 
 def _set_option(level: int, option: int, value: int) -> list[Instruction]:
+    """Call setsockopt on the socket."""
     arguments = [bpf.copy(R1, _CALL), bpf.assign(R2, level), bpf.assign(R3, option), bpf.assign(R4, value), *_by_reference(R4)]
     return [*arguments, bpf.assign(R5, 4), bpf.call(_SETSOCKOPT)]
 
 
 def _program(leases: int, tags: int, address_at: int, loopback: bytes) -> list[Instruction]:
-    """Return the program for one address family. Wherever it ends early, the call continues unchanged."""
+    """Return the program for one address family. Wherever it ends early, the call continues unchanged.
+
+    `leases` and `tags` are the descriptors of the maps, and `address_at` is the offset of the destination in bpf_sock_addr.
+    """
+    # Only TCP connections to the loopback address are redirected.
     code = [bpf.copy(_CALL, R1), *_require(_CALL, _PROTOCOL, socket.IPPROTO_TCP)]
     for index, (word,) in enumerate(struct.iter_unpack("I", loopback)):
         code += _require(_CALL, address_at + 4 * index, word)
@@ -69,11 +102,12 @@ def _program(leases: int, tags: int, address_at: int, loopback: bytes) -> list[I
     code += [bpf.call(_BOOT_NS), bpf.load(R1, _FOUND, _UNTIL_NS, 8), bpf.end_if(R0, ">=", R1)]
     code += [bpf.copy(R1, _CALL), bpf.call(_NETNS_COOKIE), bpf.load(R1, _FOUND, _NETWORK, 8), bpf.end_if(R0, "!=", R1)]
     # Create the socket's tag. Only a socket that has one is redirected.
-    code += [*bpf.assign_map(R1, tags), bpf.load(R2, _CALL, _SOCKET, 8), bpf.assign(R3, 0), bpf.assign(R4, 1)]
+    code += [*bpf.assign_map(R1, tags), bpf.load(R2, _CALL, _SOCKET, 8), bpf.assign(R3, 0), bpf.assign(R4, _CREATE_STORAGE)]
     code += [bpf.call(_SK_STORAGE_GET), bpf.end_if_value(R0, "==", 0), bpf.load(R1, _FOUND, _TAG), bpf.store(R0, 0, R1)]
     # Replace the address.
     code += [bpf.load(R1, _FOUND, _HOST), bpf.store(_CALL, address_at + len(loopback) - 4, R1)]
     code += [bpf.load(R1, _FOUND, _PORT), bpf.store(_CALL, _USER_PORT, R1)]
+    # Turn on keepalive.
     for name, value in KEEPALIVE.items():
         code += _set_option(socket.IPPROTO_TCP, getattr(socket, name), value)
     return code + _set_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -119,9 +153,10 @@ class Redirector:
         reset_tagged(self._tags, route.tag, route.port)
 
     def _probe(self, client: socket.socket) -> None:
+        """Raise OSError unless the kernel redirects `client`, a socket in the cgroup, and can then reset it."""
         with socket.create_server((LOOPBACK, 0)) as stable, socket.create_server((LOOPBACK, 0)) as primary:
             route = Route(stable.getsockname()[1], LOOPBACK, primary.getsockname()[1], tag=0)
-            self.lease(route, now_ms() + 60_000)
+            self.lease(route, now_ms() + PROBE_LEASE_MS)
             client.settimeout(PROBE_S)
             client.connect(stable.getsockname())
             if client.getpeername() != primary.getsockname():

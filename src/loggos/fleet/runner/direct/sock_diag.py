@@ -10,34 +10,54 @@ from collections.abc import Iterator
 from typing import Final
 
 _NETLINK_SOCK_DIAG: Final = 4
-_ERROR, _DONE, _LIST, _DESTROY = 2, 3, 20, 21  # types of messages
-_REQUEST, _ACKNOWLEDGE, _DUMP = 0x1, 0x4, 0x300  # their flags
-_FILTER, _STORAGES, _MAP, _NESTED = 1, 2, 1, 0x8000  # attributes of a request
+# Types of messages.
+_ERROR: Final = 2
+_DONE: Final = 3
+_LIST: Final = 20
+_DESTROY: Final = 21
+# Flags of messages.
+_REQUEST: Final = 0x1
+_ACKNOWLEDGE: Final = 0x4
+_DUMP: Final = 0x300
+# Attributes of a request.
+_FILTER: Final = 1
+_STORAGES: Final = 2
+_MAP: Final = 1  # within _STORAGES
+_NESTED: Final = 0x8000  # the flag of an attribute that contains others
+
 _PATH_TO_TAG: Final = (20, 1, 3)  # INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE, SK_DIAG_BPF_STORAGE_MAP_VALUE
-_PEER_PORT_EQUALS: Final = 12
+_PEER_PORT_EQUALS: Final = 12  # an instruction of a filter
 _STATES: Final = 0xFFF & ~(1 << 6 | 1 << 10)  # all but TIME_WAIT and LISTEN
-_HEADER: Final = struct.Struct("IHH8x")
+_HEADER: Final = struct.Struct("IHH8x")  # of a message: its length, type and flags
+_ATTRIBUTE_HEADER: Final = struct.Struct("HH")  # its length and type
+_ANY_IDENTITY: Final = bytes(48)
 _IDENTITY: Final = slice(4, 52)  # in inet_diag_msg; it has a cookie, so a later socket with the same ports is not hit
-_ATTRIBUTES: Final = slice(72, None)
+_ATTRIBUTES: Final = slice(72, None)  # which follow the inet_diag_msg
 
 
 def reset_tagged(storage: int, tag: int, peer_port: int) -> None:
     """Reset the connections to a port that have `tag` in a BPF socket storage. Raises OSError."""
-    wanted = _attribute(_FILTER, struct.pack("BBH2xH", _PEER_PORT_EQUALS, 8, 12, peer_port))  # a jump past the end rejects
-    wanted += _attribute(_STORAGES | _NESTED, _attribute(_MAP, struct.pack("I", storage)))
+    # The filter is one instruction of 8 bytes. It jumps to the end if the port matches, and past the end, which rejects, if not.
+    port_filter = _attribute(_FILTER, struct.pack("BBH2xH", _PEER_PORT_EQUALS, 8, 12, peer_port))
+    with_storage = _attribute(_STORAGES | _NESTED, _attribute(_MAP, struct.pack("I", storage)))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_SOCK_DIAG) as link:
         for family in socket.AF_INET, socket.AF_INET6:
             request = struct.pack("BB2xI", family, socket.IPPROTO_TCP, _STATES)
-            for found in _exchange(link, _LIST, _DUMP, request + bytes(48) + wanted):
-                value = found[_ATTRIBUTES]
-                for kind in _PATH_TO_TAG:
-                    value = dict(_split(value, struct.Struct("HH"))).get(kind, b"")
-                if value == struct.pack("I", tag):
-                    _exchange(link, _DESTROY, _ACKNOWLEDGE, request + found[_IDENTITY])
+            for connection in _exchange(link, _LIST, _DUMP, request + _ANY_IDENTITY + port_filter + with_storage):
+                if _tag_of(connection) == struct.pack("I", tag):
+                    _exchange(link, _DESTROY, _ACKNOWLEDGE, request + connection[_IDENTITY])
+
+
+def _tag_of(connection: bytes) -> bytes:
+    """Return the tag in the kernel's description of a socket, or b"" if it has none."""
+    value = connection[_ATTRIBUTES]
+    for kind in _PATH_TO_TAG:
+        value = dict(_split(value, _ATTRIBUTE_HEADER)).get(kind, b"")
+    return value
 
 
 def _attribute(kind: int, value: bytes) -> bytes:
-    return struct.pack("HH", 4 + len(value), kind) + value
+    return _ATTRIBUTE_HEADER.pack(_ATTRIBUTE_HEADER.size + len(value), kind) + value
 
 
 def _split(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
@@ -45,10 +65,11 @@ def _split(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
     while data:
         length, kind, *_ = header.unpack_from(data)
         yield kind & ~_NESTED, data[header.size : length]
-        data = data[(length + 3) & ~3 :]
+        data = data[(length + 3) & ~3 :]  # Each is aligned to 4 bytes.
 
 
 def _exchange(link: socket.socket, request: int, flags: int, body: bytes) -> list[bytes]:
+    """Send one request, and return the messages of its reply. Raises OSError."""
     link.send(_HEADER.pack(_HEADER.size + len(body), request, _REQUEST | flags) + body)
     answers: list[bytes] = []
     while True:
