@@ -57,12 +57,16 @@ class Visitors:
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), timeout=aiohttp.ClientTimeout(30)) as session:
             due_s = time.monotonic()
             end_s = due_s + seconds
-            while (due_s := due_s + dice.expovariate(per_s)) < end_s and not (until and until.done()):
+            while True:
+                due_s += dice.expovariate(per_s)
+                if due_s >= end_s or (until and until.done()):
+                    break
                 if len(flying) > HOPELESS or (until is None and tally.missed > 0.05 * per_s * seconds):
                     break
                 await asyncio.sleep(due_s - time.monotonic())
                 tally.sent += 1
-                flying.add(task := asyncio.create_task(visit(due_s)))
+                task = asyncio.create_task(visit(due_s))
+                flying.add(task)
                 task.add_done_callback(flying.discard)
             await asyncio.gather(*flying)
         return tally

@@ -143,7 +143,8 @@ class S3Endpoint:
             await writer.drain()
             writer.write(piece)
         head = await reader.readuntil(b"\r\n\r\n")
-        length = int(found[1]) if (found := _LENGTH.search(head)) else 0
+        found = _LENGTH.search(head)
+        length = int(found[1]) if found else 0
         if not head.startswith(b"HTTP/1.1 20") or (request.method == "GET" and length != request.size):
             raise ClusterError(f"{self.label}: {request}: {head.splitlines()[0]!r} {await reader.read(min(length, 400))!r}")
         received = b""

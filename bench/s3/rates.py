@@ -61,7 +61,8 @@ def _run(workload: Workload, endpoints: Sequence[S3Endpoint], options: SuiteOpti
     rates = defaultdict[str, list[float]](list)
     cpu_s = defaultdict[str, list[float]](list)
     for turn, endpoint in enumerate(rounds.in_turns(endpoints, 1 + options.repeats)):
-        requests = _prepare(endpoint, workload, count, round_number := turn // len(endpoints))
+        round_number = turn // len(endpoints)
+        requests = _prepare(endpoint, workload, count, round_number)
         rounds.quiesce(endpoint.cpu_s, 0.1)
         outcome = endpoint.send(requests, workload.clients)
         if round_number:  # the first round warms up

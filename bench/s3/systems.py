@@ -57,7 +57,8 @@ def running_loggos(directory: Path, *, secure: bool = False, source: Path = ROOT
             s3 = S3Endpoint("S3", port, process_user(), "unused", nodes.cpu_s)
             webhdfs = WebHdfsEndpoint("WebHDFS", port, process_user(), "", nodes.cpu_s)
         else:
-            profile.save(file := directory / "profile.toml")
+            file = directory / "profile.toml"
+            profile.save(file)
             command = [sys.executable, "-m", "loggos", "access-key", "create", "--json", "--profile", str(file)]
             key = json.loads(subprocess.check_output([*command, "--cluster", profile.cluster[0]]))
             s3 = S3Endpoint("S3", port, key["access_key_id"], key["secret_access_key"], nodes.cpu_s, profile.ssl_context())
@@ -94,7 +95,8 @@ def running_seaweedfs(directory: Path) -> Iterator[S3Endpoint]:
         (directory / "s3.json").write_text(json.dumps({"identities": [user]}))
         pids = []
         for number, command in enumerate(commands):
-            (home := directory / str(number)).mkdir()
+            home = directory / str(number)
+            home.mkdir()
             words = ["weed", "-logtostderr", *command, f"-ip={HOST}", f"-ip.bind={HOST}", f"-dir={home}"]
             process = stack.enter_context(subprocess.Popen(words, cwd=home, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             stack.callback(process.kill)

@@ -168,7 +168,10 @@ class Records(Workload):
         missing: set[object] = {key.encode() for key in keys}
         with closing(Consumer(self._settings | {"group.id": "sites", "enable.auto.commit": False})) as consumer:
             consumer.assign([TopicPartition("keys", 0, 0)])
-            while missing and (record := consumer.poll(DEADLINE_S)) is not None:
+            while missing:
+                record = consumer.poll(DEADLINE_S)
+                if record is None:
+                    break
                 missing.discard(record.value())
         return len(missing)
 

@@ -40,8 +40,10 @@ else:
             return ["__version__", *import_module("loggos.client").__all__]
         if name in ("job", "JobError"):
             return getattr(import_module("loggos.jobs.model"), name)
-        if not name.startswith("__") and name in (client := import_module("loggos.client")).__all__:
-            return getattr(client, name)
+        if not name.startswith("__"):
+            client = import_module("loggos.client")
+            if name in client.__all__:
+                return getattr(client, name)
         raise AttributeError(f"module 'loggos' has no attribute {name!r}")
 
     def __dir__() -> list[str]:

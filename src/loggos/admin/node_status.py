@@ -86,7 +86,9 @@ def _services(
     addresses = {name: settings[name] for name in _CLIENT_PROTOCOLS if name in settings} | own.get("addresses", {})
     state = own.get("state", "live")
     is_down = entry.get("crash_looping") or state == "fenced"
-    process_health = DOWN if is_down else OK if state == "live" else state
+    process_health = OK if state == "live" else state
+    if is_down:
+        process_health = DOWN
     for name, protocol in _CLIENT_PROTOCOLS.items():
         if name in addresses:
             is_bound = not addresses[name].endswith(":0")  # only the registration knows a port that the system chose
@@ -128,13 +130,11 @@ def _fleet_service(configured: str, profile: Profile | None, document: dict[str,
         health = "takes no tasks"
     elif fleet.get("waits_for"):
         health = f"waits for {fleet['waits_for']}"
+    elif address.endswith(":0"):
+        health = UNREACHABLE
     else:
-        health = (
-            OK
-            if not address.endswith(":0")
-            and probe(_probed(address, configured) if profile else address, profile, HTTP, timeout_s) is None
-            else UNREACHABLE
-        )
+        probed = _probed(address, configured) if profile else address
+        health = OK if probe(probed, profile, HTTP, timeout_s) is None else UNREACHABLE
     details = {"limits": fleet.get("limits"), "cause": fleet.get("unavailable")}
     return {"address": address, "health": health, **{key: value for key, value in details.items() if value}}
 

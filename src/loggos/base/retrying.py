@@ -28,6 +28,8 @@ def retry(action: Callable[[], Result], errors: tuple[type[Exception], ...], tim
 def poll(read: Callable[[], Result], timeout_s: float, pause_s: float, until: Callable[[Result], object] = bool) -> Result:
     """Return the first result of `read()` that satisfies `until`, or the last one when the time is up."""
     deadline_s = time.monotonic() + timeout_s
-    while not until(result := read()) and time.monotonic() < deadline_s:
+    result = read()
+    while not until(result) and time.monotonic() < deadline_s:
         time.sleep(pause_s)
+        result = read()
     return result

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 def describe_volumes(labels: Sequence[str]) -> str:
     """Return the names of volumes as a phrase, or ""."""
-    return f"the volume{'s' * (len(labels) > 1)} {', '.join(labels)}" if labels else ""
+    noun = "volumes" if len(labels) > 1 else "volume"
+    return f"the {noun} {', '.join(labels)}" if labels else ""
 
 
 def volume_obstacle(node: int, labels: Sequence[str]) -> str:

@@ -220,7 +220,8 @@ def main() -> int:
         for name, (ours, released) in values.items():
             ratio = statistics.median(ours) / statistics.median(released)
             floor = ""
-            if (limit := LIMITS.get(name)) and (commit == baseline or not limit.is_maximum):
+            limit = LIMITS.get(name)
+            if limit and (commit == baseline or not limit.is_maximum):
                 is_missed = is_missed or not limit.holds(ratio)
                 floor = f"{'≤' if limit.is_maximum else '≥'} {limit.ratio:g}: {'met' if limit.holds(ratio) else 'MISSED'}"
             print(f"| {name} | {summary(ours)} | {summary(released)} | {commit} | {ratio:.2f} | {floor} |", flush=True)

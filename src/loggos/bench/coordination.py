@@ -248,8 +248,10 @@ def run_load(cluster: Cluster, plan: LoadSpec) -> Metrics:
     worker = Worker("loggos.bench.loadgen", plan)
     cpu: dict[str, float] = {}
     try:
-        while (last := worker.receive()).get("event") in ("begin", "end"):
+        last = worker.receive()
+        while last.get("event") in ("begin", "end"):
             cpu[last["event"]] = cluster.cpu_seconds()
+            last = worker.receive()
         worker.stop()
     finally:
         worker.finish(timeout_s=0)
@@ -343,7 +345,9 @@ def compare(values: list[float | None], goal: float | None) -> tuple[str, str]:
     if len(values) < 2 or values[0] is None or not values[1]:
         return "", f"≥ {goal:g}×" if goal else ""
     ratio = values[0] / values[1]
-    return f"{ratio:.2f}×", "" if goal is None else f"≥ {goal:g}×: {'met' if ratio >= goal else 'MISSED'}"
+    if goal is None:
+        return f"{ratio:.2f}×", ""
+    return f"{ratio:.2f}×", f"≥ {goal:g}×: {'met' if ratio >= goal else 'MISSED'}"
 
 
 def node_rows(measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
@@ -371,7 +375,9 @@ def cold_start_verdict(measured: list[CoordinationResult], starts: list[float | 
     """Return a table cell with the target for Loggos's start-up time, and whether the measured time meets it."""
     own = next((value for item, value in zip(measured, starts, strict=True) if item.cluster.name == "loggos"), None)
     goal = f"≤ {COLD_START_GOAL_S:g} s"
-    return goal if own is None else f"{goal}: {'met' if own <= COLD_START_GOAL_S else 'MISSED'}"
+    if own is None:
+        return goal
+    return f"{goal}: {'met' if own <= COLD_START_GOAL_S else 'MISSED'}"
 
 
 def mean_mib(sizes: list[int]) -> float | None:

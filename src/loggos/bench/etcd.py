@@ -58,7 +58,9 @@ class EtcdCluster(ProcessPerNode):
 
     def state(self, node: int) -> dict[str, str]:
         metrics = self._page(node, "/metrics")
-        return {"Mode": "leader" if b"\netcd_server_is_leader 1" in metrics else "follower"} if metrics else {}
+        if not metrics:
+            return {}
+        return {"Mode": "leader" if b"\netcd_server_is_leader 1" in metrics else "follower"}
 
     def peer_ports(self, node: int) -> tuple[int, ...]:
         return (self.client_port(node) + 1,)

@@ -137,9 +137,12 @@ def run(options: FailoverOptions) -> BenchReport:
     """
     if options.fault not in FAULTS:
         raise ConfigError(f"unknown fault {options.fault!r}: choose among {', '.join(FAULTS)}")
-    conditions = f"{title_suffix(options.size)}{FLOODED * options.is_flooded}"
+    conditions = title_suffix(options.size)
+    if options.is_flooded:
+        conditions += FLOODED
     report = BenchReport(f"failover: the leader is {FAULT_PARTICIPLES[options.fault]} under load{conditions}")
-    if options.fault == "cut" and (reason := network_faults.unavailable_reason()):
+    reason = network_faults.unavailable_reason() if options.fault == "cut" else None
+    if reason:
         report.notes.append(f"not measured: {reason}")
         return report
     with workspace.directory(options.data, report) as home:

@@ -108,7 +108,10 @@ class WriterConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         data = self.rest + data
-        while len(data) >= 4 and len(data) >= (size := 4 + wire.FRAME_HEAD.unpack_from(data)[0]):
+        while len(data) >= 4:
+            size = 4 + wire.FRAME_HEAD.unpack_from(data)[0]
+            if len(data) < size:
+                break
             frame = data[:size]
             data = data[size:]
             if self.has_session:

@@ -391,7 +391,12 @@ def _failover(
     """
     if pause and cut:
         raise typer.BadParameter("give only one of --pause and --cut")
-    fault = "pause" if pause else "cut" if cut else "kill"
+    if pause:
+        fault = "pause"
+    elif cut:
+        fault = "cut"
+    else:
+        fault = "kill"
     options = failover.FailoverOptions(
         peer=peer,
         loggos=not skip_loggos,

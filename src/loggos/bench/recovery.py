@@ -215,7 +215,9 @@ def fill_report(report: BenchReport, measured: list[RecoveryResult], options: Re
     for item in measured:
         for one in item.recoveries:
             ratio = one.peak_bytes / one.before_bytes
-            verdict = f"≤ {PEAK_GOAL:g}×: {'met' if ratio <= PEAK_GOAL else 'MISSED'}" if item.cluster.name == "loggos" else ""
+            verdict = ""
+            if item.cluster.name == "loggos":
+                verdict = f"≤ {PEAK_GOAL:g}×: {'met' if ratio <= PEAK_GOAL else 'MISSED'}"
             metrics = f"{one.seconds:.1f}", mib(one.before_bytes), mib(one.peak_bytes), f"{ratio:.2f}×"
             rows.append((item.cluster.label, one.what, *metrics, verdict))
     report.tables.append(Table("Follower recovery", COLUMNS, rows))

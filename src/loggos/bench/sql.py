@@ -181,6 +181,12 @@ def _table(costs: dict[str, float], peaks: dict[str, int]) -> Table:
     rows: list[tuple[str, ...]] = []
     for name, cost in costs.items():
         targets = _TARGETS.get(name, (0.0, 0.0))
-        verdicts = [f"{target:g}: {'met' if cost / bare <= target else 'NOT met'}" if target else "" for target in targets]
+        verdicts = [_verdict(cost / bare, target) for target in targets]
         rows.append((name, f"{cost:.2f}", f"{cost / bare:.2f}", *verdicts, f"{peaks[name]:,}"))
     return Table("CPU per record", ("reader", "µs", "ratio", "floor", "goal", "peak MiB"), rows)
+
+
+def _verdict(ratio: float, target: float) -> str:
+    if not target:
+        return ""
+    return f"{target:g}: {'met' if ratio <= target else 'NOT met'}"

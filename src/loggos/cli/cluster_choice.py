@@ -68,7 +68,8 @@ class ClusterChoice:
     @property
     def managed(self) -> ClusterChoice:
         """The choice for a command that manages a cluster. There, this machine's node outranks a `loggos up` beside it."""
-        if self.is_named or self.profile_path or (directory := own_node_directory()) is None:
+        directory = None if self.is_named or self.profile_path else own_node_directory()
+        if directory is None:
             return self
         node = node_target(directory)
         if self.on_redirect:

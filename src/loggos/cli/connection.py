@@ -58,7 +58,9 @@ class AdminOptions(OptionGroup):
         """Return a client of the admin API. Without options, it signs in with the secrets of this machine's node."""
         from loggos.security.profile import load_profile
 
-        if not (self.profile or self.secrets or self.address) and (directory := _node_to_manage(self.cluster)):
+        has_options = self.profile or self.secrets or self.address
+        directory = None if has_options else _node_to_manage(self.cluster)
+        if directory:
             return self.node_client(directory)
         credentials = node_credentials(self.secrets) or (load_profile(self.profile) if self.profile else None)
         addresses = self.address.replace(",", " ").split() or admin_addresses(self.cluster, credentials)

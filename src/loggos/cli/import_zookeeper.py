@@ -189,7 +189,8 @@ def _other_servers_advice(target: _Target, required: int) -> str:
 def _report(summary: Summary, target: _Target | None, required: int, as_json: bool) -> None:
     if as_json:
         print(json.dumps({**asdict(summary), "data": target.config.data if target else None}))
-        if target is not None and (advice := _other_servers_advice(target, required)):
+        advice = "" if target is None else _other_servers_advice(target, required)
+        if advice:
             warn(advice)
         return
     print(f"Read {summary.snapshot} and {summary.transactions:,} later transactions, up to zxid {summary.last_zxid:#x}.")

@@ -110,8 +110,15 @@ def init_from_backup(
         except ConfigError as error:
             warn(str(error))
     # A fresh process has no URL with credentials among its arguments, and no thread of fsspec that would make forking unsafe.
-    flags = ["--install"] * start.install + ["--json"] * start.as_json + [f"--unit-dir={start.units}"] * bool(start.units)
-    flags += ["--no-firewall"] * start.no_firewall
+    flags = []
+    if start.install:
+        flags.append("--install")
+    if start.as_json:
+        flags.append("--json")
+    if start.units:
+        flags.append(f"--unit-dir={start.units}")
+    if start.no_firewall:
+        flags.append("--no-firewall")
     _replace_process("init", f"--config-dir={files.directory}", *flags)
 
 

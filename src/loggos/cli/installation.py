@@ -108,7 +108,8 @@ def uninstall(
     is_member = units is not None and not is_removed(units.record)
     if purge and units:
         risk = " The node is still a member, so data of which it has the only copy is lost." if is_member else ""
-        if units.fleet and (volumes := Layout(Path(units.fleet.directory)).volume_keys()):
+        volumes = Layout(Path(units.fleet.directory)).volume_keys() if units.fleet else []
+        if volumes:
             risk += f" These volumes are deleted: {', '.join(volumes)}."
         confirm(f"The files of node {units.config.id} in {', '.join(paths)} will be deleted.{risk}", yes=yes)
     if found:

@@ -190,9 +190,9 @@ def data_source(
         return DataSource(data, reading, series, every, quiet)
     if reading.server_options:
         raise InputError(f"{reading.server_options}: only for a Prometheus server: pass --data http://HOST:PORT, or remove it")
-    if series is not None or every is not None or force:
-        option = "--series" if series is not None else "--every" if every is not None else "--force"
-        raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
+    for option, is_given in (("--series", series is not None), ("--every", every is not None), ("--force", force)):
+        if is_given:
+            raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
     return None
 
 

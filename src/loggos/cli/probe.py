@@ -42,7 +42,8 @@ class UnreachableError(CommandError):
         reason = "; ".join(dict.fromkeys(failure.reason for failure in failures.values()))
         fields = {"address": ",".join(failures), "reason": reason, "option": option, "protocol": protocol.name}
         message = situation.template.format(**fields)
-        if situation is Situation.NO_CLUSTER and (advice := _advice_on_a_node(fields["address"], profile)):
+        advice = _advice_on_a_node(fields["address"], profile) if situation is Situation.NO_CLUSTER else ""
+        if advice:
             message = f"cannot connect to {fields['address']}: {reason}. {advice}"
         if situation is Situation.NOT_ADMITTED and protocol.name == KAFKA.name:
             message += f". For another Kafka, give its TLS and SASL settings with {option}-config"

@@ -96,6 +96,7 @@ def proxy(
 
     _check_policy(policy, route)
     listener = _listener("" if all_interfaces else host, port, cert, key, as_json)
+    log_output = _STDERR if as_json else _STDOUT
     settings = Settings(
         connections_max=connections,
         memory_bytes_max=max(memory - BASE_MIB, BUFFERS_MIB_MIN) << 20,
@@ -112,7 +113,7 @@ def proxy(
         compresses=compress,
         spool_bytes_max=upload_disk << 20,
         response_disk_bytes_max=response_disk << 20,
-        access_log=(_STDERR if as_json else _STDOUT) if access_log else None,
+        access_log=log_output if access_log else None,
         shares_ports=bool(os.environ.get(SHARED_VARIABLE)),
         zone=zone,
     )

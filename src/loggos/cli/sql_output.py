@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 
 from loggos.base.errors import ConfigError
+from loggos.base.plurals import counted
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation, warn
 
@@ -42,7 +43,8 @@ def choose_output(name: str | None, path: str | None, *, as_json: bool, is_for_s
     if path is not None and "://" in path:
         raise ConfigError("--output takes a local file: write to the cluster with COPY (SELECT …) TO 'loggos:///PATH'")
     path = None if path == "-" else path
-    chosen = wanted.pop() if wanted else "table" if path is None else Path(path).suffix[1:].lower()
+    implied = "table" if path is None else Path(path).suffix[1:].lower()
+    chosen = wanted.pop() if wanted else implied
     if chosen not in FORMATS:
         raise ConfigError(f"the name {path} does not show a format: add --format, or end it in .csv, .json, .jsonl or .parquet")
     if chosen == "parquet" and path is None and sys.stdout.isatty():
@@ -140,7 +142,7 @@ def _table_lines(result: Result, is_terminal: bool) -> Iterator[str]:
     if is_terminal and next(rows, None):
         yield f"(the first {TABLE_ROWS:,} rows; a pipe, a file or another format gets all)\n"
     elif is_terminal:
-        yield f"({len(first):,} row{'s' * (len(first) != 1)})\n"
+        yield f"({counted(len(first), 'row')})\n"
 
 
 def _cell(text: str | None) -> str:

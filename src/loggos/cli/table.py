@@ -161,7 +161,8 @@ def _topic_schema(client: Cluster, topic: str, options: SchemaOptions) -> TopicS
 
     servers = client._session.kafka_address()
     try:
-        if not options.schemas and (reason := missing_route(client._session.profile, servers)):
+        reason = None if options.schemas else missing_route(client._session.profile, servers)
+        if reason:
             raise KafkaFailure(reason)
         if servers or options.schemas:
             return load_schema(topic, servers, client._shared_brokers().settings, options)

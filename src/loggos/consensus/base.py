@@ -257,7 +257,9 @@ class EngineBase(Engine, Generic[Lead]):
         if node == self.leader:
             self.leader_contact_ms = self.now
             self.election_due_ms = self.now + self.election_timeout_ms
-        elif (peer := self.progress_of(node)) is not None and self.is_recently_active(peer):
+            return
+        peer = self.progress_of(node)
+        if peer is not None and self.is_recently_active(peer):
             peer.contact_ms = self.now
 
     def peer_has_waiters(self, node: NodeId) -> None:

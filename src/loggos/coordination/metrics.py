@@ -70,8 +70,9 @@ def _quota_limits(resource: str) -> Callable[[CoordinationService], dict[str, in
     return lambda service: {
         f"{kind},{quota.name}": limit
         for quota in _exported_quotas(service)
+        if quota.limits is not None
         for kind in ("soft", "hard")
-        if quota.limits is not None and (limit := getattr(quota.limits, f"{kind}_{resource}")) is not None
+        if (limit := getattr(quota.limits, f"{kind}_{resource}")) is not None
     }
 
 

@@ -306,7 +306,9 @@ class TreeOperations:
 
     def require_quota(self, context: ApplyContext, path: bytes, count: int, data_bytes: int) -> None:
         """Reject with QuotaExceeded if a hard limit forbids adding the given numbers of znodes and bytes at `path`."""
-        if context.stamps.level >= QUOTA_LEVEL and (reason := self.tree.quotas.refusal(path, count, data_bytes)):
+        if context.stamps.level < QUOTA_LEVEL:
+            return
+        if reason := self.tree.quotas.refusal(path, count, data_bytes):
             raise OperationRejection(codec.QUOTA_EXCEEDED, reason)
 
     def require_version(self, actual: int, expected: int) -> None:

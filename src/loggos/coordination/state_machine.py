@@ -232,8 +232,10 @@ class CoordinationStateMachine:
             or session is None
             or generation != session.generation
             or sequence != session.sequence + 1
-            or (data_end := data_at + _INT32(batch, data_at - 4)[0]) < data_at
         ):
+            return None
+        data_end = data_at + _INT32(batch, data_at - 4)[0]
+        if data_end < data_at:
             return None
         path = batch[path_at : data_at - 4]
         if opcode == codec.OP_SET_DATA and batch[data_end:end] == _ANY_VERSION:

@@ -83,7 +83,8 @@ class TtlReaper:
         for _ in range(min(len(self.unscanned), SCANNED_PER_TICK_MAX)):
             path = self.unscanned.pop()
             node = nodes.get(path)
-            if node is None or not (ttl_ms := ttl_ms_of(node.owner)):
+            ttl_ms = 0 if node is None else ttl_ms_of(node.owner)
+            if node is None or not ttl_ms:
                 continue  # deleted or replaced during the scan
             is_old = self._age_ms(node, monotonic_ms) > ttl_ms
             if is_old and not node.children and steady_ms >= min(ttl_ms, self._grace_ms):

@@ -199,7 +199,8 @@ class WriteExecutor:
         """
         try:
             operations = read_multi_operations(Reader(command, at, end), context.stamps.level)
-            if len(operations) > (limit := multi_operations_max(context.stamps.level)):
+            limit = multi_operations_max(context.stamps.level)
+            if len(operations) > limit:
                 context.limit = f"a multi has at most {limit:,} operations: split it into several"
                 return self._fail(context, xid, BAD_ARGUMENTS)
             code, bodies = self._run_multi(context, operations)

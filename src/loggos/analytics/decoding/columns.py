@@ -63,7 +63,8 @@ def parse_columns(text: str) -> list[Column]:
     columns: dict[str, Column] = {}
     while text or not columns:
         found = _DECLARATION.match(text)
-        if found is None or not (name := _unquote(found["name"])):
+        name = _unquote(found["name"]) if found else ""
+        if found is None or not name:
             raise ColumnError(f'cannot read the columns at {text!r}: write names and types, such as "id bigint, item text"')
         if name.lower() in columns:
             raise ColumnError(f"cannot add the column {name!r}: another column has that name, and SQL ignores case")

@@ -74,9 +74,11 @@ class Shape(Struct):
         """Return the type for this shape, which is at `path`. A mixed field has its first kind, unless `choose` is given."""
         kind = choose(path, self) if choose and self._is_mixed() else self.first_kind
         hint = (hints or {}).get(tuple(None if key == ITEM else key for key in path))
-        if hint and (name := self._hinted_type(hint, kind)):
+        name = self._hinted_type(hint, kind) if hint else None
+        if name:
             return Scalar(name, inferred=True)
-        if kind == "object" and (values := self._map_values()):
+        values = self._map_values() if kind == "object" else None
+        if values:
             return MapOf(values.type((*path, ITEM), choose, hints))
         if kind == "object" and self.fields:
             types = {key: shape.type((*path, key), choose, hints) for key, shape in self.fields.items()}

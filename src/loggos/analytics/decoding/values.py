@@ -49,7 +49,8 @@ class Position(NamedTuple):
 
     def __str__(self) -> str:
         if (file := self.partition - FILE_PARTITION) >= 0:
-            return f"record {self.offset + 1}" + f" of file {file}" * (file > 0)
+            of_file = f" of file {file}" if file > 0 else ""
+            return f"record {self.offset + 1}{of_file}"
         return f"partition {self.partition}, offset {self.offset}"
 
 

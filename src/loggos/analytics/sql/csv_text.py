@@ -20,7 +20,8 @@ def csv_lines(
     For a spreadsheet, a byte order mark declares UTF-8, and text that would be taken for a formula gets a leading apostrophe.
     """
     guarded = [is_for_spreadsheet and not number for number in is_number]
-    yield "\ufeff" * is_for_spreadsheet + ",".join(_field(name, is_for_spreadsheet) for name in columns) + "\n"
+    byte_order_mark = "\ufeff" if is_for_spreadsheet else ""
+    yield byte_order_mark + ",".join(_field(name, is_for_spreadsheet) for name in columns) + "\n"
     for row in rows:
         yield ",".join(map(_field, row, guarded)) + "\n"
 

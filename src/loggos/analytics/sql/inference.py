@@ -125,7 +125,8 @@ class Inference:
         context = self._origin.context
         named = {field.name.lower(): field.name for field in fields if field.name.lower() in context.words}
         for field in fields:
-            if field.name.lower() not in named and (name := named.get(field.column.name.lower())):
+            name = named.get(field.column.name.lower())
+            if name and field.name.lower() not in named:
                 context.warn(f"{name} in {self._origin.table} leaves out the spelling {field.column.name}, which is {field.name}")
 
     def batches(self, columns: Collection[str]) -> Batches:
@@ -159,7 +160,8 @@ class Inference:
             column = self._origin.declared[name]
             if self._only is None or column.name.lower() in self._only:
                 self._json_shapes[name] = shape.merge(shape_of(records, values=records.field(column)))
-        if (unreadable := unreadable_rows(batch, records)) and not self.first_unreadable:
+        unreadable = unreadable_rows(batch, records)
+        if unreadable and not self.first_unreadable:
             self.first_unreadable = f"{records.position(min(unreadable))}: {unreadable[min(unreadable)]}"
         if self._origin.needs_spool:
             if "value" in batch.schema.names and batch["value"].equals(batch[DOCUMENT]):

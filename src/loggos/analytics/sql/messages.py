@@ -73,6 +73,8 @@ def _syntax_advice(message: str, statement: str) -> str:
     failed = near[1].lower()
     before = [words[position - 1] for position in range(1, len(words)) if words[position] == failed]
     for word in (failed, *before):
-        if word not in _KEYWORDS and (keyword := difflib.get_close_matches(word, _KEYWORDS, 1, 0.75)):
+        if word in _KEYWORDS:
+            continue
+        if keyword := difflib.get_close_matches(word, _KEYWORDS, 1, 0.75):
             return f"did you mean {keyword[0].upper()} instead of {word}?"
     return 'check the commas and brackets before it, and put a name that is a keyword in "double quotes"'

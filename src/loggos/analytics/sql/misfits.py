@@ -14,6 +14,7 @@ import msgspec
 
 from loggos.analytics.decoding.shapes import Shape
 from loggos.analytics.decoding.values import Position
+from loggos.base.plurals import counted
 from loggos.client.errors import SqlError
 
 MISFIT: Final = "loggos_misfit"  # takes a `Misfit` as JSON and whether it is allowed, and returns true
@@ -74,5 +75,7 @@ class Misfits:
         """Yield a warning for each field with allowed misfits, and one for the unreadable records of each table."""
         for (table, field), first in () if self.stop or self.is_trial else sorted(self._first.items()):
             count = len(self._positions[table, field])
-            records = f"{'at least ' * (self._count >= COUNT_MAX)}{count:,} record{'s' * (count != 1)}"
+            records = counted(count, "record")
+            if self._count >= COUNT_MAX:
+                records = f"at least {records}"
             yield f"{field or 'every field'} in {table} is NULL in {records}: it {first.reason}, at {first.position}"

@@ -50,8 +50,9 @@ class SavedQueries:
             key = (_KINDS[created["kind"]], created["name"])
             if not (created["keep"] and key in self._saved):
                 self._saved[key] = (tables, words)
-        elif (renamed := _RENAME.match(text)) and ("view", renamed["name"]) in self._saved:
-            self._saved["view", renamed["new"]] = self._saved.pop(("view", renamed["name"]))
+        elif renamed := _RENAME.match(text):
+            if ("view", renamed["name"]) in self._saved:
+                self._saved["view", renamed["new"]] = self._saved.pop(("view", renamed["name"]))
         elif dropped := _DROP.match(text):
             self._saved.pop((_KINDS[dropped["kind"]], dropped["name"]), None)
 

@@ -93,7 +93,9 @@ def literal(value: object) -> str:
         return "{" + ", ".join(f"{literal(name)}: {literal(each)}" for name, each in value.items()) + "}"
     if isinstance(value, list):
         return f"[{', '.join(map(literal, value))}]"
-    return "NULL" if value is None else str(value) if isinstance(value, int) else quote_text(str(value))
+    if value is None:
+        return "NULL"
+    return str(value) if isinstance(value, int) else quote_text(str(value))
 
 
 def call_sql(function: str, paths: list[str], options: Mapping[str, object]) -> str:
@@ -215,7 +217,9 @@ def rewrite(statement: str, view_of: Callable[[TableName], str]) -> tuple[str, l
         elif token[0].lower() == "offset" and previous in _BEFORE_OPERAND:
             pieces += [statement[copied : token.start()], '"offset"']
             copied = token.end()
-        elif token.start() >= copied and (chain := _ARROW_CHAIN.match(statement, token.start())):
+        elif token.start() < copied:
+            continue
+        elif chain := _ARROW_CHAIN.match(statement, token.start()):
             steps = re.findall(r"'(\w+)'|(\d+)", chain[0])
             path = "".join(f".{key}" if key else f"[{index}]" for key, index in steps)
             pieces += [statement[copied : token.start()], f"->>'${path}'"]
@@ -240,7 +244,8 @@ def tokens_in_context(statement: str) -> Iterator[tuple[re.Match[str], str, bool
         if token.start() < table_end:  # The words in `topics.new-order` are no keywords.
             continue
         yield token, previous, may_be_table
-        if may_be_table and (table := _TABLE.match(statement, token.start())):
+        table = _TABLE.match(statement, token.start()) if may_be_table else None
+        if table:
             table_end = table.end()
         word = "" if previous == "." else token[0].lower()
         level = levels[-1]

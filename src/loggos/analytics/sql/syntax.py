@@ -67,7 +67,8 @@ class Select:
             shown = _shown_columns(node) if self._shows_columns else []
             node["select_list"] = [opaque if _is_plain_star(item) or item in shown else item for item in node["select_list"]]
         for expression in list(_expressions(node)) if without_kind_blind else ():
-            if (operand := _kind_blind_operand(expression)) and len(operand.get("column_names", ())) == 1:
+            operand = _kind_blind_operand(expression)
+            if operand and len(operand.get("column_names", ())) == 1:
                 operand.clear()
                 operand.update(opaque)
         return self._text(node)
@@ -129,7 +130,8 @@ class Select:
         expression = deepcopy(expression)
         used = set()
         for each in _expressions(expression):
-            if each["class"] == "PARAMETER" and type(value := self._parameters.get(each["identifier"].lower())) in (str, int):
+            value = self._parameters.get(each["identifier"].lower()) if each["class"] == "PARAMETER" else None
+            if type(value) in (str, int):
                 literal = self._parse(f"SELECT {quote_text(value) if isinstance(value, str) else value}")
                 each.update(literal["select_list"][0] if literal else {})
                 each.pop("identifier")
@@ -193,7 +195,8 @@ def _member_paths(tree: Any, roots: list[tuple[str, Names]], rows: set[str], tak
             yield ()
     elif tree.get("class") == "STAR" or (tree.get("class") == "FUNCTION" and len(tree["qualified_name"]["path"]) > 1):
         yield ()
-    elif tree.get("type") in ("STRUCT_EXTRACT", "ARRAY_EXTRACT") and (key := tree["children"][1].get("literal")):
+    elif tree.get("type") in ("STRUCT_EXTRACT", "ARRAY_EXTRACT") and tree["children"][1].get("literal"):
+        key = tree["children"][1]["literal"]
         if tree["type"] == "STRUCT_EXTRACT":
             taken = (key["text"].lower(), *taken)
         elif key["kind"] != "INTEGER":

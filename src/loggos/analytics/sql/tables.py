@@ -89,7 +89,8 @@ class TableOrigin(Origin):
             self.declared[self.order[-1]] = Column(key, "json", inferred=True)
         taken = list(self.order)
         for name in self._json:
-            taken.append(raw := unused_name(name, taken, "raw_"))
+            raw = unused_name(name, taken, "raw_")
+            taken.append(raw)
             self._stored_names[raw] = name
             if raw.lower() in self.context.words:
                 self.order.append(raw)
@@ -106,7 +107,8 @@ class TableOrigin(Origin):
     def _misfit_keys(self) -> set[str]:
         keys: set[str] = set()
         for batch in self._stored([self._misfits]) if self._misfits else ():
-            if len(originals := batch[self._misfits].drop_null()):
+            originals = batch[self._misfits].drop_null()
+            if len(originals):
                 for key in sorted(Records(originals).keys - keys):
                     if len(keys) < _MISFIT_FIELDS_MAX or key.lower() in self.context.words or key in self._snapshot.schema.names:
                         keys.add(key)

@@ -152,7 +152,8 @@ class TopicOrigin(Origin):
                 for batch in reader:
                     records = batch.cast(schema)
                     split_keys.add(records)
-                    if len(rows := records.filter(records["value"].is_valid())):
+                    rows = records.filter(records["value"].is_valid())
+                    if len(rows):
                         spool.append(rows)
         except OSError as error:  # Arrow reports a failed query as if a file had failed.
             raise duckdb.Error(str(error)) from None

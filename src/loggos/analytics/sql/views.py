@@ -115,7 +115,8 @@ class View:
         guarded = [name for name in used if name in self._fields or name in self.origin.emptied]
         nulls = self._nulls([name for name in self.columns if name not in used])
         columns = {name: nulls.get(name) or self._expression(name) for name in self.columns}
-        if not guarded and (query := self.origin.direct_query(self._source)):
+        query = None if guarded else self.origin.direct_query(self._source)
+        if query:
             self._create(columns, query)
             return
         originals = [name for name in self.origin.originals if name in self._context.words]

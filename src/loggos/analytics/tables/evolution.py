@@ -229,7 +229,8 @@ class TableColumns:
     def _widen(self, name: str, needs: Iterable[Numbers]) -> None:
         numbers = Numbers(*self.layout.numbers[name])
         for each in needs:
-            if (merged := numbers.merge(each)).is_exact:
+            merged = numbers.merge(each)
+            if merged.is_exact:
                 numbers = merged
         self.layout.numbers[name] = numbers
         self._put(self.by_name[name]._replace(type=numbers.type))
@@ -248,7 +249,8 @@ class TableColumns:
 
     def _put_declared(self, column: Column) -> None:
         existing = self.by_name.get(column.name)
-        if existing is None and (problem := name_problem(column.name, self.lower_names)):
+        problem = name_problem(column.name, self.lower_names) if existing is None else ""
+        if problem:
             raise TableError(f"cannot add the column {column.name!r}: {problem}")
         if existing and existing.path != column.path:
             self.layout.unmatched.pop(column.name, None)

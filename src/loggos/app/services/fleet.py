@@ -42,7 +42,8 @@ class FleetNodeService(ChildService):
         self._began_s = self.context.env.clock.monotonic()
         machine = cast(FleetStateMachine, self.machine)
         self._controllers = [self.create_controller(replica, machine)]
-        if isinstance(files := replica.registry.machines.get(FILES), FilesStateMachine):
+        files = replica.registry.machines.get(FILES)
+        if isinstance(files, FilesStateMachine):
             buckets = PublicBuckets(machine, files.public)
             self._controllers.append(Controller(self.context.env, replica, FILES, buckets.tables, buckets.plan))
 

@@ -30,7 +30,10 @@ class _AbortedRanges:
             for at, batch in batches(data):
                 if batch.is_transactional and not batch.is_control:
                     begun.setdefault(batch.producer, batch.base)
-                elif batch.is_control and batch.records and batch.producer in begun and (marker := marker_of(data, at)):
+                elif batch.is_control and batch.records and batch.producer in begun:
+                    marker = marker_of(data, at)
+                    if not marker:
+                        continue
                     first = begun.pop(batch.producer)
                     if not marker.is_commit:
                         self._bounds[batch.producer].extend((first, batch.base))

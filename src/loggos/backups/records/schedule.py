@@ -248,7 +248,8 @@ def begun(status: Status, node: int, step: Step, now_ms: int) -> Status:
                 status = _drilled(status, abandoned.drill, Result(reason), now_ms)
             else:
                 status = recorded(status, abandoned.step, Result(reason), now_ms, abandoned.node)
-    if step is Step.DRILL and (drill := next_drill(status.drills)):
+    drill = next_drill(status.drills) if step is Step.DRILL else None
+    if drill:
         return replace(status, lease=Lease(node, Step.VERIFY, now_ms, now_ms, status.requested, drill=drill[1]))
     return replace(status, lease=Lease(node, step, now_ms, now_ms, status.requested))
 

@@ -87,7 +87,12 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
     """Return what the command line and the console show of a schedule."""
     lease = status.running(now_ms)
     step, due_ms = plan(schedule, status, now_ms)
-    drill_ms = schedule.drill_every_ms
+    running = f"{lease.work} on node {lease.node}" if lease else ""
+    if lease and lease.notice:
+        running += f": {lease.notice}"
+    drill_every = ""
+    if schedule.drill_every_ms is not None:
+        drill_every = duration(schedule.drill_every_ms) if schedule.drill_every_ms else "backup"
     return Summary(
         location=schedule.location,
         when=schedule.when,
@@ -99,11 +104,11 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
         last=status.last,
         verified=status.verified.name if status.verified else "",
         failures={step: each.reason for step, each in status.failures.items()},
-        running=f"{lease.work} on node {lease.node}" + f": {lease.notice}" * bool(lease.notice) if lease else "",
+        running=running,
         next_step=step,
         next_ms=due_ms,
         warnings=status.outcome.warnings if status.outcome else (),
-        drill_every="" if drill_ms is None else duration(drill_ms) if drill_ms else "backup",
+        drill_every=drill_every,
     )
 
 
@@ -173,8 +178,10 @@ def _failures(found: Destination, now_ms: int) -> Iterator[Problem]:
         failure = status.failures.get(step)
         if failure is not None:
             cause = f"on node {failure.node}: {failure.reason}" if failure.node else failure.reason
-        elif step is not Step.BACKUP or not (cause := _unreported_failure(found, now_ms)):
-            continue
+        else:
+            cause = _unreported_failure(found, now_ms) if step is Step.BACKUP else ""
+            if not cause:
+                continue
         is_damage = failure is not None and failure.is_damage
         alert_after_s = 0
         if found.schedule is None:
@@ -210,7 +217,7 @@ def failed_checks(status: Status) -> str:
     for node, check in sorted(status.checks.items()):
         if check.error:
             nodes.setdefault(check.error, []).append(str(node))
-    return "; ".join(f"node{'s' * (len(each) > 1)} {', '.join(each)}: {reason}" for reason, each in nodes.items())
+    return "; ".join(f"{'nodes' if len(ids) > 1 else 'node'} {', '.join(ids)}: {reason}" for reason, ids in nodes.items())
 
 
 def _overdue_by_schedule(found: Destination, now_ms: int) -> Problem | None:

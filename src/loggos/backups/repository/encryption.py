@@ -76,7 +76,8 @@ class Keyring:
 
     def decrypt(self, path: str, stored: bytes) -> bytes | None:
         """Return the data in the file `path`, or None unless it was written there, exactly so, under this passphrase."""
-        if len(stored) < OVERHEAD_BYTES or (key := self.find(stored)) is None:
+        key = self.find(stored) if len(stored) >= OVERHEAD_BYTES else None
+        if key is None:
             return None
         try:
             return key.cipher.decrypt(stored[KEY_ID_BYTES:_HEAD_BYTES], memoryview(stored)[_HEAD_BYTES:], key.id + path.encode())

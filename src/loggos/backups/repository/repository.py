@@ -191,8 +191,10 @@ class Repository(Store):
             if self._keyring is not None:
                 if (data := self._keyring.decrypt(path, stored)) is not None:
                     return data
-            elif stored[:_DIGEST_BYTES] == _digest(path, data := stored[_DIGEST_BYTES:]):
-                return data
+            else:
+                data = stored[_DIGEST_BYTES:]
+                if stored[:_DIGEST_BYTES] == _digest(path, data):
+                    return data
         raise BackupError(f"{path} fails its checksum")
 
 

@@ -32,13 +32,15 @@ def check_passphrase(repository: Repository, keyring: Keyring | None) -> Key | N
     """Return the repository's key, or None if it has none. Raises PassphraseError unless `keyring` suits the repository."""
     where = f"the repository {repository.location}"
     listed = _listed_ids(repository)
-    if keyring is not None and (key := next(filter(None, map(keyring.find, listed)), None)):
+    key = None if keyring is None else next(filter(None, map(keyring.find, listed)), None)
+    if key:
         return key
     newest = _id_of_newest(repository)
+    key = keyring.find(newest) if keyring is not None and newest else None
     if keyring is None:
         if listed or newest:
             raise PassphraseError.missing(where)
-    elif newest and (key := keyring.find(newest)):
+    elif key:
         return key
     elif listed or newest:
         raise PassphraseError.wrong(where)

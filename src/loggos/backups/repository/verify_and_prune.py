@@ -221,7 +221,10 @@ def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_prog
 def _last_copies(manifests: Iterator[Manifest]) -> Iterator[str]:
     """Yield for each workload the name of the newest backup that has saved it. `manifests` has the newest first."""
     workloads = {ALL_WORKLOADS}
-    while workloads and (manifest := next(manifests, None)):
+    while workloads:
+        manifest = next(manifests, None)
+        if not manifest:
+            return
         unsaved = set(manifest.unsaved)
         if ALL_WORKLOADS not in unsaved and workloads - unsaved:
             yield manifest.name

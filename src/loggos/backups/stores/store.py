@@ -89,7 +89,8 @@ def _check_url(url: str) -> None:
 
 
 def _password(url: str) -> str:
-    return found[1] if (found := _PASSWORD.search(url)) else ""
+    found = _PASSWORD.search(url)
+    return found[1] if found else ""
 
 
 def _reason(error: Exception, url: str, options: Options) -> str:

@@ -82,7 +82,8 @@ def gather(given: Options) -> dict[str, Any]:
     for provider in ("iam-role", "container-role"):  # a node uses the role of its own machine
         session.get_component("credential_provider").remove(provider)
     has_key = options.get("key") or options.get("anon") or client.get("aws_access_key_id")
-    if not has_key and (credentials := session.get_credentials()):
+    credentials = None if has_key else session.get_credentials()
+    if credentials:
         if credentials.token:
             raise ConfigError(
                 "the AWS credentials are temporary, so later backups would fail: set AWS_ACCESS_KEY_ID and "
@@ -97,7 +98,8 @@ def gather(given: Options) -> dict[str, Any]:
     names = ("s3", "response_checksum_validation")
     configured = {name: value for name in names if (value := session.get_config_variable(name))}
     options["config_kwargs"] = configured | options.get("config_kwargs", {})
-    if isinstance(bundle := client.get("verify", session.get_config_variable("ca_bundle")), str):
+    bundle = client.get("verify", session.get_config_variable("ca_bundle"))
+    if isinstance(bundle, str):
         options["ca_certificates"] = Path(bundle).expanduser().read_text()
         client.pop("verify", None)
     return options

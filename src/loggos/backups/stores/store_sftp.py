@@ -245,7 +245,8 @@ class SftpConnection(Connection):
             kind, message = responses.received.pop(number)
             if kind != CMD_DATA:
                 sftp._convert_status(message)
-            if kind != CMD_DATA or not (data := message.get_string()):
+            data = message.get_string() if kind == CMD_DATA else b""
+            if not data:
                 raise EOFError("the server sent no data")
             yield data
 
@@ -307,7 +308,8 @@ class SftpConnection(Connection):
                 raise
 
     def make_directory(self, directory: str) -> None:
-        if self._exists(directory) or directory == (parent := posixpath.dirname(directory)):
+        parent = posixpath.dirname(directory)
+        if self._exists(directory) or directory == parent:
             return
         self.make_directory(parent)
         try:

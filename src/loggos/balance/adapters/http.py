@@ -46,7 +46,8 @@ def verdict(status: int, headers: Mapping[str, str] | str | None = None, *, may_
     position or as `load`. `may_repeat` says whether the request may be sent again.
     """
     if headers is None or isinstance(headers, str):
-        headers = {HEADER: value} if (value := headers or load) else {}
+        value = headers or load
+        headers = {HEADER: value} if value else {}
     retry = may_repeat and status in RETRIED
     return Verdict(status < 500, parse_report(headers.get(HEADER)), retry, _retry_after_s(headers) if retry else 0.0)
 

@@ -39,7 +39,12 @@ def parse_report(value: str | None) -> LoadReport | None:
     if value is None or len(value) > LOAD_HEADER_BYTES_MAX:
         return None
     form, _, rest = value.strip().partition(" ")
-    metrics = _from_text(rest) if form == "TEXT" else _from_json(rest) if form == "JSON" else {}
+    if form == "TEXT":
+        metrics = _from_text(rest)
+    elif form == "JSON":
+        metrics = _from_json(rest)
+    else:
+        return None
     in_flight = metrics.get(_IN_FLIGHT)
     latency_s = metrics.get(_LATENCY)
     if in_flight is None or latency_s is None:

@@ -95,7 +95,8 @@ class BackgroundLoop:
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.pop(task, None)
-        if not task.cancelled() and (error := task.exception()) is not None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
             log.error("pool %s: a background task failed", self._name, exc_info=error)
 
     async def aclose(self) -> None:

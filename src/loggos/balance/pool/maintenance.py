@@ -212,7 +212,9 @@ class PoolMaintenance:
 
         Call it after each pick of an endpoint. `in_loop` says whether the caller is a coroutine.
         """
-        if self._probe is not None and (wanted := self._core.probes_wanted()):
+        if self._probe is None:
+            return
+        if wanted := self._core.probes_wanted():
             has_new_loop = self._background.start_in_loop() if in_loop else self._background.start_in_thread()
             if has_new_loop:
                 self._start()

@@ -44,8 +44,10 @@ async def _request(streams: StreamPair, port: int, access: Access, method: str, 
     for at in range(MB, size, MB):
         writer.write(_BYTES[: size - at])
         await writer.drain()
-    while (reply := (await reader.readuntil(b"\r\n\r\n")).decode()).startswith("HTTP/1.1 100"):
-        pass
+    while True:
+        reply = (await reader.readuntil(b"\r\n\r\n")).decode()
+        if not reply.startswith("HTTP/1.1 100"):
+            break
     if not reply.startswith(f"HTTP/1.1 {status}"):
         raise ClusterError(f"{method} {target}: {reply.splitlines()[0]} {await reader.read(300)!r}")
     return reply

@@ -94,11 +94,13 @@ def run(options: workspace.SuiteOptions, limits: rounds.WarmUpLimits) -> BenchRe
         hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if options.has_peers else None
         report.facts["systems"] = f"Loggos {__version__}: synced before it is acknowledged"
         report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} alternating rounds, and their range"
-        stack.callback((ours := LoggosBrokers(home / "loggos", free_base_port())).stop)
+        ours = LoggosBrokers(home / "loggos", free_base_port())
+        stack.callback(ours.stop)
         ours.start()
         systems = [MeasuredSystem("Loggos", ours.base_port + WEBHDFS, ours.pids(), ours.pids()[:1])]
         if hadoop is not None:
-            stack.callback((peer := Hdfs(hadoop, free_base_port([ours.base_port]))).stop)
+            peer = Hdfs(hadoop, free_base_port([ours.base_port]))
+            stack.callback(peer.stop)
             peer.start()
             systems.append(MeasuredSystem(peer.label, peer.base_port, peer.pids(), peer.pids()[:2], is_jvm=True))
             report.facts["systems"] += f"; Apache Hadoop {hadoop.version}, its defaults, without its native library: not synced"

@@ -151,7 +151,8 @@ class _Runner:
         for row in cycle(row for row in own_rows if row.warm_up_weight and not row.is_fault):
             if running.loaded_s >= contender.first_warm_up_s * self._options.warm_up_share or failures > len(own_rows):
                 break
-            with self._isolated(attempt := Series(contender.label)):  # a cold JVM may complete nothing in a short round
+            attempt = Series(contender.label)
+            with self._isolated(attempt):  # a cold JVM may complete nothing in a short round
                 self._round(contender, row, "first warm-up", row.warm_up_weight)
             failures += bool(attempt.failure)
 

@@ -83,7 +83,9 @@ def _facts(saved: Sequence[tuple[Row, Comparison]]) -> dict[str, str]:
 
 
 def _form(value: float) -> str:
-    return ",.0f" if value >= 100 else ".1f" if value >= 10 else ".2f"
+    if value >= 100:
+        return ",.0f"
+    return ".1f" if value >= 10 else ".2f"
 
 
 def _median(values: Sequence[float | None]) -> str:

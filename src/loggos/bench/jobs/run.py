@@ -66,8 +66,9 @@ def _run_timed(command: list[str], home: Path) -> Usage:
         process = subprocess.Popen(command, stdout=log, stderr=log, env=environment | {"LOGGOS_JOBS": str(home), "LC_ALL": "C"})
     try:
         while process.poll() is None:
+            is_young = time.monotonic() - began_s < 1
             with suppress(subprocess.TimeoutExpired):
-                process.wait(0.004 if (is_young := time.monotonic() - began_s < 1) else 0.2)
+                process.wait(0.004 if is_young else 0.2)
             if not is_young:
                 peak = max(peak, tree_bytes(process.pid))
                 seen |= {each.pid: used for each in process_tree(process.pid) if (used := cpu_seconds(each))}
@@ -118,7 +119,8 @@ class _JobBenchmark:
             hadoop = Hadoop(os.environ["HADOOP_HOME"], self._home / "hadoop")
             _run_timed(["javac", "-cp", hadoop.class_path, "-d", str(hadoop.directory), str(HERE / "Words.java")], self._home)
             peers[f"Hadoop {hadoop.version}"] = hadoop.command("Words", IN, OUT, classes=hadoop.directory, heap="2g")
-        if self._is_available("Spark ($LOGGOS_SPARK_PYTHON)", spark := os.environ.get("LOGGOS_SPARK_PYTHON", "")):
+        spark = os.environ.get("LOGGOS_SPARK_PYTHON", "")
+        if self._is_available("Spark ($LOGGOS_SPARK_PYTHON)", spark):
             peers["Spark RDD"] = _peer_command("spark", spark)
         if peers:
             self._report.notes.append(

@@ -192,7 +192,8 @@ class ApacheKafka(Brokers):
         from loggos.security.certificates import create_authority, issue_certificate
 
         authority = create_authority("bench", time.time())
-        self.profile = Profile((), (), "bench", secret := secrets.token_hex(16), authority.certificate)
+        secret = secrets.token_hex(16)
+        self.profile = Profile((), (), "bench", secret, authority.certificate)
         (self.directory / "ca.pem").write_text(authority.certificate)
         (self.directory / "broker.pem").write_text(issue_certificate(authority, 0, [HOST, CLUSTER_SERVER_NAME], time.time()))
         modules = "org.apache.kafka.common.security"

@@ -63,13 +63,11 @@ def demand_of(
         return _cpu_demand(tasks, measured)
     is_lag = rule.signal is Signal.LAG
     gap = _missing_sample(measured.live_brokers if is_lag else measured.live_agents, measured)
-    if (
-        is_lag
-        and not gap
-        and (node := min((one for one in measured.live_brokers if not measured.samples[one].has_lag), default=0))
-    ):
-        reason = f"node {node} cannot tell the lag: a partition is offline, or its data process does not report"
-        gap = Unknown(reason, "See `loggos status`.")
+    if is_lag and not gap:
+        without_lag = (broker for broker in measured.live_brokers if not measured.samples[broker].has_lag)
+        if node := min(without_lag, default=0):
+            reason = f"node {node} cannot tell the lag: a partition is offline, or its data process does not report"
+            gap = Unknown(reason, "See `loggos status`.")
     key = Key("group", rule.group, "lag") if is_lag else Key("service", name, "in_flight")
     if shares := [sample.values[key] for sample in measured.samples.values() if key in sample.values]:
         return Demand(sum(shares), gap is not None, gap)

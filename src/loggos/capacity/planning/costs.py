@@ -53,8 +53,11 @@ def request_cost(usage: Usage, name: str, factor: float) -> RequestCost | None:
     """Predict a service's CPU at `factor` times its busy load. Return None if it has had too few requests through the proxy."""
     step_s = HOUR_S
     steps = _steps(usage.hourly, name, step_s, usage.inputs.now_s - HOURLY_DAYS * DAY_S)
-    if _count_busy(steps) < HOURS_MIN and _count_busy(recent := _steps(usage.recent, name, usage.sample_s, 0)) >= STEPS_MIN:
-        step_s, steps = usage.sample_s, recent
+    if _count_busy(steps) < HOURS_MIN:
+        recent = _steps(usage.recent, name, usage.sample_s, 0)
+        if _count_busy(recent) >= STEPS_MIN:
+            step_s = usage.sample_s
+            steps = recent
     if _count_busy(steps) < STEPS_MIN:
         return None
     requests, cores = np.array(steps).T

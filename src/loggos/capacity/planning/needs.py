@@ -57,7 +57,8 @@ def service_use(history: Points, spec: WorkloadSpec) -> dict[str, Hourly]:
     replicas = hours("replicas")
     memory = {time_s: used / replicas[time_s] for time_s, used in hours("memory").items() if replicas.get(time_s, 0) > 0.9}
     use = {"cpu": hours("cpu"), "memory": memory}
-    if spec.routes and (requests := hours("requests")):
+    requests = hours("requests") if spec.routes else None
+    if requests:
         use["requests"] = requests
     if spec.autoscale is not None:
         use[SCALED_BY[spec.autoscale.signal]] = hours(SCALED_BY[spec.autoscale.signal])
@@ -68,11 +69,12 @@ def need_of(spec: WorkloadSpec, replicas: int, use: Mapping[str, float], headroo
     """Return what a service that has `replicas` today needs for a given use."""
     rule = spec.autoscale
     wanted = _replicas_by_load(spec, headroom, use.get("requests"))
+    demand = None if rule is None else use.get(SCALED_BY[rule.signal])
     if wanted and rule is None:
         replicas = max(replicas, wanted)
     elif wanted and rule is not None and rule.signal is Signal.OBJECTIVE:
         replicas = min(max(wanted, rule.replicas_min), rule.replicas_max)
-    elif rule is not None and (demand := use.get(SCALED_BY[rule.signal])) is not None:
+    elif rule is not None and demand is not None:
         per_replica = {Signal.CPU: rule.target / 1000, Signal.REQUESTS: rule.target}.get(rule.signal, 1)
         replicas = min(max(ceil(round(demand / per_replica, 6)), rule.replicas_min), rule.replicas_max)
     cpu_milli = ceil(1000 * use.get("cpu", 0) / max(replicas, 1))

@@ -65,7 +65,8 @@ def answer(plan: ClusterPlan) -> str:
     sentences = today_sentences(plan)
     if waiting := ", ".join(sorted({name for loss in plan.today for name in loss.waiting if loss.fits})):
         sentences.append(f"A replica of {waiting} does not move, but waits for the node with its volume.")
-    if plan.at_load is not None and (needs := need_sentences(plan.at_load)):
+    needs = [] if plan.at_load is None else need_sentences(plan.at_load)
+    if needs:
         sentences += [f"At {plan.load_factor:g} times the load, {needs[0][0].lower()}{needs[0][1:]}", *needs[1:]]
     sentences += urgent_sentences(plan.until_full)
     follows_fit = plan.fits and len(sentences) == 1
@@ -267,7 +268,9 @@ def _outcomes(outcomes: Sequence[Outcome]) -> Section:
 def _verdict(one: Outcome) -> str:
     if one.actual is None:
         return "history has gaps"
-    return "above" if one.actual > one.high else "below" if one.actual < one.low else "within"
+    if one.actual > one.high:
+        return "above"
+    return "below" if one.actual < one.low else "within"
 
 
 def _scenario(loss: NodeLoss) -> str:

@@ -109,7 +109,9 @@ def status_table(statuses: Sequence[Status], failing: Sequence[str]) -> Iterator
     rows = []
     for each in statuses:
         ready = f"{each.ready}/{each.wanted}" if each.state not in ("scheduled", "stopped") else ""
-        trouble = problem(each) or "misses objective" * (each.name in failing)
+        trouble = problem(each)
+        if not trouble and each.name in failing:
+            trouble = "misses objective"
         rows.append((each.name, each.kind, each.state, ready, str(each.revision), str(each.restarts or ""), trouble))
     return table(("name", "kind", "state", "ready", "revision", "restarts", "problem"), rows)
 
@@ -124,7 +126,8 @@ def finding_lines(finding: Finding, output: Sequence[str] = ()) -> Iterator[str]
     """Yield a finding: what happened, the last lines of `output` that show it, and what to do."""
     ids = ", ".join(map(str, finding.tasks[:_TASKS_SHOWN]))
     more = f" and {len(finding.tasks) - _TASKS_SHOWN:,} more" if len(finding.tasks) > _TASKS_SHOWN else ""
-    tasks = f" (task{'s' * (len(finding.tasks) > 1)} {ids}{more})" if ids else ""
+    noun = "tasks" if len(finding.tasks) > 1 else "task"
+    tasks = f" ({noun} {ids}{more})" if ids else ""
     mark = styled("!", "red", bold=True) if finding.is_problem else "-"
     yield mark + wrapped(finding.what + tasks, "  ")[1:]
     for line in output:

@@ -116,7 +116,10 @@ def _balance(
     Example: loggos fs balance --threshold 5
     """
     last = None
-    while (moving := shell.api.set("BALANCE", threshold=threshold))["moving"]:
+    while True:
+        moving = shell.api.set("BALANCE", threshold=threshold)
+        if not moving["moving"]:
+            break
         if moving != last:
             print(f"moving {counted(moving['moving'], 'block')}, {format_size(moving['bytes'])}", flush=True)
         last = moving

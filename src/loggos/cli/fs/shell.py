@@ -101,14 +101,16 @@ class FsShell:
         """
         if text.endswith("/") and has_magic(text):
             return [(path, status) for path, status in self.glob(text.rstrip("/")) if is_directory(status)]
-        if (status := self.api.look(path := self.path(text))) is not None:
+        path = self.path(text)
+        if (status := self.api.look(path)) is not None:
             return [(path, status)]
         if choice := self._first_choice(path):
             texts = [path[: choice.start()] + alternative + path[choice.end() :] for alternative in choice[1].split(",")]
             return sorted({name: status for pattern in texts for name, status in self.glob(pattern)}.items())
         names = (as_pattern(self.fs, path) or path).replace("[^", "[!").split("/")
         fixed = next((place for place, name in enumerate(names) if has_magic(name)), 0)
-        if not fixed or not self.api.look(top := "/".join(names[:fixed]) or "/"):
+        top = "/".join(names[:fixed]) or "/"
+        if not fixed or not self.api.look(top):
             return []
         found = {info["name"] for info in glob_entries(self.fs, self.fs.info(top), names[fixed:], bool, matches_keys=False)}
         return [(name, self.api.status(name)) for name in sorted(found - {top})]

@@ -102,7 +102,8 @@ def open_transfers(shell: FsShell, threads: str | None) -> Iterator[TransferQueu
     pool = ThreadPoolExecutor(count)
     try:
         with _progress_bar() as show:
-            yield (transfers := TransferQueue(shell, pool, 2 * count, show))
+            transfers = TransferQueue(shell, pool, 2 * count, show)
+            yield transfers
             transfers.finish()
     finally:
         pool.shutdown(cancel_futures=True)

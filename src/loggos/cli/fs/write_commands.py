@@ -339,5 +339,7 @@ def _quota(
     """
     if names is None and space is None:
         raise ConfigError("quota takes --names, --space or both; `count -q` shows them")
-    name_quota = None if names is None else -1 if names == "none" else parse_number(names)
+    name_quota = None
+    if names is not None:
+        name_quota = -1 if names == "none" else parse_number(names)
     shell.for_each(paths, lambda path, _: shell.api.set("SETQUOTA", path, namespacequota=name_quota, storagespacequota=space))

@@ -212,7 +212,8 @@ def retry(
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.loader import load_job
 
-    if (found := locate(id, cluster)).is_submitted or not found.has_started:
+    found = locate(id, cluster)
+    if found.is_submitted or not found.has_started:
         from loggos.cli.job import submission
 
         if found.is_submitted or submission.find_unstarted(id, cluster.at(found.cluster)):

@@ -46,7 +46,8 @@ def open_ledger(job: str, cluster: ClusterChoice, *, is_trusted: bool = False) -
     """
     check_ledger_cluster(job, cluster.hosts, cluster.profile_path)
     with closing(backend_for(job, cluster.hosts, cluster.profile_path)) as backend:
-        if not (ledger := Ledger(backend, job, is_trusted=is_trusted)).length:
+        ledger = Ledger(backend, job, is_trusted=is_trusted)
+        if not ledger.length:
             where = f"in the cluster at {backend.cluster}" if backend.cluster else "on this machine"
             error = Situation.NOT_FOUND.error(kind="job", name=job, command="loggos job ls")
             raise CommandError(error.situation, f"{error}; it was looked for {where}")
@@ -103,7 +104,8 @@ def _summary(ledger: Ledger) -> dict[str, Any]:
 
 def _summaries(backend: LedgerBackend) -> list[dict[str, Any]]:
     with closing(backend):
-        return [_summary(ledger) for job in backend.jobs() if (ledger := Ledger(backend, job, is_trusted=False)).length]
+        ledgers = (Ledger(backend, job, is_trusted=False) for job in backend.jobs())
+        return [_summary(ledger) for ledger in ledgers if ledger.length]
 
 
 def list_jobs(cluster: ClusterChoice, as_json: bool) -> None:
@@ -129,7 +131,8 @@ def list_jobs(cluster: ClusterChoice, as_json: bool) -> None:
 
 def show_job(job: str, cluster: ClusterChoice, as_json: bool) -> None:
     """Print a job's state, its latest failures and skipped records, and the logs of its tasks."""
-    if not (found := locate(job, cluster)).has_started:
+    found = locate(job, cluster)
+    if not found.has_started:
         from loggos.cli.job import submission
 
         if submission.show_unstarted(job, cluster.at(found.cluster), as_json):
@@ -168,7 +171,8 @@ def show_counters(job: str, cluster: ClusterChoice, as_json: bool) -> None:
 
 def kill_job(job: str, cluster: ClusterChoice) -> None:
     """Kill a job. Its work directory is removed only if this user started the job, since another user could name any path."""
-    if not (found := locate(job, cluster)).has_started:
+    found = locate(job, cluster)
+    if not found.has_started:
         from loggos.cli.job import submission
 
         if submission.kill_unstarted(job, cluster.at(found.cluster)):

@@ -50,7 +50,8 @@ class _ProgressDisplay:
         elif isinstance(entry, AttemptFailed):
             self.write(f"an attempt at task {entry.failure.task} failed: {entry.failure.why}".partition("\n")[0])
         elif isinstance(entry, StepPlanned | TaskCommitted):
-            done, total = state.progress(step := max(state.plans))
+            step = max(state.plans)
+            done, total = state.progress(step)
             line = f"step {step + 1}, {state.plans[step].name}: {done:,} of {counted(total, 'task')}"
             share = done / max(total, 1)
             if self._clear:
@@ -76,9 +77,7 @@ def run_with_progress(job: Job, inputs: list[str], output: str, options: dict[st
     if as_json:
         print(json.dumps(msgspec.to_builtins(result._asdict())))
         return ExitCode.OK
-    print(
-        f"{result.output} has {len(result.files):,} file{'s' * (len(result.files) != 1)} after {time.monotonic() - began_s:.1f} s"
-    )
+    print(f"{result.output} has {counted(len(result.files), 'file')} after {time.monotonic() - began_s:.1f} s")
     print_counters(result.counters)
     if SKIPPED in result.counters:
         print(f"see the skipped records: loggos job show {result.id}")

@@ -106,7 +106,10 @@ async def _possible_limits(driver: Driver, path: str) -> list[str]:
     """
     parent = path
     try:
-        while (stat := await driver.call(driver.session.client.exists_async, parent or "/")) is None and parent:
+        while True:
+            stat = await driver.call(driver.session.client.exists_async, parent or "/")
+            if stat is not None or not parent:
+                break
             parent = parent.rpartition("/")[0]
     except (KazooException, OutcomeUnknown):
         return ["a limit on the number of znodes is reached"]

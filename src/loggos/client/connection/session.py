@@ -115,7 +115,9 @@ class ClientSession:
         return None if identity is None else int(identity[0])
 
     def __str__(self) -> str:
-        return f"{self._logger.servers}, {'closed' if self.closed else 'connected' if self.connected else 'not connected'}"
+        if self.closed:
+            return f"{self._logger.servers}, closed"
+        return f"{self._logger.servers}, {'connected' if self.connected else 'not connected'}"
 
     def start(self, timeout_s: float | None) -> None:
         """Connect to a server. Raises ConnectError, and closes the session, if none admits this client within `timeout_s`."""
@@ -151,7 +153,8 @@ class ClientSession:
     def check_first_connection(self, waited_s: float, *, is_last: bool) -> None:
         """Raise ConnectError if waiting longer for the first connection cannot help, or this check `is_last`. It may block."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
-        if self.was_dropped and (refusal := self._admission.refusal(is_last=is_last)):
+        refusal = self._admission.refusal(is_last=is_last) if self.was_dropped else None
+        if refusal:
             raise ConnectError(f"cannot connect to {hosts}: {refusal}")
         if is_last:
             reason = f" ({self._logger.reason})" if self._logger.reason else ""

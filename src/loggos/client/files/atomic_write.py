@@ -43,7 +43,8 @@ def atomic_local_file(path: str) -> Iterator[IO[bytes]]:
         with open(path, "wb") as file:
             yield file
         return
-    temporary = temporary_path(path := os.path.realpath(path))
+    path = os.path.realpath(path)
+    temporary = temporary_path(path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
     try:
         with open(temporary, "xb") as file:
@@ -68,7 +69,8 @@ def body_of(source: IO[bytes], size: int, on_progress: Callable[[int], object] =
             if not (piece := source.read(min(PIECE_BYTES, size - sent))):
                 raise OSError(errno.EIO, f"{source.name} became shorter while it was being sent: send it again")
             yield piece
-            on_progress(sent := sent + len(piece))
+            sent += len(piece)
+            on_progress(sent)
 
     return RequestBody(size, pieces)
 

@@ -60,6 +60,8 @@ def _reload(path: str, user: str) -> ProfileFile:
     Raises ConfigError if neither is a profile of `user`.
     """
     for candidate in (path, os.environ.get(PROFILE_VARIABLE, "")):
-        if os.access(os.path.expanduser(candidate), os.R_OK) and (found := _load(candidate)).profile.user == user:
-            return found
+        if os.access(os.path.expanduser(candidate), os.R_OK):
+            found = _load(candidate)
+            if found.profile.user == user:
+                return found
     raise ConfigError(f"this machine has no profile of the user {user}: copy it to {path}, or name it in ${PROFILE_VARIABLE}")

@@ -77,7 +77,8 @@ class NodeSelector:
         self._scheme = "https" if profile else "http"
         self._name = webhdfs or cluster
         self._timeout_s = timeout_s
-        self._members = [] if webhdfs else _origins(cluster.partition("/")[0] if "://" not in cluster else cluster, 2181)
+        without_chroot = cluster if "://" in cluster else cluster.partition("/")[0]
+        self._members = [] if webhdfs else _origins(without_chroot, 2181)
         # Threads share this list, so it is replaced and never mutated.
         self._origins = _origins(webhdfs, 9870, self._scheme) if webhdfs else []
         if profile and any(origin.startswith("http:") for origin in self._origins):
@@ -174,7 +175,8 @@ class NodeSelector:
                 continue
             self._has_answered = True
             found += _origins(address, 9870, self._scheme) if address else []
-            if address and (others := self._list_nodes(found[-1])):
+            others = self._list_nodes(found[-1]) if address else []
+            if others:
                 self._origins = nearest_first([found[-1], *others])
                 return
             errors[member] = f"{urlsplit(member).netloc} is not serving yet"

@@ -134,7 +134,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def to_dict(self, **options: Any) -> dict[str, Any]:
         """Return the arguments for `from_dict` and `to_json`. A profile that came from a file is given by its path."""
-        if isinstance(source := self.storage_options.get("profile"), ProfileFile):
+        source = self.storage_options.get("profile")
+        if isinstance(source, ProfileFile):
             self.storage_options["profile"] = source.path
         return dict(super().to_dict(**options))
 
@@ -376,7 +377,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             wrapper = TextWriter(binary, **text)
             binary.wrapper = weakref.ref(wrapper)
             return wrapper
-        if "r" not in mode and (codec := get_compression(stringify_path(path), compression)):
+        codec = None if "r" in mode else get_compression(stringify_path(path), compression)
+        if codec:
             file = super().open(path, mode, block_size, **options)
             return CompressingWriter(compr[codec](file, mode="w"), file)
         return super().open(path, mode, block_size, cache_options, compression, **options)
@@ -393,7 +395,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise io.UnsupportedOperation(f"{path} cannot be opened as {mode!r}: use r, w, x, or outside of a transaction a")
         with suppress(FileExistsError):
             self.pipe_file(path, b"", "create", **options)
-        if (status := self.api.status(path))["type"] == "DIRECTORY":
+        status = self.api.status(path)
+        if status["type"] == "DIRECTORY":
             raise os_error(errno.EISDIR, path)
         return Appender(path, self.api, status["length"])
 
@@ -436,7 +439,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.makedirs(rpath, exist_ok=True)
             return
         with open(lpath, "rb") as source:
-            callback.set_size(size := os.fstat(source.fileno()).st_size)
+            size = os.fstat(source.fileno()).st_size
+            callback.set_size(size)
             # The source can be read again for a retry, so it needs no buffering.
             if size > PIECE_BYTES and _open_mode(mode) != "ab" and not self._intrans:
                 upload = self._new_upload(self._strip_protocol(rpath), mode == "overwrite", options)

@@ -58,7 +58,9 @@ class WebHdfs:
         if op in _REDIRECTED and self.nodes.is_loggos:
             query["data"] = True
         texts = {name: _text(value) for name, value in query.items() if value is not None}
-        return WebHdfsRequest(method, path, texts, body, SCAN_TIMEOUTS if op in _SCANS else UPLOAD_TIMEOUTS if body else 1)
+        if op in _SCANS:
+            return WebHdfsRequest(method, path, texts, body, SCAN_TIMEOUTS)
+        return WebHdfsRequest(method, path, texts, body, UPLOAD_TIMEOUTS if body else 1)
 
     # --- reading ---------------------------------------------------------------------------------------------------------------
 

@@ -118,7 +118,10 @@ class BaseGuardedTransaction:
         call = self._driver.call
         await call(client.sync_async, self._guard.path)
         for kind, path in self._operations:
-            if kind == "set" and (stat := await call(client.exists_async, path)) is not None:
+            if kind == "set":
+                stat = await call(client.exists_async, path)
+                if stat is None:
+                    continue
                 modified_zxid = int(stat.mzxid)
             elif kind in ("create", "delete"):  # both change the parent's pzxid
                 stat = await call(client.exists_async, path.rpartition("/")[0] or "/")
@@ -137,7 +140,8 @@ class BaseGuardedTransaction:
         if position == 0:
             raise self._guard._on_guard_failed() from cause
         reason = f"{' '.join(self._operations[position - 1])} failed ({type(cause).__name__})"
-        if isinstance(cause, NoAuthError) and (profile := self._driver.session.profile):
+        profile = self._driver.session.profile
+        if isinstance(cause, NoAuthError) and profile:
             reason += f": {describe_denial(profile.user, self._client.chroot + self._operations[position - 1][1])}"
         raise WriteRefused(f"nothing was written: {reason}; the lock is still held", position - 1) from cause
 

@@ -62,7 +62,9 @@ class LockQueue:
         Return `make_held(context, node)`, the object that represents the held lock. Raises LockTimeout after `seconds`, counted
         from the time `began_s` or else from now. None means no limit.
         """
-        deadline_s = None if seconds is None else (now_s() if began_s is None else began_s) + seconds
+        deadline_s = None
+        if seconds is not None:
+            deadline_s = (now_s() if began_s is None else began_s) + seconds
         while True:
             try:
                 held = await self._attempt(deadline_s, seconds, make_held)

@@ -110,11 +110,13 @@ def predecessor(names: Iterable[str], mine: str) -> str | None:
     found = parse_node_name(mine)
     assert found is not None, mine
     naming, own = found
-    ahead = [
-        ((own - other[1]) % _SEQUENCE_SPAN, name)
-        for name in names
-        if (other := parse_node_name(name)) is not None and is_ahead(other[1], own) and naming.excludes(other[0])
-    ]
+    ahead = []
+    for name in names:
+        if (other := parse_node_name(name)) is None:
+            continue
+        other_naming, sequence = other
+        if is_ahead(sequence, own) and naming.excludes(other_naming):
+            ahead.append(((own - sequence) % _SEQUENCE_SPAN, name))
     return min(ahead)[1] if ahead else None
 
 

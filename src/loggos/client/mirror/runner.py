@@ -158,7 +158,10 @@ class Mirror:
     def _copy_schema(self, name: str, source: MirrorCluster, target: MirrorCluster) -> None:
         """Give the copy its source's schema, unless it has its own. The records are copied even if that is impossible."""
         schema = source.schema(name)
-        if not schema or (present := target.schema(name)) == schema:
+        if not schema:
+            return
+        present = target.schema(name)
+        if present == schema:
             return
         reason = "the target has another one" if present else "the target stores no schemas"
         if present == "":

@@ -97,7 +97,8 @@ class BaseQueue(Generic[T]):
                 request = self._client.transaction()
                 for one in data:
                     request.create(f"{self._entries}/{priority:03d}-", one, sequence=True)
-                if len(data) > 1 and (reason := oversize_reason(request)):
+                reason = oversize_reason(request) if len(data) > 1 else None
+                if reason:
                     raise ClientError(f"nothing was added to the queue at {self.path}: {reason}; put fewer values at once")
                 rejection = await marker.commit(request, failure)
                 if rejection is None:

@@ -71,7 +71,8 @@ def zookeeper_addresses(cluster: str, profile: Profile | None) -> str:
     """
     if cluster.startswith("https://") and profile is None:
         raise ConfigError(f"cannot use the address {cluster}: {NEEDS_PROFILE}")
-    addresses = url[1] if (url := _URL.fullmatch(cluster)) else cluster
+    url = _URL.fullmatch(cluster)
+    addresses = url[1] if url else cluster
     try:
         nodes = split_cluster(addresses)
     except ConfigError:
@@ -97,7 +98,8 @@ def _ask_zookeeper_port(host: str, port: int, profile: Profile | None) -> int:
         return 0
     # If `port` is forwarded, as by `ssh -L` or `docker -p`, then `found` may be the port of another cluster on this host.
     with suppress(OSError):  # the caller's own connection reports it
-        if found and (settings := read_settings(host, found, profile)):
+        settings = read_settings(host, found, profile) if found else None
+        if settings:
             ports = {settings.get(name, "").rpartition(":")[2] for name in ("kafka", "webhdfs", "fleet", "consolePort", "ui")}
             return found if str(port) in ports else 0
     return found
@@ -190,10 +192,13 @@ def _read_frame(replies: IO[bytes]) -> bytes:
 
     Raises EOFError if the server has closed the connection, and OSError if the length is not that of a valid reply.
     """
-    if len(head := replies.read(4)) < 4:
+    head = replies.read(4)
+    if len(head) < 4:
         raise EOFError
-    if not _REPLY.size <= (size := int.from_bytes(head)) <= _FRAME_BYTES_MAX:
+    size = int.from_bytes(head)
+    if not _REPLY.size <= size <= _FRAME_BYTES_MAX:
         raise OSError(errno.EPROTO, "the port does not speak the ZooKeeper protocol")
-    if len(frame := replies.read(size)) < size:
+    frame = replies.read(size)
+    if len(frame) < size:
         raise EOFError
     return frame

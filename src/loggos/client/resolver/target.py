@@ -89,7 +89,8 @@ def resolve(hosts: str | None, profile: ProfileArgument, *, may_imply: bool, pre
     if hosts is not None:
         return given._replace(hosts=hosts, source=Source.ARGUMENT)
     of_profile = ",".join(given.profile.cluster) if given.profile else ""
-    if (variable := os.environ.get(CLUSTER_VARIABLE)) and not (prefers_profile and of_profile):
+    variable = os.environ.get(CLUSTER_VARIABLE)
+    if variable and not (prefers_profile and of_profile):
         return given._replace(hosts=variable, source=Source.VARIABLE)
     if given.profile:
         return given._replace(hosts=of_profile or DEFAULT_CLUSTER, source=Source.PROFILE, name=given.profile_path)

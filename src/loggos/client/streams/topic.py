@@ -64,7 +64,8 @@ class BrokerAccess:
         down. Raises TopicError if the brokers are reachable only through the profile's SSH destinations.
         """
         servers = self._given or self._discover()
-        if not self._has_route and (reason := missing_route(self._profile, servers)):
+        reason = None if self._has_route else missing_route(self._profile, servers)
+        if reason:
             raise TopicError(reason)
         self._has_route = True
         return servers

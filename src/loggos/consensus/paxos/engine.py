@@ -216,9 +216,11 @@ class Paxos(Reconfiguration):
     @staticmethod
     def stored_batches(entries: Mapping[Slot, Entry], after: Slot, origin: Ballot) -> Iterator[bytes]:
         """Yield the batches up to the first gap. An entry that follows a lost proposal of its leader yields b"" (rule 1)."""
-        while (entry := entries.get(after := Slot(after + 1))) is not None:
+        slot = Slot(after + 1)
+        while (entry := entries.get(slot)) is not None:
             if entry.kind is EntryKind.NOOP:
                 origin = entry.origin
             elif entry.origin != origin:
                 origin = NO_BALLOT
             yield batch_of(entry) if entry.origin == origin else b""
+            slot = Slot(slot + 1)

@@ -76,7 +76,9 @@ class SlotLog:
         if ballot != self._run_ballot or self._run_last < self.chosen:
             self._run_ballot = ballot
             self._run_last = self.chosen
-        while (entry := self.entries.get(self._run_last + 1)) is not None and entry.ballot == ballot:
+        while (entry := self.entries.get(self._run_last + 1)) is not None:
+            if entry.ballot != ballot:
+                break
             self._run_last = entry.slot
         return self._run_last
 

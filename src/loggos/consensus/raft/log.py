@@ -23,7 +23,9 @@ def follows(entry: Entry, prev_term: Term) -> bool:
 
 def stored_log(records: Mapping[Slot, Entry], index: Slot, term: Term) -> Iterator[Entry]:
     """Yield the journal's `records` that continue a snapshot whose last entry has this index and term."""
-    while (entry := records.get(Slot(index + 1))) is not None and follows(entry, term):
+    while (entry := records.get(Slot(index + 1))) is not None:
+        if not follows(entry, term):
+            return
         yield entry
         index = entry.slot
         term = entry.origin

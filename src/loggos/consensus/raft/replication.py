@@ -105,8 +105,9 @@ class Replication(Follower):
         """Continue with the entries after the snapshot, or try again later."""
         self.sending = [other for other in self.sending if other != node]
         lead = self.lead
-        if lead is None or (peer := lead.peers.get(node)) is None:
+        if lead is None or node not in lead.peers:
             return
+        peer = lead.peers[node]
         if not ok:
             peer.snapshot_due_ms = self.now + self.bounds.snapshot_wait_ms
         elif peer.sent < slot:

@@ -311,7 +311,9 @@ def encode_event(kind: int, path: bytes, zxid: int, state: int = STATE_SYNC_CONN
 
 def encode_connect_reply(timeout_ms: int, session: int, password: bytes, read_only: bool | None) -> bytes:
     """Encode a whole connect reply frame. `read_only=None` omits the flag. A rejection has timeout, session and password zero."""
-    tail = b"" if read_only is None else b"\1" if read_only else b"\0"
+    tail = b""
+    if read_only is not None:
+        tail = b"\1" if read_only else b"\0"
     return CONNECT_REPLY.pack(36 + len(tail), 0, timeout_ms, session, PASSWORD_BYTES, password) + tail
 
 

@@ -39,8 +39,10 @@ def find_frame(data: bytes, header: bytes | None) -> Frame | None:
         return Frame(str(UUID(bytes=header[1:_GUID_END])), header[_GUID_END:] + data)
     if header and header[0] == 0 and len(header) >= _ID_END:
         data = header + data
-    if len(data) >= _ID_END and data[0] == 0 and (schema_id := int.from_bytes(data[1:_ID_END], signed=True)) > 0:
-        return Frame(schema_id, data[_ID_END:])
+    if len(data) >= _ID_END and data[0] == 0:
+        schema_id = int.from_bytes(data[1:_ID_END], signed=True)
+        if schema_id > 0:
+            return Frame(schema_id, data[_ID_END:])
     return None
 
 

@@ -40,7 +40,8 @@ class Registry:
         with self._lock, needing_extra():
             now = time.monotonic()
             self._unknown_until = {each: until for each, until in self._unknown_until.items() if until > now}
-            if schema_id not in self._unknown_until and (fetched := self._fetch(schema_id)):
+            fetched = None if schema_id in self._unknown_until else self._fetch(schema_id)
+            if fetched:
                 if len(self._readers) >= _READERS_MAX:
                     self._readers.clear()
                 return self._readers.setdefault(schema_id, _compile(schema_id, *fetched))

@@ -217,7 +217,9 @@ class CellTypes:
         elif kinds in Kind.BOOLEAN | Kind.YES | Kind.NO and kinds not in (Kind(0), Kind.YES, Kind.NO):
             converted = f"{_cell(name)}::BOOLEAN"
         elif kinds & (_NUMBERS | _DATES) and name.lower() in self._words and not declared:
-            odd = Kind.TEXT if Kind.TEXT in kinds else ~_NUMBERS if kinds & _NUMBERS else ~_DATES
+            odd = ~_NUMBERS if kinds & _NUMBERS else ~_DATES
+            if Kind.TEXT in kinds:
+                odd = Kind.TEXT
             self._warn(f"{self._example(name, odd)}, so it is text and sorts as text: pass nullstr= or types= to read_csv")
         converted = converted or quote_name(name)
         return f"CAST({converted} AS {declared})" if declared else converted
@@ -283,7 +285,12 @@ class CellTypes:
     def _dates(self, name: str, everywhere: Kind, *, is_needed: bool) -> str | None:
         advice = "name the order, as in read_csv(…, dateformat='%d/%m/%Y') or '%m/%d/%Y'"
         cell = _cell(name)
-        result = "TIMESTAMPTZ" if Kind.WITH_ZONE in everywhere else "TIMESTAMP" if Kind.WITH_TIME in everywhere else "DATE"
+        if Kind.WITH_ZONE in everywhere:
+            result = "TIMESTAMPTZ"
+        elif Kind.WITH_TIME in everywhere:
+            result = "TIMESTAMP"
+        else:
+            result = "DATE"
         stated = [_parsed(cell, [each]) for each in self._spelling.formats]
         iso = f"CASE WHEN {_matches(cell, _ISO + '.*[^Mm]|' + _ISO)} THEN TRY_CAST({cell} AS {result}) END"
         changed = f"CASE WHEN {cell} IS NOT NULL THEN error('a file changed while it was read: run the query again') END"

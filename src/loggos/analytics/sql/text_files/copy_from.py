@@ -35,7 +35,8 @@ def without_guessed_dates(database: Any, statement: str, warn: Callable[[str], N
     described = database.execute(f"DESCRIBE SELECT {copy['columns'] or '*'} FROM {copy['table']}").fetchall()
     options = _options_of(copy)
     needed = {f"{found[0].lower()}format" for _, kind, *_ in described if (found := re.match("DATE|TIMESTAMP", kind))}
-    if not (unstated := sorted(needed - options.keys())) or options.get("auto_detect", "").lower() in ("false", "0"):
+    unstated = sorted(needed - options.keys())
+    if not unstated or options.get("auto_detect", "").lower() in ("false", "0"):
         return statement
     types = ", ".join(quote_text(kind) for _, kind, *_ in described)
     guesses = _sniff(database, copy["path"], options | {"types": f"[{types}]"}, unstated)

@@ -81,7 +81,8 @@ class _TableReader(RecordReader):
         if not self._is_exact and delimited.is_column_of_decimal_commas(group) and group[0].startswith("#"):
             self._warn(f"{self._source}: {group[0].strip()[:80]!r} is left out as a comment: if it is the header, pass delim=';'")
             group[0] = "\n"
-        if self.detects_header and not self._is_exact and (row := _sparse_first_row(group)):
+        row = _sparse_first_row(group) if self.detects_header and not self._is_exact else None
+        if row:
             self._read_as_data(row)
         reader, header_line = super()._create_reader(group)
         dialect = reader.dialect
@@ -101,7 +102,8 @@ class _TableReader(RecordReader):
         self.layout = self.layout._replace(has_header=False)
 
     def _parse(self, reader: CsvReader, group: list[str], header_line: int) -> list[Any]:
-        if self._names and (table := self._parse_regular("".join(group), reader.dialect)) is not None:
+        table = self._parse_regular("".join(group), reader.dialect) if self._names else None
+        if table is not None:
             reader.lines_read += len(group)
             return [table]
         records = super()._parse(reader, group, header_line)

@@ -50,7 +50,8 @@ _UNCLEAR: Final = _Reading(r"(\d\d?[-/]\d\d?[-/]\d\d|\d\d?[-/. ](\d\d?|\pL{3,9})
 
 def _stated(options: Mapping[str, Any]) -> Iterator[_Reading]:
     for name, kind in (("dateformat", pa.date32()), ("timestampformat", _LOCAL)):
-        if "%" in (text := str(options.get(name))):
+        text = str(options.get(name))
+        if "%" in text:
             yield _Reading(r".*\d.*", _ZONED if "%z" in text.lower() else kind, f"try_strptime(cell, {quote_text(text)})")
 
 
@@ -69,7 +70,8 @@ class JsonTimes:
 
     def observe(self, values: Values, shape: Shape, path: Path = ()) -> None:
         """Drop the readings that some of these values, which have this shape, contradict."""
-        if "text" in shape.kinds and (readings := self._readings.get(path, self._candidates)):
+        readings = self._readings.get(path, self._candidates)
+        if "text" in shape.kinds and readings:
             texts = convert(values.take(values.kinds["text"]), _TEXT, path).array.drop_null().unique()
             self._readings[path] = self._fitting(readings, texts)
             if self._readings[path]:
@@ -114,7 +116,8 @@ class JsonTimes:
             items = self.convert((*path, ITEM), target.item, cells.values)
             kind = pa.list_(cells.type.value_field.with_type(items.type))
             return pa.ListArray.from_arrays(cells.offsets, items, kind, mask=cells.is_null())
-        if target != _TEXT or not (readings := self._readings.get(path)):
+        readings = self._readings.get(path)
+        if target != _TEXT or not readings:
             return cells
         subject = f"{dotted(path)} in {self._name}"
         has_two_orders = sum(each in _ORDERED for each in readings) > 1

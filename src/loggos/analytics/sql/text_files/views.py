@@ -131,7 +131,8 @@ class TextFiles:
         proven: dict[str, str] = {}
         names = self._types(rows).keys()
         unused = {name for name in names if not usage.may_read(view, name)}
-        if scan and (regular := self._regular_cells(scan, paths, options, unused)):
+        regular = self._regular_cells(scan, paths, options, unused) if scan else None
+        if scan and regular:
             rows, proven = regular
             if unused and names - unused - proven.keys():  # An unused column may show the decimal mark of the others.
                 rows, proven = self._regular_cells(scan, paths, options, ()) or regular
@@ -160,7 +161,8 @@ class TextFiles:
             raise SqlError(f"{stated!r} is not a list of types: write for example types={{'zip': 'VARCHAR'}}")
         pairs = stated.items() if isinstance(stated, dict) else zip(types, stated, strict=False)
         declared = {name.lower(): str(self._database.sqltype(kind)) for name, kind in pairs}
-        if scan and (unknown := declared.keys() - set(map(str.lower, types))):
+        unknown = declared.keys() - set(map(str.lower, types))
+        if scan and unknown:
             raise SqlError(f"{call.patterns} has no column {min(unknown)}: its columns are {', '.join(types)}")
         declared = self._stated_partitions(scan, options) | declared
         default = "VARCHAR" if options.get("all_varchar") or "auto_type_candidates" in options else ""
@@ -190,7 +192,8 @@ class TextFiles:
         by_file = []
         for path in paths:
             is_readable = not re.search(r"[*?\[]|\.zst$", path) and self._duckdb_decodes(path)
-            if not (is_readable and (types := regular_types(self._read(path), layout, unused))):
+            types = regular_types(self._read(path), layout, unused) if is_readable else None
+            if not types:
                 return None
             by_file.append(types)
         proven = {name: kinds[0] for name, *kinds in zip(layout.names, *by_file, strict=True) if kinds[0] and len({*kinds}) == 1}
