@@ -23,7 +23,11 @@ if TYPE_CHECKING:
 
 
 class StatusReport(NamedTuple):
-    """The entries `nodes` of `status --json`, and the problems. `is_selection` means that only some nodes were asked for."""
+    """The state of a cluster as `loggos status` shows it.
+
+    `nodes` has an entry for each node, in the form of `status --json`. An entry has the key "error" if its node does not serve.
+    `listed` has the cluster's problems. `is_selection` means that the user asked only for some of the nodes.
+    """
 
     nodes: list[dict[str, Any]]
     listed: ProblemList
@@ -37,14 +41,14 @@ class StatusReport(NamedTuple):
     @property
     def lacks_leader(self) -> bool:
         """Whether no node serves, although one of them runs."""
-        return exit_code(self.nodes) == ExitCode.UNREACHABLE and any(each["error"] == NO_LEADER for each in self.nodes)
+        return exit_code(self.nodes) == ExitCode.UNREACHABLE and any(entry["error"] == NO_LEADER for entry in self.nodes)
 
     @property
     def verdict(self) -> int:
         """The exit code. Problems do not count if a node was left out, because they may be that node's."""
-        shown = {each.get("node") for each in self.nodes}
+        shown = {entry.get("node") for entry in self.nodes}
         counts_problems = not self.is_selection or shown >= set(self.listed.members)
-        if self.is_all_reached and counts_problems and any(each.is_critical for each in self.listed.problems):
+        if self.is_all_reached and counts_problems and any(problem.is_critical for problem in self.listed.problems):
             return ExitCode.FAILED
         return exit_code(self.nodes)
 
@@ -60,16 +64,21 @@ def collect_status(hosts: str, source: Source, profile: Profile | None, timeout_
 
 
 def fetch_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
-    """Return the list of the first node that gives one, or else what the entries `nodes` of `status --json` show."""
+    """Return the problems as the first node that answers lists them. If none does, derive them from the entries `nodes`."""
     for admin in _admin_addresses(nodes, profile):
         with suppress(msgspec.ValidationError):  # the node is unreachable, or of 0.7.0
             page = Transport(profile).read_page(admin, "/problems", timeout_s + RESPONSE_TIMEOUT_S)
             return with_older_nodes(msgspec.convert(page, ProblemList), nodes)
-    has_leader = any("error" not in each for each in nodes)
-    running = [each for each in nodes if "error" not in each or (each["error"] == NO_LEADER and not has_leader)]
-    statuses = [admin_page(each["address"], profile, timeout_s) if "node" in each else {} for each in running]
+    return _derived_problems(nodes, profile, timeout_s)
+
+
+def _derived_problems(nodes: Sequence[dict[str, Any]], profile: Profile | None, timeout_s: float) -> ProblemList:
+    """Return the problems that a client can see by itself, from each node's status page or from its failure to answer."""
+    has_leader = any("error" not in entry for entry in nodes)
+    running = [entry for entry in nodes if "error" not in entry or (entry["error"] == NO_LEADER and not has_leader)]
+    statuses = [admin_page(entry["address"], profile, timeout_s) if "node" in entry else {} for entry in running]
     ids = {address: int(node) for status in statuses for node, address in status.get("nodes", {}).items()}
-    errors = {ids.get(each["address"], each["address"]): each["error"] for each in nodes if each not in running}
+    errors = {ids.get(entry["address"], entry["address"]): entry["error"] for entry in nodes if entry not in running}
     return seen_from_outside(statuses, errors, has_leader)
 
 
@@ -82,10 +91,11 @@ def fetch_databases(nodes: Sequence[dict[str, Any]], profile: Profile | None, ti
 
 
 def _admin_addresses(nodes: Sequence[dict[str, Any]], profile: Profile | None) -> Iterator[str]:
-    for node in sorted(nodes, key=lambda each: each.get("mode") != "leader"):
+    """Yield the addresses of the admin API that are worth asking, the leader's first."""
+    for node in sorted(nodes, key=lambda entry: entry.get("mode") != "leader"):
         admin = node.get("services", {}).get("console")
         if admin and admin["health"] == "ok":
             yield admin["address"]
-    if profile is not None and all("error" in each for each in nodes):  # without a leader, a node does not name its admin port
-        hosts = {parse_address(each["address"])[0] for each in nodes if each["error"] == NO_LEADER}
+    if profile is not None and all("error" in entry for entry in nodes):  # without a leader, a node does not name its admin port
+        hosts = {parse_address(entry["address"])[0] for entry in nodes if entry["error"] == NO_LEADER}
         yield from (admin for admin in profile.consoles if parse_address(admin)[0] in hosts)

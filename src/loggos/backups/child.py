@@ -1,7 +1,10 @@
 """Runs a part of a backup in a child process, whose memory and whose hung calls to a store end with it.
 
-The child reads its job from standard input, so no secret is in its arguments or its environment. It writes one JSON message per
-line, and an empty line as a sign of progress. It ends itself when its standard input closes, and so never outlives its monitor.
+The parent is the node's monitor. The child reads its job from standard input, so no secret is in its arguments or its
+environment. It writes one JSON message per line, and an empty line as a sign of progress.
+
+The child ends itself when its standard input closes, and so never outlives its monitor. A child can also have a *lease*: it then
+ends unless the monitor sends it a line within that time, again and again.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ class BackupChild(Generic[Message]):
         self._reader.start()
 
     def _converse(self, job: msgspec.Struct, message: type[Message]) -> None:
+        """In a thread: send the job, and then read the child's messages until it exits."""
         with suppress(OSError), self._process:
             self._send(msgspec.json.encode(job))
             self._has_job.set()
@@ -58,7 +62,7 @@ class BackupChild(Generic[Message]):
             pipe.flush()
 
     def renew(self) -> None:
-        """Let a child that has a lease run for another one."""
+        """Renew the child's lease, by sending it an empty line."""
         if self._has_job.is_set():
             self._send(b"")
 
@@ -82,8 +86,12 @@ def end_with_monitor(lease_s: float | None = None) -> None:
 
 
 def _watch_monitor(lease_s: float | None) -> None:
-    while select.select([0], [], [], lease_s)[0] and os.read(0, 4096):
-        pass
+    """Wait until standard input closes or the lease expires. Then end this process, by force if it does not unwind in time."""
+    stdin = 0
+    while True:
+        readable, _, _ = select.select([stdin], [], [], lease_s)
+        if not readable or not os.read(stdin, 4096):
+            break
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(STOP_S)
     os.kill(os.getpid(), signal.SIGKILL)

@@ -1,7 +1,8 @@
-"""The free space at which each writer of a disk stops, so that what grows stops before what frees (docs/decisions/disks.md).
+"""The free space at which each writer of a disk stops (docs/decisions/disks.md).
 
-All thresholds follow from the size of the volume. Between the *reserve*, at which bulk data stops, and the replicated log's own
-threshold, each rung has a fixed share of the distance. So their order is the same on every volume.
+As a disk fills, the writers that only add data stop first, and those that let space be freed stop last. The thresholds are the
+*rungs* of a ladder, and all follow from the size of the volume. Between the *reserve*, at which bulk data stops, and the
+replicated log's own threshold, each rung has a fixed share of the distance. So their order is the same on every volume.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ MARGIN_DIVISOR: Final = 8  # of the reserve
 class DiskLadder(NamedTuple):
     """Free bytes, in descending order. Below each threshold, the writers that it names are stopped."""
 
-    warning: int  # none, but the disk is reported as nearly full
+    warning: int  # No writer stops yet, but the disk is reported as nearly full.
     reserve: int  # records of topics, and blocks of files
     databases: int  # a database's further write transactions
     tasks: int  # further tasks, apart from sessions on a database. A deployment may be the remedy, so this comes late
@@ -33,6 +34,7 @@ class DiskLadder(NamedTuple):
         log = min(DISK_RESERVE_BYTES, volume_bytes // RESERVE_VOLUME_SHARE)
 
         def rung(sixtieths: int) -> int:
+            """Return the threshold that is this many sixtieths of the way from the log's threshold up to the reserve."""
             return log + (reserve - log) * sixtieths // 60
 
         return cls(

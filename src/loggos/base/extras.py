@@ -96,6 +96,7 @@ def mark_command(message: str) -> str:
 
 
 def _install_command(requirement: str) -> list[str]:
+    """Return the command that installs a requirement into the environment from which this process imports Loggos."""
     from importlib import metadata  # slow to import, and needed only for this error
 
     try:

@@ -21,7 +21,7 @@ from loggos.analytics.sql.statements import TOKEN, TableName, quote_name, withou
 _REMEDY: Final = "a BLOB has no fields as JSON, so write decode(_key) for a table's key"
 _SERIALIZE: Final = "SELECT json_serialize_plan($1, skip_null := true, skip_empty := true, skip_default := true)"
 _ITEMS_MAX: Final = 100  # of a list parameter: only its type matters, and a long literal is slow to bind
-_ASIDE: Final = "loggos view"  # no topic or table has this name
+_ASIDE: Final = "loggos view"  # the name of a view while a stand-in replaces it. No topic or table has this name.
 
 
 def binary_json_warning(context: Context, statement: str, parameters: Any, views: Mapping[TableName, str]) -> str:
@@ -72,9 +72,11 @@ def _with_values(statement: str, parameters: Any) -> str:
 
 
 def _objects(plan: Any) -> Iterator[dict[str, Any]]:
+    """Yield every JSON object in `plan`, at any depth."""
     pending = [plan]
     while pending:
-        if isinstance(node := pending.pop(), dict):
+        node = pending.pop()
+        if isinstance(node, dict):
             yield node
             pending += node.values()
         elif isinstance(node, list):
@@ -93,4 +95,5 @@ def _makes_json_of_bytes(node: dict[str, Any]) -> bool:
 
 
 def _has(types: Any, key: str, value: str) -> bool:
+    """Return whether one of the serialized `types`, or a type nested in one, has this value for `key`."""
     return any(each.get(key) == value for each in _objects(types))

@@ -22,16 +22,18 @@ def check_spellings(names_by_file: Mapping[str, Iterable[str]]) -> None:
 
     Such columns are distinguished by their order, so one would get the values of the other.
     """
-    found = defaultdict[str, dict[tuple[str, ...], str]](dict)  # a file for each sequence of spellings, by lower-case name
+    # For each lower-case name: every sequence of spellings that occurs, with the first file that has that sequence.
+    variants = defaultdict[str, dict[tuple[str, ...], str]](dict)
     for file, names in names_by_file.items():
         spellings = defaultdict[str, list[str]](list)
         for name in names:
             spellings[name.lower()].append(name)
         for lowered, sequence in spellings.items():
-            found[lowered].setdefault(tuple(sequence), file)
-    for files in found.values():
-        first, *others = sorted(files, key=lambda sequence: -len(set(sequence)))
-        if others and len(set(first)) > 1:
-            problem = f"{files[first]} has {' and '.join(first)}, but {files[others[0]]} has {' and '.join(others[0])}"
+            variants[lowered].setdefault(tuple(sequence), file)
+    for file_of in variants.values():
+        most_varied, *others = sorted(file_of, key=lambda sequence: -len(set(sequence)))
+        if others and len(set(most_varied)) > 1:
+            other = others[0]
+            problem = f"{file_of[most_varied]} has {' and '.join(most_varied)}, but {file_of[other]} has {' and '.join(other)}"
             advice = "read the files separately, rename the columns, and use UNION ALL BY NAME"
             raise SqlError(f"{problem}, and SQL ignores the case of names: {advice}")

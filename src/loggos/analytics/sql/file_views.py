@@ -1,5 +1,10 @@
 """Replaces each set of CSV, JSON or Parquet files in a statement by a view, which is defined again for every statement.
 
+DuckDB's own readers guess types from a sample, and cast all files to the columns of the first. The views avoid both.
+
+A *reference* is a place in a statement's text that names files, such as 'sales.csv' or read_csv(…). A *call* is a reference whose
+arguments have been evaluated. A reference whose arguments are not constants is *late*, and stays with DuckDB's reader.
+
 listing.py finds the files. text_files/ reads CSV and JSON, and parquet_files.py reads Parquet.
 """
 
@@ -51,8 +56,8 @@ class FileViews:
         self._text_files = TextFiles(database, files, self._listing, warn, is_confined=is_confined)
         self.late_paths = LatePaths(database, warn)
         self._calls: dict[TableName, Call] = {}
-        self._parquet: list[tuple[Call, ParquetFiles]] = []  # of the running statement, like the next
-        self._cancelled = threading.Event()
+        self._parquet: list[tuple[Call, ParquetFiles]] = []  # the Parquet files that the running statement reads
+        self._cancelled = threading.Event()  # is set to cancel the running statement
 
     def has_view(self, table: TableName) -> bool:
         """Return whether `rewrite` has returned this view."""
@@ -95,6 +100,10 @@ class FileViews:
         return None
 
     def _rewrite(self, statement: str, parameters: Parameters, *, is_saved: bool) -> tuple[str, list[TableName], Parameters]:
+        """Replace the references from last to first, so that the positions of the earlier ones stay valid.
+
+        `is_saved` means that the statement saves its query for later, as CREATE VIEW does.
+        """
         references = list(find_references(statement))
         has_parameters = any(re.search("[?$]", statement[each.start : each.end]) for each in references)
         if has_parameters and parameters and not isinstance(parameters, Mapping):
@@ -110,7 +119,9 @@ class FileViews:
                 replacement, its_views = self._replacement(call, reference, statement, is_saved=is_saved)
                 views += its_views
             if replacement:
-                replacement = f" {replacement} " + "\n" * statement.count("\n", reference.start, reference.end)
+                # The line breaks are kept, so that DuckDB's errors have the user's line numbers.
+                line_breaks = "\n" * statement.count("\n", reference.start, reference.end)
+                replacement = f" {replacement} {line_breaks}"
                 statement = statement[: reference.start] + replacement + statement[reference.end :]
         return statement, views, parameters
 
@@ -121,8 +132,10 @@ class FileViews:
         if format and not self._find(call):
             self._check_none_hidden(call)
             return "", []  # DuckDB reports that, unless the name is also a table's.
-        if format == "parquet" and (direct := self._parquet_files(call).direct_call()):
-            if [path for path, _ in self._find(call)] == [call.patterns] and not re.search(r"[=*?\[]", call.patterns):
+        direct = self._parquet_files(call).direct_call() if format == "parquet" else None
+        if direct:
+            names_one_file = [path for path, _ in self._find(call)] == [call.patterns]
+            if names_one_file and not re.search(r"[=*?\[]", call.patterns):  # neither a partition folder nor a wildcard
                 return "", []
             needs_view = is_saved or _uses_alias(reference, statement)  # A saved query must find the files again.
             if has_ordinality or not needs_view:
@@ -139,7 +152,8 @@ class FileViews:
     def _late_call(self, reference: Reference) -> str:
         """Return the SQL that takes the place of a reference whose arguments are not constants, or "" if it stays."""
         format = format_of(reference.function)
-        if format == "parquet" and (checked := self.late_paths.checked_call(reference)):
+        checked = self.late_paths.checked_call(reference) if format == "parquet" else None
+        if checked:
             return checked
         if format:
             risk = _RISKS[format]
@@ -147,6 +161,7 @@ class FileViews:
         return ""
 
     def _view(self, call: Call, alias: str) -> tuple[str, list[TableName]]:
+        """Return the SQL name of the view for a call, and that view. An equal call with the same alias shares it."""
         same = (view for view, known in self._calls.items() if known == call and view.name == alias)
         view = next(same, TableName(f"loggos_files_{len(self._calls)}", alias))
         self._calls[view] = call
@@ -157,15 +172,21 @@ class FileViews:
         text = str(call.patterns)
         if call.function == "query_table":
             names = call.patterns if isinstance(call.patterns, list) else [text]
-            text = f" UNION ALL {'BY NAME ' * ('true' in call.options)}".join(f"FROM {literal(name)}" for name in names)
-        if not any(find_references(text)) or [each.type.name for each in self._database.extract_statements(text)] != ["SELECT"]:
+            union = " UNION ALL BY NAME " if "true" in call.options else " UNION ALL "
+            text = union.join(f"FROM {literal(name)}" for name in names)
+        if not any(find_references(text)):
+            return "", []
+        if [statement.type.name for statement in self._database.extract_statements(text)] != ["SELECT"]:
             return "", []
         text = on_one_line(text).rstrip("; ")
         rewritten, views, _ = self._rewrite(text, None, is_saved=is_saved)
         return ("", []) if rewritten == text else (f"({rewritten})", views)
 
     def _evaluate(self, reference: Reference, parameters: Mapping[str, Any]) -> Call | None:
-        query = f"SELECT {', '.join(f'({each or True})' for each in [reference.paths, *reference.options.values()])}"
+        """Have DuckDB compute the arguments of a reference. Return None if they are not constants."""
+        arguments = [reference.paths, *reference.options.values()]
+        expressions = [f"({argument or True})" for argument in arguments]  # An option without a value means true.
+        query = f"SELECT {', '.join(expressions)}"
         try:
             parsed = self._database.extract_statements(query)[0]
             used = {name.lower() for name in parsed.named_parameters}
@@ -178,10 +199,10 @@ class FileViews:
 
     def _find(self, call: Call) -> Files:
         """Return the call's files, or none if a pattern has no match."""
-        found = [self._listing.find(pattern, format_of(call.function)) for pattern in call.each_pattern()]
-        if not all(found) and not call.options.get("allow_empty"):
+        by_pattern = [self._listing.find(pattern, format_of(call.function)) for pattern in call.each_pattern()]
+        if not all(by_pattern) and not call.options.get("allow_empty"):
             return []
-        return [file for sizes in found for file in sizes.items()]
+        return [file for sizes in by_pattern for file in sizes.items()]
 
     def _check_none_hidden(self, call: Call) -> None:
         """Raise SqlError if DuckDB would read files that the listing has left out."""

@@ -36,9 +36,11 @@ class LatePaths:
         if would_repeat_parameter or not options.keys().isdisjoint(_OWN_SCHEMA_OPTIONS):
             return None
         paths = f"{_FUNCTION}(to_json({reference.paths})::VARCHAR, ({by_name})::BOOLEAN, ({has_partitions})::BOOLEAN)"
-        return f"{reference.function}({', '.join([paths, *(f'{name} = {value}' for name, value in options.items())])})"
+        arguments = [paths, *(f"{name} = {value}" for name, value in options.items())]
+        return f"{reference.function}({', '.join(arguments)})"
 
     def _check(self, encoded: str, by_name: bool, has_partitions: bool) -> list[str]:
+        """Return the patterns in the JSON text `encoded`. Raises SqlError if DuckDB's reader would lose data of their files."""
         given = json.loads(encoded)
         patterns = given if isinstance(given, list) else [given]
         options = {"union_by_name": by_name, "hive_partitioning": has_partitions}

@@ -31,7 +31,10 @@ _KINDS: Final = {stat.S_IFDIR: "directory", stat.S_IFREG: "file"}  # as fsspec c
 
 
 class Listing:
-    """One session's access to files. What it finds is kept until the end of the statement."""
+    """One session's access to files. What it finds is kept until the end of the statement.
+
+    A session that `is_confined` can open only the cluster's files, and neither local ones nor those in S3.
+    """
 
     def __init__(self, database: Any, files: ClusterFiles, warn: Callable[[str], None], *, is_confined: bool) -> None:
         self._database = database
@@ -42,7 +45,7 @@ class Listing:
         self._found: dict[tuple[str, str], Sizes] = {}
 
     def begin_statement(self, statement: str) -> None:
-        """Look at a statement before it runs."""
+        """Note whether a statement that is about to run changes how `s3://` URLs are read."""
         if self._s3:
             self._s3.note(statement)
 
@@ -129,6 +132,7 @@ class Listing:
         return self._database.execute("SELECT current_setting(?)", [name]).fetchall()[0][0]
 
     def _check_allowed(self, pattern: str) -> None:
+        """Raise DuckDB's own error if the session's settings forbid access to these files."""
         if not self._setting("enable_external_access"):
             self.found_by_duckdb(pattern)
 
@@ -143,6 +147,7 @@ class Listing:
         return {given if name == real else given_prefix + name.removeprefix(real_prefix): info for name, info in found.items()}
 
     def _search(self, opened: AbstractContextManager[Any], path: str, scheme: str, format: str) -> dict[str, FileInfo]:
+        """Return the files that `path` selects in the file system `opened`, by URL. Warn of data files that are left out."""
         hidden: list[str] = []
         with opened as fs:
             fixed = _fixed_part(fs, path)
@@ -214,6 +219,7 @@ def _reason(error: OSError) -> str:
 
 
 def _fixed_part(fs: Any, path: str) -> str:
+    """Return the beginning of a path, up to the first name that is a pattern. A name that exists literally is no pattern."""
     while glob.has_magic(path) and not fs.exists(path):
         path = posixpath.dirname(path)
     return path

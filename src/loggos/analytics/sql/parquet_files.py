@@ -20,6 +20,7 @@ from loggos.analytics.sql.partitions import HIVE_OPTIONS, Partition, one_of_each
 from loggos.analytics.sql.statements import call_sql, literal, quote_name, select_sql
 from loggos.lib.tabular.datasets import partition_folders
 
+# Returns a row for each file, whose columns are the fields of _Footer.
 _SCHEMAS: Final = """
     SELECT file_name, list(
         (name, type, repetition_type, num_children, converted_type, scale, precision, logical_type, duckdb_type)::VARCHAR
@@ -35,14 +36,25 @@ _PLAIN_FOLDER: Final = re.compile(r"\w+=[^=?\\\n]+")  # DuckDB's parser differs 
 
 
 class _Footer(NamedTuple):
+    """What a file's footer says about its columns. `schema` is a text that is equal for files with equal schemas."""
+
     path: str
     schema: str
     wide_decimal: str | None  # the name of a column that DuckDB rounds
     may_have_durations: bool
-    elements: list[tuple[str, int | None]]
+    elements: list[tuple[str, int | None]]  # the name and the number of children of each node of the schema, depth first
+
+
+class _Expression(NamedTuple):
+    """The SQL that selects a column from the scan of a group, and its type."""
+
+    sql: str
+    type: Type
 
 
 class _Group(NamedTuple):
+    """Files with equal schemas."""
+
     paths: list[str]
     types: dict[str, Type]  # by column
 
@@ -64,7 +76,7 @@ class ParquetFiles:
         self._database = database
         self._representatives = representatives
         self._options = options
-        self._reading = {name: value for name, value in options.items() if name not in _HANDLED_OPTIONS}
+        self._scan_options = {name: value for name, value in options.items() if name not in _HANDLED_OPTIONS}
         self._has_warned = False
         self._warn = warn
         self._paths = [path for path, size in files if size != 0] or [path for path, _ in files]
@@ -105,6 +117,7 @@ class ParquetFiles:
         return ""
 
     def _contradicts_folder(self, group: _Group, name: str) -> bool:
+        """Return whether a row's column `name` differs from the value in its file's folder `name=value`."""
         partition = next(each for each in self._partitions if fold_case(each.name) == fold_case(name))
         condition = f"{quote_name(name)}::VARCHAR IS DISTINCT FROM {partition.text()}"
         return bool(self._database.execute(f"SELECT 1 FROM {self._scan(group.paths)} WHERE {condition} LIMIT 1").fetchall())
@@ -112,17 +125,18 @@ class ParquetFiles:
     def query(self, words: Collection[str]) -> str:
         """Return a query for the rows. It has a virtual column, such as `filename`, if the statement's `words` name it."""
         expressions = [self._expressions(group) for group in self._groups]
-        sources = [self._sources(group, own) for group, own in zip(self._groups, expressions, strict=True)]
+        sources = [self._sources(group, of_group) for group, of_group in zip(self._groups, expressions, strict=True)]
         combiner = Combiner(self._database, self._warn, allows_text=bool(self._options.get("union_by_name")))
-        columns = {name: combiner.combine(name, each) for name, each in self._partitions_last(by_name(sources)).items()}
+        sources_by_column = self._partitions_last(by_name(sources))
+        columns = {name: combiner.combine(name, column_sources) for name, column_sources in sources_by_column.items()}
         virtual = self._virtual_columns(words, set(map(fold_case, columns)))
         selects = []
-        for group, own_expressions, own_sources in zip(self._groups, expressions, sources, strict=True):
-            spelled = {fold_case(name): name for name in own_sources}
+        for group, group_expressions, group_sources in zip(self._groups, expressions, sources, strict=True):
+            spellings = {fold_case(name): name for name in group_sources}
             selected = {}
             for name, column in columns.items():
-                if own := spelled.get(fold_case(name)):
-                    selected[name] = column.convert(own_expressions[own][0], own_sources[own])
+                if name_in_group := spellings.get(fold_case(name)):
+                    selected[name] = column.convert(group_expressions[name_in_group].sql, group_sources[name_in_group])
                 else:
                     selected[name] = f"CAST(NULL AS {column.type})"
                     self._warn_of_missing(name, group)
@@ -163,7 +177,7 @@ class ParquetFiles:
         return _Group(paths, dict(zip(relation.columns, relation.types, strict=True)))
 
     def _scan(self, paths: list[str]) -> str:
-        options = self._reading | {"hive_partitioning": False, "filename": FILE}
+        options = self._scan_options | {"hive_partitioning": False, "filename": FILE}
         return call_sql("read_parquet", list(map(for_duckdb, paths)), options)
 
     def _has_plain_partitions(self) -> bool:
@@ -178,16 +192,16 @@ class ParquetFiles:
                 return False
         return set(map(fold_case, names)).isdisjoint(map(fold_case, self._groups[0].types))
 
-    def _expressions(self, group: _Group) -> dict[str, tuple[str, Type]]:
+    def _expressions(self, group: _Group) -> dict[str, _Expression]:
         """Return the SQL and the type of each of a group's columns. A file's own column takes precedence over a folder."""
-        columns = {name: (quote_name(name), kind) for name, kind in group.types.items()}
+        columns = {name: _Expression(quote_name(name), kind) for name, kind in group.types.items()}
         for partition in self._partitions:
             if fold_case(partition.name) in map(fold_case, group.types):
                 continue
             if self._is_text_in_a_file(partition):
-                columns[partition.name] = (partition.text(), duckdb.sqltype("VARCHAR"))
+                columns[partition.name] = _Expression(partition.text(), duckdb.sqltype("VARCHAR"))
             else:
-                columns[partition.name] = (partition.value(), self._database.sqltype(partition.type))
+                columns[partition.name] = _Expression(partition.value(), self._database.sqltype(partition.type))
         return columns
 
     def _is_text_in_a_file(self, partition: Partition) -> bool:
@@ -195,7 +209,7 @@ class ParquetFiles:
         types = (kind for group in self._groups for name, kind in group.types.items() if fold_case(name) == folded)
         return any(kind.id == "varchar" for kind in types)
 
-    def _sources(self, group: _Group, expressions: Mapping[str, tuple[str, Type]]) -> dict[str, Source]:
+    def _sources(self, group: _Group, expressions: Mapping[str, _Expression]) -> dict[str, Source]:
         scan = self._scan(group.paths)
         path = group.paths[0]
         units = self._units.get(path, {})
@@ -205,10 +219,12 @@ class ParquetFiles:
         }
 
     def _partitions_last(self, columns: dict[str, list[Source]]) -> dict[str, list[Source]]:
+        """Reorder the columns, so that those that exist only as folders follow those that the files store."""
         stored = {fold_case(name) for group in self._groups for name in group.types}
         return dict(sorted(columns.items(), key=lambda column: fold_case(column[0]) not in stored))
 
     def _virtual_columns(self, words: Collection[str], taken: Collection[str]) -> dict[str, str]:
+        """Return SQL for the virtual columns that the statement or the option `filename` asks for. A stored name is `taken`."""
         path = f"replace({FILE}, '{COPY_PREFIX}', '')" if any(map(needs_alias, self._paths)) else FILE
         known = {"filename": path, "file_row_number": "file_row_number"}
         if "file_index" in words:

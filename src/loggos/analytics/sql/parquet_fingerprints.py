@@ -32,17 +32,19 @@ _NEXT_BINARY: Final = 0x10 | _BINARY  # the header of a field whose id is one mo
 
 def representatives(listing: Listing, paths: Sequence[str], cancelled: threading.Event) -> dict[str, str]:
     """Return for each path the first one that certainly has the same columns, types and units of durations."""
-    fingerprints = _Fingerprints(listing, cancelled)
+    reader = _Fingerprints(listing, cancelled)
     if any("://" in path for path in paths):
         with ThreadPoolExecutor(_REMOTE_READS) as pool:
-            found = list(pool.map(fingerprints.of, paths))
+            fingerprints = list(pool.map(reader.of, paths))
     else:
-        found = list(map(fingerprints.of, paths))
-    first: dict[object, str] = {}
-    return {path: first.setdefault(fingerprint, path) for path, fingerprint in zip(paths, found, strict=True)}
+        fingerprints = list(map(reader.of, paths))
+    first_paths: dict[object, str] = {}
+    return {path: first_paths.setdefault(fingerprint, path) for path, fingerprint in zip(paths, fingerprints, strict=True)}
 
 
 class _Fingerprints:
+    """Computes the fingerprints of files. The fingerprint of a file that cannot be compared is its own path."""
+
     def __init__(self, listing: Listing, cancelled: threading.Event) -> None:
         self._listing = listing
         self._cancelled = cancelled
@@ -74,6 +76,7 @@ class _Fingerprints:
 
 
 def _read_footer(file: IO[bytes], tail_bytes: int) -> bytes:
+    """Return a file's footer without its trailer. Raises ValueError if the file does not end as unencrypted Parquet does."""
     size = file.seek(0, os.SEEK_END)
     file.seek(max(size - tail_bytes, 0))
     tail = file.read(min(size, tail_bytes))
@@ -111,6 +114,7 @@ class _Thrift:
         return self._data[self.position - 1]
 
     def varint(self) -> int:
+        """Read an unsigned integer. Each byte holds 7 bits of it, and has its high bit set if another byte follows."""
         value = 0
         for shift in range(0, 64, 7):
             byte = self._byte()
@@ -120,12 +124,17 @@ class _Thrift:
         raise ValueError("overlong integer")
 
     def skip_struct(self, last_field: int | None = None) -> None:
+        """Skip the fields of a struct up to its end, or up to and including the field with the id `last_field`."""
         field = 0
         while field != last_field:
+            # A field's header has 4 bits for the difference from the previous id, and 4 for the type.
             delta, kind = divmod(self._byte(), 16)
             if kind == _STOP:
                 return
-            field = field + delta if delta else self.varint() >> 1
+            if delta:
+                field += delta
+            else:
+                field = self.varint() >> 1  # The id follows in full, in zigzag encoding.
             self._skip(kind)
 
     def _skip(self, kind: int) -> None:

@@ -34,10 +34,10 @@ def duration_units(database: Any, paths: Sequence[str]) -> dict[str, dict[str, s
 
     Parquet has no durations. pandas, Polars and pyarrow store them as integers, whose unit is only in the file's Arrow schema.
     """
-    found: dict[str, dict[str, str]] = {}
+    units: dict[str, dict[str, str]] = {}
     for encoded, files in database.execute(_ARROW_SCHEMAS, [list(map(for_duckdb, paths))]).fetchall():
-        found.update(dict.fromkeys(map(from_duckdb, files), units_in(encoded)))
-    return found
+        units.update(dict.fromkeys(map(from_duckdb, files), units_in(encoded)))
+    return units
 
 
 def units_in(arrow_schema: bytes) -> dict[str, str]:

@@ -43,14 +43,14 @@ class Source(NamedTuple):
 
     def members(self) -> dict[str, Source]:
         """Return the members of a struct by name, the `child` of a list, or the `key` and `value` of a map."""
-        found = {}
+        members = {}
         for name, kind in self.type.children:
             if self.type.id == "struct":
                 selected = f"v[{quote_text(name)}]"
             else:
                 selected = "unnest(v)" if self.type.id == "list" else f"unnest(map_{name}s(v))"
-            found[name] = Source(self.file, kind, f"SELECT {selected} AS v FROM ({self.query})")
-        return found
+            members[name] = Source(self.file, kind, f"SELECT {selected} AS v FROM ({self.query})")
+        return members
 
 
 class Combined(NamedTuple):
@@ -69,7 +69,7 @@ class Combiner:
         self._allows_text = allows_text
 
     def combine(self, name: str, sources: Sequence[Source]) -> Combined:
-        """Return the common type of the column or member `name`."""
+        """Return the common type of the column or member `name`. A duration in another unit than the first stops the query."""
         by_type = self._by_type(name, sources)
         first = next((source for source in sources if source.unit), sources[0])
 
@@ -81,17 +81,20 @@ class Combiner:
         return Combined(by_type.type, convert)
 
     def _by_type(self, name: str, sources: Sequence[Source]) -> Combined:
+        """Choose one family of types, and combine the sources in it. A value of any other family stops the query."""
         if len({str(source.type) for source in sources}) == 1:
             return Combined(sources[0].type, lambda value, _: value)
         typed = [source for source in sources if source.type.id != "null"]
-        if {_family(source.type) for source in typed} not in ({"struct"}, {"list"}, {"map"}):
+        is_nested_in_all = {_family(source.type) for source in typed} in ({"struct"}, {"list"}, {"map"})
+        if not is_nested_in_all:  # Sources that have only NULLs do not affect the type.
             typed = [source for source in typed if self._has_values(source)] or typed[:1]
         texts = [source for source in typed if _family(source.type) == "text"]
         others = [source for source in typed if _family(source.type) != "text"]
         if texts and others and self._allows_text:
             self._warn(f"{name} is {others[0].type} in {others[0].file}, and is read as text as in {texts[0].file}")
             return Combined(duckdb.sqltype("VARCHAR"), lambda value, _: f"CAST({value} AS VARCHAR)")
-        # With a type other than text, a sum is accepted, and then stops with the message about the files.
+        # A type other than text is preferred. DuckDB then accepts an expression such as sum(column), and the query stops with
+        # the message about the files instead of a type error.
         family = _family((others or texts)[0].type)
         related = [source for source in typed if _family(source.type) == family]
         combined = self._nested(name, related) if family in ("struct", "list", "map") else _scalar(name, related)
@@ -109,24 +112,25 @@ class Combiner:
         return bool(self._database.execute(f"SELECT 1 FROM ({source.query}) WHERE v IS NOT NULL LIMIT 1").fetchall())
 
     def _nested(self, name: str, sources: Sequence[Source]) -> Combined:
+        """Combine structs, lists or maps member by member."""
         kind = sources[0].type.id
         by_member = by_name([source.members() for source in sources])
         members = {key: self.combine(f"{name}.{key}" if kind == "struct" else name, each) for key, each in by_member.items()}
         types = {key: member.type for key, member in members.items()}
 
         def convert(value: str, source: Source) -> str:
-            own = source.members()
+            source_members = source.members()
             if kind == "list":
-                return f"list_transform({value}, lambda item: {members['child'].convert('item', own['child'])})"
+                return f"list_transform({value}, lambda item: {members['child'].convert('item', source_members['child'])})"
             if kind == "map":
-                key, entry = (members[part].convert(f"entry['{part}']", own[part]) for part in ("key", "value"))
+                key, entry = (members[part].convert(f"entry['{part}']", source_members[part]) for part in ("key", "value"))
                 return f"map_from_entries(list_transform(map_entries({value}), lambda entry: row({key}, {entry})))"
-            spelled = {fold_case(key): key for key in own}
+            spelled = {fold_case(key): key for key in source_members}
             fields = []
             for key, member in members.items():
                 converted = f"CAST(NULL AS {member.type})"
-                if own_key := spelled.get(fold_case(key)):
-                    converted = member.convert(f"{value}[{quote_text(own_key)}]", own[own_key])
+                if source_key := spelled.get(fold_case(key)):
+                    converted = member.convert(f"{value}[{quote_text(source_key)}]", source_members[source_key])
                 fields.append(f"{quote_name(key)} := {converted}")
             return f"CASE WHEN {value} IS NOT NULL THEN struct_pack({', '.join(fields)}) END"
 
@@ -140,11 +144,11 @@ class Combiner:
 def by_name(schemas: Sequence[dict[str, Source]]) -> dict[str, list[Source]]:
     """Return the sources of each column or member. SQL ignores the case of names, so the first spelling stands for all."""
     spelled: dict[str, str] = {}
-    found: dict[str, list[Source]] = {}
+    sources: dict[str, list[Source]] = {}
     for schema in schemas:
         for name, source in schema.items():
-            found.setdefault(spelled.setdefault(fold_case(name), name), []).append(source)
-    return found
+            sources.setdefault(spelled.setdefault(fold_case(name), name), []).append(source)
+    return sources
 
 
 def _family(kind: Type) -> str:
@@ -152,17 +156,17 @@ def _family(kind: Type) -> str:
 
 
 def _scalar(name: str, sources: Sequence[Source]) -> Combined:
+    """Combine scalars of one family in their widest type. A value that this type would change stops the query."""
     target = _widest([source.type for source in sources])
 
     def convert(value: str, source: Source) -> str:
-        is_exact = _exactness(value, source.type, target)
-        if not is_exact:
+        exactness = _exactness(value, source.type, target)
+        if not exactness:
             return f"CAST({value} AS {target})"
         others = [other for other in sources if other.type != source.type]
         cause = next((other for other in others if other.type.id == target.id), others[0])
-        return (
-            f"CASE WHEN {value} IS NULL OR {is_exact} THEN TRY_CAST({value} AS {target}) ELSE {_error(name, source, cause)} END"
-        )
+        error = _error(name, source, cause)
+        return f"CASE WHEN {value} IS NULL OR {exactness} THEN TRY_CAST({value} AS {target}) ELSE {error} END"
 
     return Combined(target, convert)
 
@@ -189,9 +193,12 @@ def _widest_number(types: Sequence[Type]) -> str:
     if ids <= _UNSIGNED.keys():
         return str(max(ids, key=_UNSIGNED.__getitem__))
     if "decimal" not in ids:
-        needed = max(_SIGNED.get(each) or 2 * _UNSIGNED[each] for each in ids)
-        return next(name for name, bits in _SIGNED.items() if bits == needed)
-    whole, scale = map(max, zip(*map(_digits, types), strict=True))
+        # An unsigned type fits into the signed type with twice its bits.
+        needed_bits = max(_SIGNED[name] if name in _SIGNED else 2 * _UNSIGNED[name] for name in ids)
+        return next(name for name, bits in _SIGNED.items() if bits == needed_bits)
+    digits = [_digits(kind) for kind in types]
+    whole = max(before_point for before_point, _ in digits)
+    scale = max(after_point for _, after_point in digits)
     return f"DECIMAL({min(whole + scale, _DECIMAL_DIGITS)}, {scale})"
 
 
@@ -219,10 +226,12 @@ def _exactness(value: str, source: Type, target: Type) -> str:
 
 
 def _refusal(value: str, kind: Type, error: str) -> str:
+    """Return SQL of the type `kind` that is NULL if `value` is, and otherwise raises `error`."""
     return f"CAST(CASE WHEN {value} IS NOT NULL THEN {error} END AS {kind})"
 
 
 def _error(name: str, source: Source, other: Source) -> str:
+    """Return SQL that raises the error that the types of two sources cannot be combined."""
     problem = f"the files' types of {name} cannot be combined without loss"
     advice = "read the files separately, cast the column, and use UNION ALL BY NAME"
     found = f"It is {source.unit or source.type} in {source.file}, and {other.unit or other.type} in {other.file}"

@@ -43,10 +43,10 @@ class Partition:
         folder = f"regexp_extract({FILE}, {quote_text(f'(?s)^(?:.*/)?(?:{names})(=[^/]*)/')}, 1)"
         encoded = f"substr(nullif({folder}, ''), 2)"
         branches = []
-        for each in sorted(self.encoded_values):
-            value = partition_value(each)
-            if value != each:
-                branches.append(f"WHEN {quote_text(each)} THEN {'NULL' if value is None else quote_text(value)}")
+        for spelling in sorted(self.encoded_values):
+            value = partition_value(spelling)
+            if value != spelling:
+                branches.append(f"WHEN {quote_text(spelling)} THEN {'NULL' if value is None else quote_text(value)}")
         return f"(CASE {encoded} {' '.join(branches)} ELSE {encoded} END)" if branches else encoded
 
     def value(self) -> str:
@@ -60,20 +60,20 @@ def partitions_of(paths: Sequence[str], options: Mapping[str, Any]) -> list[Part
     """Return the partition columns of files by name, given the `options` of the call that reads them. Raises SqlError."""
     if not options.get("hive_partitioning", True):
         return []
-    found: dict[str, Partition] = {}
+    partitions: dict[str, Partition] = {}
     for path in one_of_each_folder(paths):
         for encoded_name, encoded_value in partition_folders(path):
             name = unquote(encoded_name)
-            partition = found.setdefault(name.lower(), Partition(name))
+            partition = partitions.setdefault(name.lower(), Partition(name))
             partition.encoded_names.add(encoded_name)
             partition.encoded_values.add(encoded_value)
     stated = {name.lower(): str(kind) for name, kind in dict(options.get("hive_types") or {}).items()}
-    if unknown := stated.keys() - found.keys():
+    if unknown := stated.keys() - partitions.keys():
         raise SqlError(f"no file is in a folder {min(unknown)}=…: remove that name from hive_types")
-    for name, partition in found.items():
+    for name, partition in partitions.items():
         inferred = _type_of(partition.encoded_values) if options.get("hive_types_autocast", True) else "VARCHAR"
         partition.type = stated.get(name, inferred)
-    return sorted(found.values(), key=lambda partition: partition.name)
+    return sorted(partitions.values(), key=lambda partition: partition.name)
 
 
 def one_of_each_folder(paths: Sequence[str]) -> Collection[str]:
@@ -82,6 +82,7 @@ def one_of_each_folder(paths: Sequence[str]) -> Collection[str]:
 
 
 def _type_of(encoded_values: Collection[str]) -> str:
+    """Return the SQL type that fits all values of a partition column."""
     values = [value for value in encoded_values if partition_value(value) is not None]
     if not values:
         return "VARCHAR"

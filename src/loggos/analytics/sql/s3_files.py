@@ -150,7 +150,7 @@ class S3Choice:
         database.register_filesystem(self.files)
 
     def note(self, statement: str) -> None:
-        """Look at a statement before it runs."""
+        """Note whether a statement that is about to run sets up httpfs, and update the choice if it names an `s3://` URL."""
         words = words_of(statement)
         loads = words[:1] == ["load"] and "httpfs" in statement.lower()
         configures = words[:1] == ["set"] and any(word.startswith("s3_") for word in words[1:3])

@@ -1,4 +1,9 @@
-"""Reads the databases' archives from a backup and its tail, for restores, drills and verifications."""
+"""Reads the databases' archives from a backup and its tail, for restores, drills and verifications.
+
+A database's *archive* is a bucket in the cluster's file store. It has a folder for each *generation* of the database, with base
+backups, WAL segments and timeline history files. A backup holds the archive as it was at one moment. The *tail* is the WAL that
+was shipped to the backups' store after that moment. An *interim* backup is one that the cluster took between the regular ones.
+"""
 
 from __future__ import annotations
 
@@ -43,16 +48,19 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
     """
     regular = repository.existing_names()[-1]
     warnings: list[str] = []
-    shared: set[str] = set()
+    shared: set[str] = set()  # the hashes of the regular backup's pieces, which need no verification here
     later = [name for name in reversed(repository.all_names()) if name > regular]
-    with suppress(BackupError):
-        shared = {piece.sha256 for piece in repository.manifest(regular).pieces()} if later else shared
+    if later:
+        with suppress(BackupError):
+            shared = {piece.sha256 for piece in repository.manifest(regular).pieces()}
     verifier = Verifier(repository, progress)
     for name in later:
         try:
             manifest = repository.manifest(name)
             added = [piece for piece in manifest.pieces() if piece.sha256 not in shared]
-            if not (problems := verifier.problems(msgspec.structs.replace(manifest, state=added, partitions=[], blocks=[]))):
+            only_added = msgspec.structs.replace(manifest, state=added, partitions=[], blocks=[])
+            problems = verifier.problems(only_added)
+            if not problems:
                 return manifest, warnings
         except StoreUnavailableError:
             raise
@@ -64,17 +72,26 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
 
 
 class _Files(BackedUpFiles):
+    """The files in a backup, with access to their namespace."""
+
     @property
     def tree(self) -> InodeTree:
         return self._machine.tree
 
 
 class _Record(NamedTuple):
-    """What a backup's znodes say about a database. `flushed` is the text of FLUSHED_ZNODE."""
+    """What a backup's znodes say about a database: the generation in GENERATION_ZNODE, and the text of FLUSHED_ZNODE."""
 
     database: str
     founded: int = 0
     flushed: str = ""
+
+
+class _Fetched(NamedTuple):
+    """A file of the tail. It has all commits up to `until_ms`, which is 0 if that time is unknown."""
+
+    until_ms: int
+    content: bytes
 
 
 def _records(backup: BackupReader) -> dict[str, _Record]:
@@ -97,8 +114,8 @@ def _records(backup: BackupReader) -> dict[str, _Record]:
 class StoredArchive:
     """A database's archive in a backup. `sizes` has the keys of its files, without those of the tail.
 
-    Once `tail` has ended, a recovery reaches `last_segment` of `generation` and about the time `until_ms`. `gap` says why it
-    does not reach what the store has beyond that, and `obstacle` why it cannot succeed at all.
+    The method `tail` sets four attributes while it runs. A recovery reaches the segment `last_segment` of `generation`, and about
+    the time `until_ms`. `gap` says why it does not reach the later WAL in the store, and `obstacle` why it cannot succeed at all.
     """
 
     def __init__(self, files: BackedUpFiles, repository: Repository, bucket: str, record: _Record) -> None:
@@ -108,17 +125,17 @@ class StoredArchive:
         self.obstacle = ""
         self.last_segment = ""
         self.until_ms = 0
-        self.following: dict[TailFile, int] = {}
+        self.following: dict[TailFile, int] = {}  # the files of this archive's tail, with their stored sizes
         self.known_ms: dict[str, int] = {}  # what the cluster had recorded as `Shipped.safe_ms`, by segment
         self._files = files
         self._repository = repository
-        found = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
-        self.inodes = {key: node for key, node in found.items() if isinstance(node, File)}
+        entries = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
+        self.inodes = {key: node for key, node in entries.items() if isinstance(node, File)}
         self.sizes = {key: node.length for key, node in self.inodes.items()}
         self.contents = Contents(self.sizes, self._read_from)
         self.generation = choose_generation(self.contents, record.founded)
-        folders = {int(key): node.id for key, node in found.items() if key.isdecimal() and isinstance(node, Directory)}
-        self.folder = folders.get(self.generation, 0)
+        folders = {int(key): node.id for key, node in entries.items() if key.isdecimal() and isinstance(node, Directory)}
+        self.folder = folders.get(self.generation, 0)  # the inode id of the generation's folder, by which the tail refers to it
         self.folders = {folder for generation, folder in folders.items() if generation <= self.generation}
 
     def _read_from(self, key: str, start: int) -> bytes:
@@ -128,7 +145,7 @@ class StoredArchive:
         """Yield the content of one of the backup's files. Raises BackupError."""
         return self._files.read(self.inodes[key])
 
-    def _fetch(self, file: TailFile) -> tuple[int, bytes] | str:
+    def _fetch(self, file: TailFile) -> _Fetched | str:
         """Return the time and the content of a file of the tail, or why it cannot be used."""
         try:
             data = self._repository.read_checked(file.path)
@@ -136,7 +153,8 @@ class StoredArchive:
             raise
         except BackupError as error:
             return str(error)
-        return STAMP.unpack_from(data)[0], data[STAMP.size :]
+        (until_ms,) = STAMP.unpack_from(data)
+        return _Fetched(until_ms, data[STAMP.size :])
 
     def _plan(self, segments: Iterable[str], histories: Mapping[str, bytes]) -> RecoveryPlan:
         """Return the plan for the archive with these files of the tail. A plan does not read segments."""
@@ -150,41 +168,54 @@ class StoredArchive:
     def tail(self) -> Iterator[tuple[str, bytes]]:
         """Yield the key and the content of each file that continues the WAL. Raises BackupError, but not for a gap."""
         later = {key: file for file in sorted(self.following) if (key := self._key(file.name)) not in self.sizes}
-        fetched = {key: self._fetch(file) for key, file in later.items() if not file.name.isalnum()}
-        histories = {key: each[1] for key, each in fetched.items() if not isinstance(each, str)}
-        plan = self._plan(later.keys() - fetched.keys(), histories)
+        # The timeline histories are fetched first, because they determine which segments a recovery replays.
+        fetched_histories = {key: self._fetch(file) for key, file in later.items() if not _is_segment(file.name)}
+        histories = {key: fetched.content for key, fetched in fetched_histories.items() if isinstance(fetched, _Fetched)}
+        plan = self._plan(later.keys() - fetched_histories.keys(), histories)
         self.obstacle = plan.obstacle
-        files = [later[key] for name in plan.wal if (key := self._key(name)) in later]
-        contents = in_order(self._fetch, files, self.following.__getitem__)
-        reason = next((each for each in fetched.values() if isinstance(each, str)), _MISSING)
-        waiting = []  # A history without a segment of its timeline would end a recovery at the fork.
+        needed_files = [later[key] for name in plan.wal if (key := self._key(name)) in later]
+        downloads = in_order(self._fetch, needed_files, self.following.__getitem__)
+        gap_reason = next((error for error in fetched_histories.values() if isinstance(error, str)), _MISSING)
+        # A history is held back until a segment of its timeline follows. Alone, it would end a recovery at the fork.
+        held_back = []
         for name in plan.wal:
             key = self._key(name)
             until_ms = 0
             if key in later:
-                if isinstance(content := next(contents), str):
-                    reason = content
+                fetched = next(downloads)
+                if isinstance(fetched, str):
+                    gap_reason = fetched
                     break
-                until_ms = content[0]
-                waiting.append((key, content[1]))
-            elif name.isalnum():
+                until_ms = fetched.until_ms
+                held_back.append((key, fetched.content))
+            elif _is_segment(name):
                 # The time of archiving is later than the segment's last commit if the archiving was behind.
                 until_ms = self.known_ms.get(name) or self.inodes[key].modified_ms
-            if name.isalnum():
+            if _is_segment(name):
                 self.last_segment = name
                 self.until_ms = until_ms or self.until_ms
-                yield from waiting
-                waiting = []
-        stored = wal_keys([*self.contents.of(self.generation).sizes, *later])
-        if (newest := max(filter(str.isalnum, stored), default="")) > self.last_segment:
-            self.gap = (
-                f"the WAL of {self.database} has a gap between {self.last_segment or 'its base backup'} and {newest}: {reason}"
-            )
+                yield from held_back
+                held_back = []
+        self._note_gap(later, gap_reason)
+
+    def _note_gap(self, tail_keys: Iterable[str], reason: str) -> None:
+        """Set `gap` if the backup or the tail has a segment beyond the last one that a recovery reaches."""
+        stored = wal_keys([*self.contents.of(self.generation).sizes, *tail_keys])
+        newest = max(filter(_is_segment, stored), default="")
+        if newest > self.last_segment:
+            reached = self.last_segment or "its base backup"
+            self.gap = f"the WAL of {self.database} has a gap between {reached} and {newest}: {reason}"
+
+
+def _is_segment(name: str) -> bool:
+    """Return whether a WAL file is a segment. The name of a timeline history has a dot."""
+    return name.isalnum()
 
 
 def stored_archives(repository: Repository, manifest: Manifest, *, with_tail: bool = True) -> dict[str, StoredArchive]:
     """Return the archives in a backup, by their buckets. Raises BackupError."""
-    return read_archives(repository, manifest, with_tail=with_tail)[0]
+    archives, _ = read_archives(repository, manifest, with_tail=with_tail)
+    return archives
 
 
 def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool) -> tuple[dict[str, StoredArchive], list[str]]:
@@ -205,16 +236,19 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
         raise
     except StoreError as error:
         return archives, [f"the commits after backup {manifest.name} are left out: {error}"]
-    own = {file: size for file, size in later.items() if any(file.cluster_id == each.cluster_id for each in progresses)}
+    cluster_ids = {progress.cluster_id for progress in progresses}
+    of_this_cluster = {file: size for file, size in later.items() if file.cluster_id in cluster_ids}
+    shipments = [shipped for progress in progresses for shipped in progress.databases.values()]
     for archive in archives.values():
-        archive.following = {file: size for file, size in own.items() if file.folder == archive.folder}
-        records = (shipped for each in progresses for shipped in each.databases.values() if shipped.folder == archive.folder)
-        archive.known_ms = {shipped.segment: shipped.safe_ms for shipped in records}
+        archive.following = {file: size for file, size in of_this_cluster.items() if file.folder == archive.folder}
+        archive.known_ms = {shipped.segment: shipped.safe_ms for shipped in shipments if shipped.folder == archive.folder}
     warnings = []
-    if {file.folder for file in own}.difference(*(each.folders for each in archives.values())):
+    known_folders = {folder for archive in archives.values() for folder in archive.folders}
+    if any(file.folder not in known_folders for file in of_this_cluster):
         warnings.append(f"the commits of a database that was created, recovered or upgraded after {manifest.name} are left out")
-    if other := max((file.after for file in later.keys() - own.keys()), default=""):
-        warnings.append(f"another cluster has stored commits here since {other}, which are left out")
+    if of_other_clusters := later.keys() - of_this_cluster.keys():
+        since = max(file.after for file in of_other_clusters)
+        warnings.append(f"another cluster has stored commits here since {since}, which are left out")
     return archives, warnings
 
 
@@ -225,10 +259,13 @@ def tail_problems(repository: Repository, progress: Progress = no_progress) -> l
         return []
     try:
         manifest, problems = latest_backup(repository, progress)
-        for archive in [each for each in stored_archives(repository, manifest).values() if each.following]:
+        for archive in stored_archives(repository, manifest).values():
+            if not archive.following:
+                continue
             for _ in archive.tail():
                 progress(f"verifying the WAL of {archive.database}", 0, 0)
-            problems += filter(None, [archive.gap])
+            if archive.gap:
+                problems.append(archive.gap)
     except StoreError:
         raise
     except BackupError as error:

@@ -1,4 +1,7 @@
-"""What a disaster would mean for each database, and the problems and the metrics of restore drills."""
+"""Reports how well each database is protected by its backups: as rows for a table, as problems, and as metrics.
+
+A *restore drill* recovers a copy of a database from a backup, and checks it. A *location* is a store that receives backups.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ from loggos.node.metrics import label_key
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
 
-_ATTEMPTS_MAX: Final = 3  # an eviction or a reboot explains fewer
-_GRACE_MS: Final = HOUR_MS  # for a drill that is due
-_RUNNING_MS_MAX: Final = 24 * HOUR_MS  # the steps before it, and its own, excuse it for so long
+_ATTEMPTS_MAX: Final = 3  # unfinished drills in a row that make a problem. An eviction or a reboot can explain fewer.
+_GRACE_MS: Final = HOUR_MS  # A drill is overdue when it has been due for this long.
+_RUNNING_MS_MAX: Final = 24 * HOUR_MS  # It gets this long instead while a step of its schedule is running.
 
 
 class Protection(NamedTuple):
@@ -26,57 +29,69 @@ class Protection(NamedTuple):
     database: str
     location: str
     lost_ms: int | None  # the commits of this much time would be lost
-    return_ms: int | None
-    drill: Drill | None  # the last one that has passed or failed
-    unfinished: Drill | None  # a later one
+    return_ms: int | None  # how long the last drill took until its copy could have served
+    drill: Drill | None  # the last drill that has passed or failed
+    unfinished: Drill | None  # a later drill that could not finish
 
 
-def protections(found: Sequence[Destination], losses: Iterable[Loss], now_ms: int) -> list[Protection]:
-    """Return a row for each location and database. `losses` are those of the locations to which the WAL follows."""
-    shipped = {(each.location, each.database): each.lost_ms for each in losses}
+def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now_ms: int) -> list[Protection]:
+    """Return a row for each location and database.
+
+    `losses` covers the locations to which WAL is shipped. Any other would lose all commits since its newest complete backup.
+    """
+    lost_with_wal = {(loss.location, loss.database): loss.lost_ms for loss in losses}
     rows = []
-    for each in found:
-        location = each.status.location
-        incomplete = each.incomplete
-        saved_ms = next((row.began_wall_ms for row in each.backups if row.is_complete and row.name not in incomplete), 0)
-        for name in each.databases:
-            record = each.status.drills.get(name, DrillRecord())
-            lost_ms = shipped.get((location, name), max(now_ms - saved_ms, 1) if saved_ms else None)
-            if each.status.is_damaged or (record.last is not None and record.last.is_damage):
-                rows.append(Protection(name, location, None, None, record.last, record.unfinished))
+    for destination in destinations:
+        location = destination.status.location
+        incomplete = destination.incomplete
+        complete = (backup for backup in destination.backups if backup.is_complete and backup.name not in incomplete)
+        saved_ms = next((backup.began_wall_ms for backup in complete), 0)
+        backup_age_ms = max(now_ms - saved_ms, 1) if saved_ms else None
+        for name in destination.databases:
+            record = destination.status.drills.get(name, DrillRecord())
+            if destination.status.is_damaged or (record.last is not None and record.last.is_damage):
+                lost_ms = None
+                return_ms = None
             else:
+                lost_ms = lost_with_wal.get((location, name), backup_age_ms)
                 return_ms = record.last.return_ms if record.last else None
-                rows.append(Protection(name, location, lost_ms, return_ms, record.last, record.unfinished))
+            rows.append(Protection(name, location, lost_ms, return_ms, record.last, record.unfinished))
     return rows
 
 
-def drill_problems(found: Sequence[Destination], now_ms: int) -> list[Problem]:
-    """Return at most one problem of each kind for a database. Its viewers may lack the right to know the locations."""
-    problems = (each for place in found for name in place.status.drills for each in _problems(place, name, now_ms))
-    return list({each.key: each for each in problems}.values())
+def drill_problems(destinations: Sequence[Destination], now_ms: int) -> list[Problem]:
+    """Return at most one problem of each kind for a database. None names a location, which a viewer may have no right to know."""
+    by_key = {}
+    for destination in destinations:
+        for name in destination.status.drills:
+            by_key |= {found.key: found for found in _problems(destination, name, now_ms)}
+    return list(by_key.values())
 
 
 def failure_remedy(name: str) -> str:
-    """Return what heals a failed drill."""
+    """Return the advice for a database whose drill has failed."""
     return (
         f"if the database itself is sound, run `loggos db base-backup {name}`, and take another backup. If that fails its drill "
         "too, the damage is in the database: restore an earlier time with `loggos db restore`, or correct its drill_query"
     )
 
 
-def _problems(found: Destination, name: str, now_ms: int) -> Iterator[Problem]:
-    record = found.status.drills[name]
+def _problems(destination: Destination, name: str, now_ms: int) -> Iterator[Problem]:
+    record = destination.status.drills[name]
     if record.last is not None and record.last.is_damage:
         what = f"The backup of {name} has failed its restore drill"
         cause = f"in backup {record.last.backup}, {record.last.error}"
         yield problem("backup_drill_failed", name, what, cause, failure_remedy(name), "/backups")
-    is_scheduled = found.schedule is not None and found.schedule.drill_every_ms is not None
-    if is_scheduled and (cause := _why_overdue(record, now_ms, is_busy=found.status.running(now_ms) is not None)):
+    is_scheduled = destination.schedule is not None and destination.schedule.drill_every_ms is not None
+    if not is_scheduled:
+        return
+    if cause := _why_overdue(record, now_ms, is_busy=destination.status.running(now_ms) is not None):
         remedy = "fix the cause, and wait for the retry or run `loggos backup drill`"
         yield problem("backup_drill_overdue", name, f"The restore drill of {name} is overdue", cause, remedy, "/backups")
 
 
 def _why_overdue(record: DrillRecord, now_ms: int, *, is_busy: bool) -> str:
+    """Return why a database's drill is overdue, or "" if it is not."""
     is_late = now_ms - record.due_ms > (_RUNNING_MS_MAX if is_busy else _GRACE_MS)
     if not record.due_ms or not (is_late or record.attempts >= _ATTEMPTS_MAX):
         return ""

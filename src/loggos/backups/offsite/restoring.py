@@ -1,4 +1,8 @@
-"""Adds the tail to the archives in a restore, before the first node starts. Each database then recovers from its archive."""
+"""Adds the tail to the archives in a restore, before the first node starts. Each database then recovers from its archive.
+
+An *archive* is the bucket with a database's base backups and WAL. The *tail* is the WAL that was shipped to the backups' store
+after the backup was taken. No node runs yet, so its files are put directly into the namespace and the data directory.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,10 @@ from loggos.files.store import block_format
 
 
 class TailRestore:
-    """After `add`, `until_ms` has the time as of which each database returns, and `warnings` what is left out."""
+    """Restores the tails of all databases.
+
+    After `add`, `until_ms` has the time up to which each database has its commits, and `warnings` says what is left out.
+    """
 
     def __init__(self, repository: Repository, manifest: Manifest, progress: Progress, *, with_tail: bool) -> None:
         self.until_ms: dict[str, int] = {}
@@ -52,6 +59,7 @@ class TailRestore:
                 self._add_tail(files, directory, bucket, archive)
 
     def _add_tail(self, files: FilesStateMachine, directory: Path, bucket: str, archive: StoredArchive) -> None:
+        # The new files get the owner and the permissions of a file of a base backup.
         model = next((node for key, node in archive.inodes.items() if key.startswith(f"{archive.generation}/base/")), None)
         done_bytes = 0
         total_bytes = sum(archive.following.values())
@@ -83,7 +91,9 @@ def _add_file(files: FilesStateMachine, directory: Path, names: list[str], conte
     file = replace(model, id=files.ids.next(), length=len(content), extents=extent, xattrs=(), truncations=0)
     resolved = files.tree.resolve(names)
     mode = resolved.directories[-1].mode
-    files.tree.put(files.names.make_parents(Caller(model.owner, is_super=True), resolved, mode, None, model.modified_ms), file)
+    owner = Caller(model.owner, is_super=True)
+    with_parents = files.names.make_parents(owner, resolved, mode, None, model.modified_ms)
+    files.tree.put(with_parents, file)
     files.tree.share(file)
 
 

@@ -1,4 +1,9 @@
-"""Reads a `Survey` and each schedule's `Progress` from a node's replicated state. The cost does not grow with an archive."""
+"""Reads from a node's replicated state what there is to ship to the backups' stores, and how far shipping has come.
+
+A `Survey` lists the backups, and a `Source` for each database: the newest WAL segment in its archive (a bucket in the file
+store), and the position (LSN) that its primary has reached. A schedule's `Progress` says what its store has received. status.py
+compares the two. The cost of a survey does not grow with the size of an archive.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +51,8 @@ _IDLE_MS: Final = 30_000  # A commit can be as short as that list, but PostgreSQ
 
 def buckets_in(tree: InodeTree) -> list[str]:
     """Return the names of the buckets that look like archives."""
-    found = tree.page(tree.root, ARCHIVE_PREFIX, _ARCHIVES_MAX) if ROOT in tree.directories else []
-    return [name for name, node in found if name.startswith(ARCHIVE_PREFIX) and isinstance(node, Directory)]
+    entries = tree.page(tree.root, ARCHIVE_PREFIX, _ARCHIVES_MAX) if ROOT in tree.directories else []
+    return [name for name, node in entries if name.startswith(ARCHIVE_PREFIX) and isinstance(node, Directory)]
 
 
 def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
@@ -59,18 +64,22 @@ def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
     owners = {managed_of(fleet.spec_of(row)).archive(row.name): row for row in fleet.workloads} if fleet else {}
     buckets = buckets_in(files.tree)
-    found = (_source(registry, files.tree, each, owners.get(each), now_ms) for each in buckets)
-    # Each batch of changes replaces the receipt of its node.
-    changes = zlib.crc32(msgspec.json.encode(sorted((each.node, each.done) for each in files.receipts)))
-    is_drilling = any(each.startswith(DRILL_PREFIX) for each in buckets)
-    return Survey(list(filter(None, found)), backups, changes if files.tree.root.children else 0, is_drilling)
+    sources = [source for bucket in buckets if (source := _source(registry, files.tree, bucket, owners.get(bucket), now_ms))]
+    # Each batch of changes to files replaces the receipt of its node, so this checksum changes whenever the files do.
+    changes = zlib.crc32(msgspec.json.encode(sorted((receipt.node, receipt.done) for receipt in files.receipts)))
+    is_drilling = any(bucket.startswith(DRILL_PREFIX) for bucket in buckets)
+    return Survey(sources, backups, changes if files.tree.root.children else 0, is_drilling)
 
 
 def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
-    database, revision = (owner.name, owner.stable) if owner else (bucket.removeprefix(ARCHIVE_PREFIX), 0)
+    """Describe the current generation of the archive `bucket`, or return None if it lacks a folder for WAL or base backups."""
+    database = owner.name if owner else bucket.removeprefix(ARCHIVE_PREFIX)
+    revision = owner.stable if owner else 0
     namespace = namespace_of(database)
     generation = founded_generation(_znode(registry, f"{namespace}/{GENERATION_ZNODE}"))
-    folder, wals, base = (tree.resolve([bucket, str(generation), *below]).node for below in ([], ["wals"], ["base"]))
+    folder = tree.resolve([bucket, str(generation)]).node
+    wals = tree.resolve([bucket, str(generation), "wals"]).node
+    base = tree.resolve([bucket, str(generation), "base"]).node
     if not (isinstance(folder, Directory) and isinstance(wals, Directory) and isinstance(base, Directory)):
         return None
     newest = _newest(tree, wals)
@@ -91,14 +100,20 @@ def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: 
     """
     timeline = 1
     with suppress(msgspec.MsgspecError, UnicodeError, IndexError, TypeError):
-        timeline += msgspec.json.decode(znode("history"), type=list[list[Any]])[-1][0]
+        history = msgspec.json.decode(znode("history"), type=list[list[Any]])
+        timeline += history[-1][0]  # Each entry begins with the number of a timeline that has ended.
     is_current = is_stopped or znode("leader")  # A primary that is cut off can still commit.
-    lsn = _number(znode("status"), "optime") if is_current and newest[:8] >= f"{timeline:08X}" else 0
+    newest_timeline = newest[:8]  # A segment's name begins with its timeline, in hexadecimal.
+    if not is_current or newest_timeline < f"{timeline:08X}":
+        return 0
+    lsn = _number(znode("status"), "optime")
     offset = lsn % SEGMENT_BYTES
-    return lsn - offset if offset <= _IDLE_BYTES and age_ms >= _IDLE_MS else lsn
+    has_no_commit = offset <= _IDLE_BYTES and age_ms >= _IDLE_MS
+    return lsn - offset if has_no_commit else lsn
 
 
 def _newest(tree: InodeTree, wals: Directory) -> str:
+    """Return the name of the newest segment below the folder `wals`, or ""."""
     for prefix, folder in reversed(tree.page(wals, "", wals.children)[-_LAST_FOLDERS:]):
         names = tree.page(folder, "", folder.children) if isinstance(folder, Directory) else []
         if segments := segments_in([f"wals/{prefix}/{name}" for name, _ in names]):
@@ -112,7 +127,7 @@ def _znodes(registry: StateMachineRegistry) -> Mapping[bytes, Znode]:
 
 def _znode(registry: StateMachineRegistry, path: str) -> bytes:
     znode = _znodes(registry).get(path.encode())
-    return znode.data or b"" if znode else b""
+    return (znode.data or b"") if znode else b""
 
 
 def _number(data: bytes, key: str) -> int:
@@ -130,7 +145,9 @@ def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]
         progress = Progress()
         with suppress(msgspec.DecodeError):
             progress = msgspec.json.decode(row.value if row else b"{}", type=Progress)
-        yield progress if progress.schedule_ms == schedule.created_ms else Progress(), schedule.location
+        if progress.schedule_ms != schedule.created_ms:  # It belongs to an earlier schedule for the same location.
+            progress = Progress()
+        yield progress, schedule.location
 
 
 def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool, positions: Mapping[str, int] = {}) -> list[Loss]:
@@ -145,9 +162,12 @@ def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool,
         is_recorded = position is None or 0 < position <= source.recorded_lsn
         sources.append(source if has_leader and is_recorded else replace(source, lsn=0))
     survey = replace(survey, sources=sources)
-    return [loss for each in _progresses(registry) for loss in status.losses(survey, *each, now_ms)]
+    return [loss for progress, location in _progresses(registry) for loss in status.losses(survey, progress, location, now_ms)]
 
 
 def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
     """Return the problems of all schedules."""
-    return [found for each in _progresses(registry) for found in status.problems(take_survey(registry, now_ms), *each, now_ms)]
+    problems: list[Problem] = []
+    for progress, location in _progresses(registry):
+        problems += status.problems(take_survey(registry, now_ms), progress, location, now_ms)
+    return problems

@@ -1,4 +1,8 @@
-"""The record of each database's restore drills at one location, and the pure functions that decide when the next one is due."""
+"""The record of each database's restore drills at one location, and the pure functions that decide when the next one is due.
+
+A *restore drill* recovers a copy of a database from a backup, and checks it. It passes, fails because the backup is damaged, or
+stays unfinished for another reason, in which case it is retried.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,8 @@ RETRY_MS: Final = 30_000  # after a drill that could not finish; doubles with ea
 _DOUBLINGS_MAX: Final = 7
 _ERROR_CHARS_MAX: Final = 500
 _ALL_ERRORS_CHARS_MAX: Final = 16_000  # a status must fit into a setting, also if every database fails
+# A drill is due after this share of its period, so that a backup that begins a little early does not postpone it by a whole one.
+_DUE_SHARE: Final = 0.9
 
 
 class Drill(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,7 +40,9 @@ class Drill(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def result(self) -> str:
         """One of "passed", "failed" and "unfinished"."""
-        return "failed" if self.is_damage else "unfinished" if self.error else "passed"
+        if self.is_damage:
+            return "failed"
+        return "unfinished" if self.error else "passed"
 
 
 class DrillRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,7 +52,7 @@ class DrillRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     unfinished: Drill | None = None
     attempts: int = 0
     due_ms: int = 0  # since when a scheduled drill is due, or 0
-    retry_ms: int = 0
+    retry_ms: int = 0  # the earliest time at which an unfinished drill is tried again
     backup_ms: int = 0  # when the backup began that last made a drill due
 
     @property
@@ -65,19 +73,20 @@ def drilled_databases(fleet: FleetTables) -> dict[str, WorkloadSpec]:
 
 def needs_drill(record: DrillRecord | None, every_ms: int | None, now_ms: int) -> bool:
     """Return whether a drill must follow a backup that begins at `now_ms`."""
-    if every_ms is None or record is None or record.last is None:
-        return every_ms is not None
+    if every_ms is None:
+        return False
+    if record is None or record.last is None:
+        return True
     age_ms = abs(now_ms - record.backup_ms)
-    # The margin keeps a backup that began a little early from postponing the drill by a whole period.
-    return bool(record.due_ms) or record.last.is_damage or age_ms >= 0.9 * every_ms
+    return bool(record.due_ms) or record.last.is_damage or age_ms >= _DUE_SHARE * every_ms
 
 
 def after_backup(drills: Drills, needed: Mapping[str, bool], began_ms: int, now_ms: int) -> Drills:
     """Return the records after a backup. `needed` says for each of its databases whether it `needs_drill`."""
     records = {name: drills.get(name, DrillRecord()) for name in needed}
     return {
-        name: replace(requested(each, now_ms), backup_ms=began_ms) if needed[name] else replace(each, due_ms=0)
-        for name, each in records.items()
+        name: replace(requested(record, now_ms), backup_ms=began_ms) if needed[name] else replace(record, due_ms=0)
+        for name, record in records.items()
     }
 
 
@@ -88,14 +97,16 @@ def requested(record: DrillRecord, now_ms: int) -> DrillRecord:
 
 def next_drill(drills: Drills) -> tuple[int, str] | None:
     """Return the earliest time of the next drill, and its database."""
-    return min(((each.retry_ms, name) for name, each in drills.items() if each.due_ms), default=None)
+    return min(((record.retry_ms, name) for name, record in drills.items() if record.due_ms), default=None)
 
 
 def after_drill(drills: Drills, database: str, drill: Drill, speed: float = 1.0) -> Drills:
     """Return the records after a drill. `speed` divides the delay of a retry."""
-    drill = replace(drill, error=drill.error[: min(_ERROR_CHARS_MAX, _ALL_ERRORS_CHARS_MAX // (len(drills) + 1))])
+    error_chars_max = min(_ERROR_CHARS_MAX, _ALL_ERRORS_CHARS_MAX // (len(drills) + 1))
+    drill = replace(drill, error=drill.error[:error_chars_max])
     record = drills.get(database, DrillRecord())
     if drill.result != "unfinished":
         return drills | {database: DrillRecord(drill, backup_ms=record.backup_ms)}
-    retry_ms = drill.wall_ms + round((RETRY_MS << min(record.attempts, _DOUBLINGS_MAX)) / speed)
+    delay_ms = RETRY_MS << min(record.attempts, _DOUBLINGS_MAX)
+    retry_ms = drill.wall_ms + round(delay_ms / speed)
     return drills | {database: replace(record, unfinished=drill, attempts=record.attempts + 1, retry_ms=retry_ms)}

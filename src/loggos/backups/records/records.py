@@ -1,4 +1,7 @@
-"""A node's view of the backups, their schedules and their statuses."""
+"""Reads the backups, their schedules and their statuses from a node's replicated state.
+
+A *location* is a store that receives backups. Its schedule and its status are rows of the settings, with JSON values.
+"""
 
 from __future__ import annotations
 
@@ -25,26 +28,29 @@ Row = TypeVar("Row", Schedule, Status)
 
 
 def decoded_rows(settings: SettingsStateMachine, kind: str, row_type: type[Row]) -> list[Row]:
-    """Return the rows that are named after their location, which those of a trial are not."""
-    found = []
+    """Return the decoded rows of a kind. A row that is not named after its location, such as that of a trial, is left out."""
+    values = []
     for row in settings.of(kind):
         with suppress(msgspec.DecodeError):  # `settings/put` accepts any JSON; the monitor's duty reports a bad schedule
             value = msgspec.json.decode(row.value, type=row_type)
             if row.name == row_name(value.location):
-                found.append(value)
-    return found
+                values.append(value)
+    return values
 
 
 def read_destinations(registry: StateMachineRegistry) -> list[Destination]:
-    """Return what the cluster knows of each location. A rehearsal has none, since they belong to its original."""
+    """Return what the cluster knows of each location.
+
+    A rehearsal, which is a cluster that was restored for practice, has none: the locations belong to the original cluster.
+    """
     if is_rehearsal(registry) or BACKUPS not in registry.machines:
         return []
     backups = [row for row in cast(BackupsStateMachine, registry.machines[BACKUPS]).backups if not is_interim(row.name)]
     settings = cast(SettingsStateMachine, registry.machines.get(SETTINGS) or SettingsStateMachine())
-    found = destinations(backups, decoded_rows(settings, SCHEDULE, Schedule), decoded_rows(settings, STATUS, Status))
+    known = destinations(backups, decoded_rows(settings, SCHEDULE, Schedule), decoded_rows(settings, STATUS, Status))
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
-    databases = sorted(drilled_databases(fleet)) if found and fleet else []
-    return [each.with_databases(databases) for each in found]
+    databases = sorted(drilled_databases(fleet)) if known and fleet else []
+    return [destination.with_databases(databases) for destination in known]
 
 
 def withdraw_full_requests(registry: StateMachineRegistry) -> None:

@@ -1,9 +1,10 @@
-"""Where a repository keeps what follows its backups (backups/offsite/), and which of that a prune deletes.
+"""The paths of the data that a repository receives between its regular backups, and which of them a prune deletes.
 
-    backups/TIME-eeeeeeee.json          an interim backup
-    wal/CLUSTER/AFTER.FOLDER.NAME       a WAL segment or timeline history
+    backups/TIME-eeeeeeee.json          an *interim* backup, which the cluster takes by itself (backups/offsite/)
+    wal/CLUSTER/AFTER.FOLDER.NAME       a WAL segment or timeline history. These files are the *tail* of the backup AFTER.
 
-An interim backup also has the mark "replaced". A release that does not know it thus keeps its objects, and does not count it.
+An interim backup also has a mark in replaced/. A release that does not know interim backups thus keeps its objects, and does not
+count it as a backup.
 
 CLUSTER is the id of the cluster, which every restore changes. FOLDER is the inode id of the generation in the archive, which is
 never reused. AFTER is the last backup that had begun when the file was in the archive, so every later backup contains the file.
@@ -45,8 +46,21 @@ def is_interim(name: str) -> bool:
 
 def tail_files(repository: Repository) -> dict[TailFile, int]:
     """Return the complete files of all tails, with their stored sizes."""
-    found = ((_PATH.fullmatch(path), size) for path, size in repository.sizes("wal").items() if "/." not in path)
-    return {TailFile(int(parts[1]), parts[2], int(parts[3]), parts[4]): size for parts, size in found if parts}
+    files = {}
+    for path, size in repository.sizes("wal").items():
+        file = _parse(path)
+        is_unfinished = "/." in path
+        if file and not is_unfinished:
+            files[file] = size
+    return files
+
+
+def _parse(path: str) -> TailFile | None:
+    match = _PATH.fullmatch(path)
+    if match is None:
+        return None
+    cluster_id, after, folder, name = match.groups()
+    return TailFile(int(cluster_id), after, int(folder), name)
 
 
 class Trimming(NamedTuple):
@@ -75,6 +89,7 @@ def plan_trimming(repository: Repository, kept: Collection[str]) -> Trimming:
             pass  # No restore can use it, and a verification reports it.
     outdated |= {f"replaced/{name}": 0 for name in repository.entries("replaced") if is_interim(name) and name < newest}
     for path, size in repository.sizes("wal").items():
-        if (parts := _PATH.fullmatch(path)) and parts[2] < min(kept):
+        file = _parse(path)
+        if file and file.after < min(kept):
             outdated[path] = size
     return Trimming(needed, outdated)

@@ -27,11 +27,16 @@ def choose_restore(
 
     The commits that have followed a named backup are restored only if `is_latest`. `keys` decrypt the fleet's secrets.
     """
-    manifest, warnings = (repository.manifest(backup), []) if backup else latest_backup(repository, progress)
+    warnings: list[str] = []
+    if backup:
+        manifest = repository.manifest(backup)
+    else:
+        manifest, warnings = latest_backup(repository, progress)
     regular = manifest
-    if is_interim(manifest.name):  # which has the volumes of the backup before it
-        with suppress(BackupError):
-            regular = repository.manifest(max((name for name in repository.names() if name < manifest.name), default="-"))
+    if is_interim(manifest.name):  # An interim backup has the volumes of the regular backup before it.
+        with suppress(BackupError):  # which is also raised for the name "-", if there is no earlier backup
+            earlier = [name for name in repository.names() if name < manifest.name]
+            regular = repository.manifest(max(earlier, default="-"))
     for warning in warnings:
         warn(f"{warning}, so an earlier backup is used")
     for warning in regular.unsaved.values():

@@ -1,4 +1,7 @@
-"""The job and the messages of the child process that runs one step of a schedule. The monitor must renew its lease."""
+"""The job and the messages of the child process that runs one step of a backup schedule, such as a backup or a prune.
+
+The child ends itself unless its parent, the node's monitor, calls `renew` at least every `lease_s` seconds.
+"""
 
 from __future__ import annotations
 
