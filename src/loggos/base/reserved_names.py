@@ -1,6 +1,9 @@
-"""The names that have a meaning for S3 in a tree of files: those of buckets, and the reserved ones of keys that are not paths.
+"""The names that have a meaning for S3 in the tree of files: valid names of buckets, and the names that are reserved for keys.
 
-files/namespace/object_names.py has the table of the reserved names, by which the server stores keys. Clients read them back here.
+Some S3 keys cannot be stored as paths, so the server stores them under reserved names. A key with an empty component, such as
+`a//b`, gets a directory named EMPTY. An object whose key is also a directory, such as `a` beside `a/b`, gets the suffix OBJECT.
+
+files/namespace/object_names.py has the whole table. This module lets clients turn such names back into keys.
 """
 
 from __future__ import annotations
@@ -20,4 +23,5 @@ def key_component(name: str, is_directory: bool, sibling_directories: Container[
     if is_directory:
         return "" if name == EMPTY else name
     plain = name.removesuffix(OBJECT)
-    return plain if not plain or plain in sibling_directories else name
+    has_reserved_suffix = not plain or plain in sibling_directories  # Otherwise the suffix is a part of the key.
+    return plain if has_reserved_suffix else name

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psutil
 
@@ -50,7 +50,15 @@ STARTS: Final = "processes started per minute"
 ALL: Final = "all"
 SCAN_S: Final = 0.01  # between two searches for started processes; a shorter one may be missed
 
-Use = dict[tuple[str, str], float]  # by figure and role
+Use = dict[tuple[str, str], float]  # by metric, such as CPU, and role
+
+
+class _Totals(NamedTuple):
+    """What a process has used so far. `cpu_s` includes its ended children, and `memory_bytes` is its proportional set size."""
+
+    cpu_s: float
+    wake_ups: int
+    memory_bytes: int
 
 
 def role_of(process: psutil.Process) -> str:
@@ -90,26 +98,29 @@ class LocalSite:
     def roles(self) -> dict[psutil.Process, str]:
         """Return the processes of Loggos itself."""
         home = str(self._directory)  # A runner leaves its parent, and names its directory.
-        roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
+        roots = [member for member in psutil.process_iter(["cmdline"]) if home in " ".join(member.info["cmdline"] or ())]
         roles = {}
-        for process in {each for root in (self._up, *roots) for each in _with_descendants(root)}:
+        for process in {member for root in (self._up, *roots) for member in _with_descendants(root)}:
             with suppress(psutil.Error):
                 if role := role_of(process):
                     roles[process] = role
         return roles
 
     def watch(self, seconds: float) -> Use:
-        """Return each figure of each role, and of all together, for the next seconds."""
+        """Watch the processes for some seconds, and return each metric for each role, and for all roles together."""
         roles = self.roles()
         before = {process: _totals(process) for process in roles}
         starts = _count_starts({process.pid: role for process, role in roles.items()}, seconds)
         use: Use = defaultdict(float)
         for process, role in roles.items():
-            (cpu_s, wake_ups, memory_bytes), earlier = _totals(process), before[process]
-            for row in (role, ALL) if memory_bytes else ():
-                use[CPU, row] += 100 * (cpu_s - earlier[0]) / seconds
-                use[WAKE_UPS, row] += (wake_ups - earlier[1]) / seconds
-                use[MEMORY, row] += memory_bytes / 2**20
+            now = _totals(process)
+            if not now.memory_bytes:  # The process has ended.
+                continue
+            earlier = before[process]
+            for row in role, ALL:
+                use[CPU, row] += 100 * (now.cpu_s - earlier.cpu_s) / seconds
+                use[WAKE_UPS, row] += (now.wake_ups - earlier.wake_ups) / seconds
+                use[MEMORY, row] += now.memory_bytes / 2**20
         for role, count in starts.items():
             for row in role, ALL:
                 use[STARTS, row] += 60 * count / seconds
@@ -123,19 +134,22 @@ def _with_descendants(root: psutil.Process) -> list[psutil.Process]:
         return []
 
 
-def _totals(process: psutil.Process) -> tuple[float, int, int]:
-    """Return the CPU seconds with those of ended children, the wake-ups and the proportional memory, or 0s if it has ended."""
+def _totals(process: psutil.Process) -> _Totals:
+    """Return what a process has used, or zeros if it has ended."""
     wake_ups = 0
     try:
         for thread in process.threads():
             with suppress(psutil.NoSuchProcess):
                 wake_ups += psutil.Process(thread.id).num_ctx_switches().voluntary
-        return sum(process.cpu_times()[:4]), wake_ups, process.memory_full_info().pss
+        times = process.cpu_times()
+        cpu_s = times.user + times.system + times.children_user + times.children_system
+        return _Totals(cpu_s, wake_ups, process.memory_full_info().pss)
     except psutil.Error:
-        return 0.0, 0, 0
+        return _Totals(0.0, 0, 0)
 
 
 def _count_starts(roles: dict[int, str], seconds: float) -> Counter[str]:
+    """Watch for some seconds, and count the children that the processes of each role start. `roles` is by process id."""
     starts = Counter[str]()
     known = set(psutil.pids())
     end_s = time.monotonic() + seconds

@@ -1,8 +1,10 @@
-"""The scheduling agent's loop that scales services by the nodes' samples. decisions.py makes the decisions.
+"""The loops in the scheduling agent that scale services. They gather the inputs, and decisions.py makes the decisions.
 
-A second loop reads the proxies' counts between the samples, so that a surge is met within seconds.
+- After each *sample* of the nodes' metrics, `_check` finds every service's *demand*, and proposes a count of replicas for it.
+- Between the samples, `_read` reads the proxies' counts of requests, so that a *surge* of requests is met within seconds.
 
-Why it holds a count is kept only in memory, since that may change with each sample. Other agents ask for it.
+A *hold* says why the autoscaler leaves a count as it is: the demand is unknown, or a *limit* keeps more replicas from coming or
+helping. Holds are kept only in memory, since they may change with each sample. Other agents ask for them.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from loggos.capacity.autoscaling.connections import ConnectionBudget
 from loggos.capacity.autoscaling.decisions import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
@@ -40,10 +42,18 @@ if TYPE_CHECKING:
 
 SETTLE_S: Final = 0.25  # from the time of a sample until all nodes have taken it
 GAP_S: Final = 20.0  # by which a check may be late; after a longer pause the windows have a hole, and start again
-LASTING_S: Final = 60.0  # without a known demand; a start or a restart takes less
+LASTING_S: Final = 60.0  # without a known demand, after which a hold counts as lasting; a start or a restart takes less
 LIMIT_GAP_S: Final = 30.0  # for which a limit is still shown after it was last seen, so that it does not flicker
 LAG_S: Final = 120.0  # over which the lag must have grown; a consumer that commits rarely makes it rise and fall
 DATA: Final = "data"  # the kind of a data process's registration
+
+
+class _UnknownDemand(NamedTuple):
+    """Since when and why a service's demand is not known. If a lower bound is known, the count `may_rise`."""
+
+    since_s: float
+    why: Unknown
+    may_rise: bool
 
 
 class _Scaled:
@@ -53,27 +63,34 @@ class _Scaled:
         self.window = ScalingWindow()
         self.watch = LoadWatch(goal_of(spec)) if spec.routes else None
         self.hold: Hold | None = None
-        self._lags: deque[tuple[float, float]] = deque()
-        self._limit_s = (0.0, 0.0)  # when a limit was first seen, and last
+        self._lags: deque[tuple[float, float]] = deque()  # the time and the consumers' lag of each sample within LAG_S
+        self._limit_first_seen_s = 0.0
+        self._limit_last_seen_s = 0.0
 
     def note_limit(self, limit: Unknown | None, lag: float | None, now_s: float) -> None:
-        """Update `hold` by what keeps the autoscaler from helping."""
+        """Record a sample's lag and the limit that keeps the autoscaler from helping, if any, and update `hold`."""
         if lag is not None:
             self._lags.append((now_s, lag))
         while self._lags and self._lags[0][0] < now_s - LAG_S:
             self._lags.popleft()
         if limit is not None:
-            self._limit_s = (self._limit_s[0] if self.hold else now_s, now_s)
-            self.hold = Hold(*limit, is_lasting=now_s - self._limit_s[0] >= LIMIT_GAP_S, is_limit=True, harm=self._harm())
-        elif now_s - self._limit_s[1] >= LIMIT_GAP_S:
+            if not self.hold:
+                self._limit_first_seen_s = now_s
+            self._limit_last_seen_s = now_s
+            is_lasting = now_s - self._limit_first_seen_s >= LIMIT_GAP_S
+            self.hold = Hold(*limit, is_lasting=is_lasting, is_limit=True, harm=self._harm())
+        elif now_s - self._limit_last_seen_s >= LIMIT_GAP_S:
             self.hold = None
 
     def _harm(self) -> str:
+        """Return a sentence on how the service suffers from its limit, or "" if it does not."""
         if self.watch is not None and self.watch.is_suffering:
             return "Its requests miss the objective."
         lags = [lag for _, lag in self._lags]
         half = len(lags) // 2
-        is_growing = half >= 2 and min(lags[half:]) > min(lags[:half]) and max(lags[half:]) > max(lags[:half])
+        earlier = lags[:half]
+        later = lags[half:]
+        is_growing = len(earlier) >= 2 and min(later) > min(earlier) and max(later) > max(earlier)
         return "Its lag grows." if is_growing else ""
 
 
@@ -85,7 +102,7 @@ class Autoscaler:
         self._scaled: dict[tuple[str, int], _Scaled] = {}  # by service and revision
         self._checked_s = 0.0
         self._resources = Resources()  # read only while a service is at a limit
-        self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
+        self._unknown: dict[str, _UnknownDemand] = {}  # by service
         self._counts: dict[int, dict[str, Traffic]] = {}  # of the last reading, by node and service
         self._read_s = 0.0
         self._connections = ConnectionBudget(context)
@@ -105,7 +122,7 @@ class Autoscaler:
 
     async def _answer_holds(self, name: str) -> dict[str, Hold]:
         """Return the hold of the named service, or with "" those of all."""
-        holds = {service: one.hold for (service, _), one in self._scaled.items() if one.hold}
+        holds = {service: scaled.hold for (service, _), scaled in self._scaled.items() if scaled.hold}
         holds |= {
             service: Hold(*unknown, is_lasting=self._checked_s - since_s >= LASTING_S, may_rise=may_rise)
             for service, (since_s, unknown, may_rise) in self._unknown.items()
@@ -113,26 +130,30 @@ class Autoscaler:
         return {service: hold for service, hold in holds.items() if name in ("", service)}
 
     def _services(self) -> list[tuple[Workload, Autoscale]]:
+        """Return the running services that have an `autoscale` rule, or none if another agent is the scheduler."""
         machine = self._context.machine
         if not self._context.is_scheduler:
             return []
-        return [(one, rule) for one in machine.workloads if not one.is_stopped and (rule := machine.spec_of(one).autoscale)]
+        running = (workload for workload in machine.workloads if not workload.is_stopped)
+        return [(workload, rule) for workload in running if (rule := machine.spec_of(workload).autoscale)]
 
     async def _check(self) -> None:
+        """Read the latest samples, and propose a count for each service whose count should change."""
         context = self._context
         await self._connections.refresh(workload for workload, _ in self._services())
         samples, missing = await latest_samples(context)
-        is_limited = any(each.hold for each in self._scaled.values())
+        is_limited = any(scaled.hold for scaled in self._scaled.values())
         self._resources = await read_resources(context) if is_limited else Resources()
         agents = [row.node for row in context.machine.nodes if row.is_live]
-        brokers = [one.node for one in context.members.registrations if one.kind == DATA and one.state is RegistrationState.LIVE]
+        brokers = [row.node for row in context.members.registrations if row.kind == DATA and row.state is RegistrationState.LIVE]
         measured = Measurements(samples, agents, brokers, missing)
         values = merge_samples(samples.values())
         now_s = context.env.clock.monotonic()
-        earlier = self._scaled if now_s - self._checked_s < context.section.sample_s + GAP_S else {}
+        is_on_time = now_s - self._checked_s < context.section.sample_s + GAP_S
+        earlier = self._scaled if is_on_time else {}
         self._checked_s = now_s
         self._scaled = {}
-        unknown_since_s = {name: since_s for name, (since_s, _, _) in self._unknown.items()}
+        unknown_since_s = {name: unknown.since_s for name, unknown in self._unknown.items()}
         self._unknown = {}
         commands: list[Scale] = []
         for workload, rule in self._services():
@@ -140,20 +161,25 @@ class Autoscaler:
             scaled = self._scaled[key] = earlier.get(key) or _Scaled(context.machine.spec_of(workload))
             tasks = context.machine.open_tasks_of(workload.name)
             demand = demand_of(workload.name, rule, tasks, measured, self._used_redis(workload))
+            since_s = unknown_since_s.get(workload.name, now_s)
+            known = None
             if pause := self._pause(workload):
-                demand = pause
-                self._unknown[workload.name] = now_s, demand, False
-            elif gap := demand.gap if isinstance(demand, Demand) else demand:
-                self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)
-            known = self._follow(workload, rule, demand, measured, values) if isinstance(demand, Demand) else None
-            if command := scaled.window.decide(workload, self._connections.narrowed(workload, rule, commands), known, now_s):
+                self._unknown[workload.name] = _UnknownDemand(now_s, pause, may_rise=False)
+            elif isinstance(demand, Demand):
+                if demand.gap:  # Some nodes have not reported, so the demand is a lower bound.
+                    self._unknown[workload.name] = _UnknownDemand(since_s, demand.gap, may_rise=True)
+                known = self._follow(workload, rule, demand, measured, values)
+            else:
+                self._unknown[workload.name] = _UnknownDemand(since_s, demand, may_rise=False)
+            narrowed = self._connections.narrowed(workload, rule, commands)
+            if command := scaled.window.decide(workload, narrowed, known, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected
 
     def _used_redis(self, workload: Workload) -> list[str]:
         machine = self._context.machine
         used = filter(None, map(machine.workloads.get, machine.spec_of(workload).uses))
-        return [each.name for each in used if managed_of(machine.spec_of(each)).has_job_queues]
+        return [database.name for database in used if managed_of(machine.spec_of(database)).has_job_queues]
 
     def _pause(self, workload: Workload) -> Unknown | None:
         """Return why a service's count must not change at present, or None."""
@@ -184,7 +210,8 @@ class Autoscaler:
                     "in flight": load.in_flight,
                     "late or failed": load.bad_share,
                 }
-                inputs |= {"measured": headroom.replica_per_s or 0} if headroom else {}
+                if headroom:
+                    inputs["measured"] = headroom.replica_per_s or 0
                 shown = tuple((label, figure(value)) for label, value in inputs.items())
                 demand = demand._replace(total=scaled.watch.needed(workload.replicas, headroom), inputs=shown)
             elif rule.signal is Signal.CPU and load.has_excess and load.served:  # full replicas cannot use the CPU that it needs
@@ -192,13 +219,17 @@ class Autoscaler:
                 demand = demand._replace(total=factor * demand.total, inputs=(("arrived/served", figure(factor)),))
         limit = limit_of(spec, tasks, demand, values, scaled.watch, headroom)
         limit = self._connections.limit(workload, rule, demand) or limit
-        if limit is not None and (obstacle := self._resources.obstacle(spec.name)):
+        obstacle = None if limit is None else self._resources.obstacle(spec.name)
+        if limit is not None and obstacle:
             limit = behind(limit, obstacle, spec.name)
         scaled.note_limit(limit, demand.total if rule.signal is Signal.LAG else None, self._checked_s)
         return demand
 
     def _measured_headroom(self, workload: Workload) -> Headroom | None:
-        """Return what was measured, even on an earlier revision: if this one is slower, the strain adds replicas."""
+        """Return the service's measurement, even that of an earlier revision.
+
+        If the present revision is slower, its late requests make LoadWatch add replicas.
+        """
         machine = self._context.machine
         if (measurement := machine.measurements.get(workload.name)) is None:
             return None
@@ -221,7 +252,8 @@ class Autoscaler:
         """
         context = self._context
         names = [workload.name for workload, _ in self._by_objective()]
-        earlier, earlier_s = self._counts, self._read_s
+        earlier = self._counts
+        earlier_s = self._read_s
         self._counts = {}
         if not names:
             return
@@ -248,8 +280,10 @@ class Autoscaler:
         load = counted_load(added, goal_of(machine.spec_of(workload)), seconds)
         serving = sum(task.is_published for task in machine.open_tasks_of(workload.name))
         found = scaled.watch.needed_for_surge(load, serving, self._measured_headroom(workload))
-        if found is None or found[0] <= workload.replicas:
+        if found is None:
             return None
         needed, surge = found
+        if needed <= workload.replicas:
+            return None
         inputs = (("arrived/s", figure(surge.arrived_per_s)), ("a full replica served/s", figure(surge.replica_per_s)))
         return scaled.window.decide(workload, rule, Demand(needed * rule.target, inputs=inputs), self._read_s)

@@ -37,21 +37,30 @@ def ceilings(
 ) -> Iterator[Ceiling]:
     """Yield a ceiling for each database that a service has connections to. `planned` are counts that are about to be set."""
     for view in views:
-        own = next((each.per_replica for each in view.connections if each.service == workload.name), 0)
+        per_replica = next((user.per_replica for user in view.connections if user.service == workload.name), 0)
         activity = view.activity
-        if not own or activity is None or activity.connections is None or activity.connections_max is None:
+        if not per_replica or activity is None or activity.connections is None or activity.connections_max is None:
             continue
-        needed = max(activity.connections - sum(each.count for each in view.connections), 0)
-        for each in view.connections:
-            if (user := fleet.workloads.get(each.service)) and not user.is_stopped:
-                replicas = max(planned.get(user.name, 0), user.replicas, ceil(each.count / max(each.per_replica, 1)))
-                needed += each.per_replica * (replicas + extra_replicas(fleet.spec_of(user), replicas))
-        more = max((activity.connections_max - needed) // own, 0)
+        of_other_clients = max(activity.connections - sum(user.count for user in view.connections), 0)
+        needed = of_other_clients + _needed_by_services(fleet, view, planned)
+        more = max((activity.connections_max - needed) // per_replica, 0)
         reason = (
-            f"a further replica would exhaust the connections of {view.name}: each opens {own}, and with a rollout's extra "
-            f"replicas, {needed + more * own} of {activity.connections_max} are needed already"
+            f"a further replica would exhaust the connections of {view.name}: each opens {per_replica}, and with a rollout's "
+            f"extra replicas, {needed + more * per_replica} of {activity.connections_max} are needed already"
         )
         yield Ceiling(workload.replicas + more, view.name, reason)
+
+
+def _needed_by_services(fleet: FleetTables, view: DatabaseView, planned: Mapping[str, int]) -> int:
+    """Return the connections that all running services would open to a database during a rollout of each."""
+    needed = 0
+    for user in view.connections:
+        service = fleet.workloads.get(user.service)
+        if service and not service.is_stopped:
+            connected_replicas = ceil(user.count / max(user.per_replica, 1))
+            replicas = max(planned.get(service.name, 0), service.replicas, connected_replicas)
+            needed += user.per_replica * (replicas + extra_replicas(fleet.spec_of(service), replicas))
+    return needed
 
 
 class ConnectionBudget:
@@ -63,14 +72,14 @@ class ConnectionBudget:
 
     async def refresh(self, workloads: Iterable[Workload]) -> None:
         """Read the databases of these services. The last figures stay in force for one that is too busy to report."""
-        used = {name for each in workloads for name in self._context.machine.spec_of(each).uses}
+        used = {name for workload in workloads for name in self._context.machine.spec_of(workload).uses}
         fresh = await database_views(self._context, sorted(used))
         self._views = {name: view for name, view in self._views.items() if name in used}
         self._views |= {name: view for name, view in fresh.items() if view.connections}
 
     def narrowed(self, workload: Workload, rule: Autoscale, commands: Sequence[Scale]) -> Autoscale:
         """Return a service's rule with the `max` that its databases allow, once `commands` have scaled other services."""
-        ceiling = self._lowest(workload, {each.name: each.replicas for each in commands})
+        ceiling = self._lowest(workload, {command.name: command.replicas for command in commands})
         if ceiling is None or ceiling.replicas >= rule.replicas_max:
             return rule
         return replace(rule, replicas_max=max(ceiling.replicas, rule.replicas_min))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import ceil
+from typing import Final
 
 from loggos.base.plurals import counted
 from loggos.capacity.autoscaling.decisions import Demand, Unknown
@@ -14,6 +15,10 @@ from loggos.fleet.resources.wording import headline
 from loggos.fleet.specs.workloads import Autoscale, Signal, WorkloadSpec
 from loggos.fleet.state.headroom import Headroom, rate
 from loggos.fleet.state.table_rows import Task, TaskState
+
+SHARED_REACHED: Final = 0.8  # of the measured rate of what the replicas share, from which that counts as their limit
+THROTTLED_SHARE: Final = 0.85  # of their `cpu_limit`, from which replicas count as throttled
+QUEUEING_IN_FLIGHT: Final = 2  # requests for each replica, from which some of them wait
 
 
 def limit_of(
@@ -30,19 +35,24 @@ def limit_of(
     active = [task for task in tasks if task.is_active]
     needed = ceil(round(demand.total / rule.target, 6))
     partitions = round(values.get(Key("group", rule.group, "partitions"), 0))
-    if rule.signal is Signal.LAG and not demand.is_lower_bound and 0 < partitions < needed and partitions <= len(active):
+    lacks_partitions = 0 < partitions < needed and partitions <= len(active)
+    if rule.signal is Signal.LAG and not demand.is_lower_bound and lacks_partitions:
         reason = f"the group {rule.group} reads {counted(partitions, 'partition')}, so any further consumer is idle"
         return Unknown(reason, "Add partitions with `loggos topic alter`, or make the consumers faster.")
-    if watch is not None and watch.is_strained and (shared := _shared(spec, values, watch, measured)):
+    shared = _shared(spec, values, watch, measured) if watch is not None and watch.is_strained else None
+    if shared:
         return shared
     if waiting := next((task for task in active if task.state is TaskState.PENDING and task.reason), None):
         return Unknown(f"a replica finds no node: {waiting.reason.rstrip('.')}", "Add a node, or lower the reservations.")
     if needed > rule.replicas_max <= len(active):
         return Unknown(f"it is at its `max` of {counted(rule.replicas_max, 'replica')}, and needs more", "Raise `max`.")
-    if rule.signal is Signal.CPU and (throttled := _throttled(spec, rule, demand, sum(task.is_published for task in active))):
+    if rule.signal is not Signal.CPU:
+        return None
+    if throttled := _throttled(spec, rule, demand, ready=sum(task.is_published for task in active)):
         return throttled
-    is_queueing = values.get(Key("service", spec.name, "in_flight"), 0) >= 2 * len(active)
-    if rule.signal is Signal.CPU and watch and watch.is_strained and watch.is_suffering and is_queueing and needed <= len(active):
+    is_queueing = values.get(Key("service", spec.name, "in_flight"), 0) >= QUEUEING_IN_FLIGHT * len(active)
+    misses_objective = watch is not None and watch.is_strained and watch.is_suffering
+    if misses_objective and is_queueing and needed <= len(active):
         return Unknown("its requests wait, while its replicas use less CPU than `cpu`", "Scale by `objective = true` instead.")
     return None
 
@@ -53,20 +63,24 @@ def behind(limit: Unknown, obstacle: Resource, service: str) -> Unknown:
 
 
 def _shared(spec: WorkloadSpec, values: Mapping[Key, float], watch: LoadWatch, measured: Headroom | None) -> Unknown | None:
+    """Return the limit if a measurement, or a rise that did not help, shows that the replicas share a bottleneck."""
     load_per_s = values.get(Key("service", spec.name, "requests"), 0)
-    if measured is not None and measured.shared_per_s and load_per_s >= 0.8 * measured.shared_per_s:
+    if measured is not None and measured.shared_per_s and load_per_s >= SHARED_REACHED * measured.shared_per_s:
         reason = f"{measured.shared}, which its replicas share, limits it to {rate(measured.shared_per_s)}"
         return Unknown(reason, f"Give {measured.shared} more resources, or ask less of it.")
     if (futile := watch.futility) is None:
         return None
     reason = f"{futile.after} replicas served its requests no better than {futile.before}"
-    suspects = f", such as {' or '.join(spec.uses)}" * bool(spec.uses)
+    suspects = f", such as {' or '.join(spec.uses)}" if spec.uses else ""
     return Unknown(reason, f"Look for errors in `loggos fleet logs {spec.name}`, and at what the replicas share{suspects}.")
 
 
 def _throttled(spec: WorkloadSpec, rule: Autoscale, demand: Demand, ready: int) -> Unknown | None:
+    """Return the limit if the `cpu_limit` keeps the `ready` replicas from ever using the CPU at which the rule adds one."""
     limit = spec.resources.cpu_limit_milli
-    if not (0 < limit <= rule.target and ready and demand.total >= 0.85 * limit * ready):
+    is_target_out_of_reach = 0 < limit <= rule.target
+    are_at_limit = ready > 0 and demand.total >= THROTTLED_SHARE * limit * ready
+    if not (is_target_out_of_reach and are_at_limit):
         return None
     reason = (
         f"its replicas are throttled at a `cpu_limit` of {limit / 1000:g}, and never exceed the target {rule.target / 1000:g}"

@@ -12,13 +12,16 @@ from loggos.fleet.history.series import Histogram, Key, Sample
 from loggos.fleet.specs.goal import Goal
 from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, Traffic
 
-EARLY: Final = 0.7  # of the objective's latency, so that replicas start before it is missed
-BAD_MIN: Final = 3  # requests; fewer are chance
+EARLY: Final = 0.7  # A request is late from this share of the objective's latency, so that replicas start before it is missed.
+BAD_MIN: Final = 3  # Fewer bad requests than this may be chance.
 EXCESS_MIN: Final = 0.2  # the share of the arrivals that must be left over, so that the replicas are plainly too few
 
 
 class Load(NamedTuple):
-    """The requests that ended within some time. `late` ones took over EARLY, and `missed` ones count against the objective.
+    """The requests that ended within some `seconds`.
+
+    `late` ones took over EARLY of the objective's latency, and `missed` ones count against the objective. `abandoned` ones were
+    given up by their clients, and `refused` ones were rejected by a proxy. `in_flight` is the mean number of unfinished requests.
 
     `arrived` requests began in that time, and `waiting` is the mean length of the proxies' queues. Without a queue both are 0.
     """
@@ -60,16 +63,26 @@ class Load(NamedTuple):
 def load_of(name: str, samples: Sequence[Sample], goal: Goal, sample_s: float) -> Load:
     """Return a service's load in the nodes' latest samples."""
     values = merge_samples(samples)
-    requests, errors, abandoned, slow, arrived, refused = (
-        sample_s * values.get(Key("service", name, metric), 0.0)
-        for metric in ("requests", "errors", "abandoned", "slow", "arrived", "refused")
+
+    def mean(metric: str) -> float:
+        return values.get(Key("service", name, metric), 0.0)
+
+    def count(metric: str) -> float:
+        return sample_s * mean(metric)
+
+    return Load(
+        sample_s,
+        count("requests"),
+        count("errors"),
+        count("abandoned"),
+        late=_late((sample.latency.get(name, {}) for sample in samples), goal),
+        missed=count("errors") + (count("slow") + count("abandoned") if goal.latency_s else 0),
+        in_flight=mean("in_flight"),
+        p50_s=mean("latency_p50"),
+        arrived=count("arrived"),
+        refused=count("refused"),
+        waiting=mean("waiting"),
     )
-    in_flight, p50_s, waiting = (
-        values.get(Key("service", name, metric), 0.0) for metric in ("in_flight", "latency_p50", "waiting")
-    )
-    late = _late((sample.latency.get(name, {}) for sample in samples), goal)
-    missed = errors + (slow + abandoned if goal.latency_s else 0)
-    return Load(sample_s, requests, errors, abandoned, late, missed, in_flight, p50_s, arrived, refused, waiting)
 
 
 def counted_load(added: Traffic, goal: Goal, seconds: float) -> Load:
@@ -90,12 +103,13 @@ def counted_load(added: Traffic, goal: Goal, seconds: float) -> Load:
 
 
 def _late(latencies: Iterable[Histogram], goal: Goal) -> int:
+    """Count the late requests in some histograms, whose buckets are logarithms of microseconds."""
     edge = BUCKETS_PER_DOUBLING * log2(EARLY * goal.planning_latency_s * 1e6)
     return sum(count for latency in latencies for bucket, count in latency.items() if bucket > edge + 1)
 
 
 def total(loads: Sequence[Load]) -> Load:
-    """Return one load for several of about the same length."""
+    """Return one load for several of about the same length. Counts are summed, means are averaged, and `p50_s` is the median."""
     sums = Load(*map(sum, zip(*loads, strict=True)))
-    p50_s = quantile((one.p50_s for one in loads), 0.5)
+    p50_s = quantile((load.p50_s for load in loads), 0.5)
     return sums._replace(in_flight=sums.in_flight / len(loads), waiting=sums.waiting / len(loads), p50_s=p50_s)

@@ -1,14 +1,17 @@
-"""Follows a routed service's requests, and finds the replicas that hold its objective. This module is pure.
+"""Follows a routed service's requests, and finds the count of replicas that holds its objective. This module is pure.
 
-With a measurement, the count follows the rate of requests, as it will be once another replica has started. With or without one,
-it rises in two cases:
+If the capacity of a replica was measured, the count follows the rate of requests, as it will be once another replica has started.
+With or without a measurement, the count rises in two cases:
 
 - In a *surge* (surge.py), the proxies count both the arrivals and what a full replica serves. That gives the count in one step.
 - While the service is *strained*, requests wait, and too many of them fail or come close to the objective's latency. The demand
   is then unknown, as with visitors who each wait for their response, so the count rises by a factor.
 
-Either rise is an experiment. If the added replicas bring neither more responses nor faster ones, then the cause is elsewhere, as
-in a database or a slow dependency. The count returns to what it was, and is tried again only later, or at another load.
+Either rise is a *trial*. If the added replicas bring neither more responses nor faster ones, the rise was *futile*: the cause is
+elsewhere, as in a database or a slow dependency. The count returns to what it was, and is tried again only later, or at another
+load.
+
+A count of n random requests varies by about sqrt(n). Comparisons of rates allow for a multiple of that, which is called *chance*.
 """
 
 from __future__ import annotations
@@ -26,13 +29,47 @@ from loggos.fleet.state.headroom import Headroom
 from loggos.fleet.state.table_rows import Task, TaskState
 
 RECENT_S: Final = 20.0  # of samples on which a decision rests
-RECENT_S_MIN: Final = 6.0
+RECENT_S_MIN: Final = 6.0  # at the present count, before its effect is judged
+STEADY_SAMPLES_MIN: Final = 2  # the same in whole samples
+SUFFERING_S: Final = 60  # over which missed requests are counted
 START_S: Final = 60.0  # for which growth is anticipated: until it is noticed, and a replica is ready
 RETRY_S: Final = 1_800.0  # after replicas did not help; it doubles each time
+RETRY_S_MAX: Final = 48 * RETRY_S
 SAMPLES_KEPT: Final = 360
 SURGE_KNOWN_S: Final = 3 * READING_S  # for which a rise by a factor waits, because a surge may be about to give the count
 SHARED_REACHED: Final = 0.8  # of the measured limit of what the replicas share
 PLAINLY_BAD: Final = 0.1  # a share of bad requests that needs no other sign of a queue
+
+# When a service is strained.
+BUSY_IN_FLIGHT: Final = 0.8  # requests for each replica, below which errors are not put down to the load
+USUAL_QUANTILE: Final = 0.25  # of the samples' median latencies, which gives the latency without a queue
+SLOWED: Final = 1.3  # times that latency, from which requests are taken to wait
+
+# How far the count rises under strain.
+RISE_FACTOR: Final = 1.5
+STEEP_RISE_FACTOR: Final = 2
+STEEP_BAD_SHARE: Final = 0.3  # of the requests, above which the steep factor is used
+REPLICAS_PER_REQUEST_MAX: Final = 3  # for each request in flight
+DRAINING: Final = 0.8  # of the recent requests in flight; fewer in the latest samples mean that a backlog is being worked off
+GROWN: Final = 1.3  # times the rate that was served at a futile rise, above which the load counts as another
+
+# How a trial is judged.
+TRIAL_RISE_MIN: Final = 1.25  # times the earlier count; a smaller rise is not judged yet
+GAIN_MAX: Final = 0.2  # A rise has helped if the responses grow by this share, or by a third of the replicas' growth.
+FASTER: Final = 0.8  # of the earlier median latency, at or below which it has helped too
+HIDDEN_RISE_MAX: Final = 4  # times the earlier count, up to which work for visitors who have left may hide its effect
+
+# How far the count falls without strain.
+PROVEN_UTILISATION: Final = 0.85  # of the highest rate that a replica is known to serve
+REPLICAS_PER_REQUEST: Final = 2  # that stay at most for each request in flight
+HELPFUL_REPLICAS_PER_REQUEST: Final = 4  # the same once a rise has helped
+
+
+class _Trial(NamedTuple):
+    """The count and the load before a rise that has yet to be judged."""
+
+    replicas: int
+    load: Load
 
 
 class Futility(NamedTuple):
@@ -51,13 +88,13 @@ class LoadWatch:
         self.futility: Futility | None = None
         self._goal = goal
         self._loads: deque[Load] = deque(maxlen=SAMPLES_KEPT)
-        self._replicas: set[int] = set()  # that have been ready; an overloaded one may fail its check
-        self._steady = 0  # whole samples since their number changed
-        self._trial: tuple[int, Load] | None = None  # the count and the load before a rise that has yet to be judged
+        self._replicas: set[int] = set()  # the ids of the running tasks that have been ready; an overloaded one may fail a check
+        self._steady = 0  # whole samples since the number of those tasks changed
+        self._trial: _Trial | None = None
         self._replica_per_s = 0.0  # what a replica has served without strain, or before a rise
         self._surges = SurgeWatch()
         self._surge: Surge | None = None  # for which replicas are starting
-        self._excess_s = 0.0  # for which the samples have shown an excess
+        self._excess_s = 0.0  # for which the samples have shown more arrivals than responses
         self._has_helped = False
         self._retry_s = RETRY_S
         self._now_s = 0.0
@@ -68,16 +105,10 @@ class LoadWatch:
         running = (task for task in tasks if task.state is TaskState.RUNNING)
         replicas = {task.id for task in running if task.is_ready or task.id in self._replicas}
         count = len(replicas)
-        if count < len(self._replicas):
-            self._trial = None
-        elif count > len(self._replicas) > 0 and self._trial is None:
-            if self._surge is not None:
-                self._trial = self._surge.replicas, self._surge.load
-            elif self._is_strained(self._recent(0.5)):
-                self._trial = len(self._replicas), self._recent(0.5)
+        self._update_trial(count)
         self._steady = self._steady + 1 if count == len(self._replicas) else 0
         self._loads.append(load)
-        has_excess = self._recent(0.5).has_excess
+        has_excess = self._latest().has_excess
         self._excess_s = self._excess_s + load.seconds if has_excess else 0.0
         if count != len(self._replicas) or not (has_excess or self.is_strained):
             self._surge = None
@@ -85,12 +116,24 @@ class LoadWatch:
         if not count or not self._is_settled():
             return
         recent = self._recent()
-        if self._trial is not None and count >= 1.25 * self._trial[0]:
-            self._judge(*self._trial, recent)
+        if self._trial is not None and count >= TRIAL_RISE_MIN * self._trial.replicas:
+            self._judge(self._trial, recent)
         if not self._is_strained(recent):
             self._replica_per_s = max(self._replica_per_s, recent.served_per_s / count)
-            if self.futility is not None and recent.p50_s < self.futility.load.p50_s / 2 and not recent.errors:
+            has_recovered = self.futility is not None and recent.p50_s < self.futility.load.p50_s / 2 and not recent.errors
+            if has_recovered:
                 self.futility = None
+
+    def _update_trial(self, count: int) -> None:
+        """Begin a trial if the replicas have grown to `count` in a surge or under strain. Drop it if they have become fewer."""
+        before = len(self._replicas)
+        if count < before:
+            self._trial = None
+        elif count > before > 0 and self._trial is None:
+            if self._surge is not None:
+                self._trial = _Trial(self._surge.replicas, self._surge.load)
+            elif self._is_strained(self._latest()):
+                self._trial = _Trial(before, self._latest())
 
     def needed_for_surge(self, load: Load, replicas: int, measured: Headroom | None) -> tuple[int, Surge] | None:
         """Record a reading at whose end `replicas` served. If it shows a surge, return the count for it, and the surge.
@@ -108,13 +151,15 @@ class LoadWatch:
             wanted_per_s = min(wanted_per_s, measured.shared_per_s)
         self._replica_per_s = max(self._replica_per_s, surge.replica_per_s, self._before_rise_per_s(replicas))
         self._surge = self._surge or surge
-        return min(ceil(wanted_per_s / (UTILISATION * self._replica_per_s)), FACTOR_MAX * self._surge.replicas), surge
+        needed = ceil(wanted_per_s / (UTILISATION * self._replica_per_s))
+        return min(needed, FACTOR_MAX * self._surge.replicas), surge
 
     def _before_rise_per_s(self, replicas: int) -> float:
         """Return what a replica served before a rise to `replicas` that has yet to be judged, or 0."""
         if self._trial is not None:
-            return self._trial[1].served_per_s / self._trial[0]
-        return self._recent(0.5).served_per_s / len(self._replicas) if replicas > len(self._replicas) > 0 else 0.0
+            return self._trial.load.served_per_s / self._trial.replicas
+        before = len(self._replicas)
+        return self._latest().served_per_s / before if replicas > before > 0 else 0.0
 
     @property
     def is_strained(self) -> bool:
@@ -126,7 +171,7 @@ class LoadWatch:
         """Whether the requests of the last minute missed the objective."""
         if not self._loads:
             return False
-        minute = total(self._last(60))
+        minute = total(self._last(SUFFERING_S))
         return minute.missed >= max(BAD_MIN, (1 - self._goal.availability) * minute.requests)
 
     def needed(self, replicas: int, measured: Headroom | None) -> int:
@@ -134,69 +179,104 @@ class LoadWatch:
         by_rate = None if measured is None else measured.replicas_for(min(self._coming_per_s(), measured.shared_per_s or inf))
         recent = self._recent()
         is_strained = self._is_strained(recent)
-        if len(self._replicas) < replicas or ((is_strained or self._trial) and not self._is_settled()):
+        are_starting = len(self._replicas) < replicas
+        awaits_effect = (is_strained or self._trial is not None) and not self._is_settled()
+        if are_starting or awaits_effect:
             return max(by_rate or 0, replicas)  # until the last change shows its effect
         if is_strained:
             is_shared = measured is not None and recent.served_per_s >= SHARED_REACHED * (measured.shared_per_s or inf)
             return max(by_rate or 0, replicas if is_shared else self._under_strain(replicas, recent))
         if recent.errors > recent.requests / 2:  # failing is fast, and says nothing about what serving will need
             return max(by_rate or 0, replicas)
-        proven = ceil(recent.served_per_s / (0.85 * self._replica_per_s)) if self._replica_per_s else 0
-        enough = min(replicas, proven, ceil(recent.in_flight * (4 if self._has_helped else 2)))
-        return enough if by_rate is None else max(by_rate, enough * self._has_helped)
+        enough = min(replicas, self._without_strain(recent))
+        if by_rate is None:
+            return enough
+        return max(by_rate, enough if self._has_helped else 0)  # A rise that has helped shows that the measurement is too high.
+
+    def _without_strain(self, recent: Load) -> int:
+        """Return the count that suffices for a load, by what a replica has served and by the requests in flight."""
+        proven = ceil(recent.served_per_s / (PROVEN_UTILISATION * self._replica_per_s)) if self._replica_per_s else 0
+        per_request = HELPFUL_REPLICAS_PER_REQUEST if self._has_helped else REPLICAS_PER_REQUEST
+        return min(proven, ceil(recent.in_flight * per_request))
 
     def _under_strain(self, replicas: int, recent: Load) -> int:
+        """Return the count for a strained service. It rises by a factor, unless that was futile or the strain is passing."""
         if (futile := self.futility) is not None:
-            has_grown = recent.served_per_s > 1.3 * futile.load.served_per_s + 3 * sqrt(recent.requests) / recent.seconds
+            chance_per_s = 3 * sqrt(recent.requests) / recent.seconds
+            has_grown = recent.served_per_s > GROWN * futile.load.served_per_s + chance_per_s
             may_differ = self._now_s >= futile.retry_s or recent.in_flight > 2 * futile.load.in_flight
-            if not has_grown and not (may_differ and replicas <= futile.before):
+            may_retry = may_differ and replicas <= futile.before
+            if not has_grown and not may_retry:
                 return min(replicas, futile.before)
-        if self._recent(0.5).in_flight < 0.8 * recent.in_flight:  # a backlog is being worked off
+        if self._latest().in_flight < DRAINING * recent.in_flight:
             return replicas
         if 0 < self._excess_s <= SURGE_KNOWN_S:
             return replicas
-        factor = 2 if recent.bad_share > 0.3 else 1.5
-        return max(replicas, min(ceil(factor * replicas), ceil(3 * recent.in_flight)))
+        factor = STEEP_RISE_FACTOR if recent.bad_share > STEEP_BAD_SHARE else RISE_FACTOR
+        useful_max = ceil(REPLICAS_PER_REQUEST_MAX * recent.in_flight)
+        risen = min(ceil(factor * replicas), useful_max)
+        return max(replicas, risen)
 
-    def _judge(self, count: int, before: Load, after: Load) -> None:
+    def _judge(self, trial: _Trial, after: Load) -> None:
+        """End a trial, as helpful or as futile, by the load `after` the rise. It continues if its effect cannot be seen yet."""
+        before = trial.load
         replicas = len(self._replicas)
-        gain = min(0.2, (replicas / count - 1) / 3) + 2 / sqrt(max(before.requests, 1))
+        chance = 2 / sqrt(max(before.requests, 1))
+        gain_min = min(GAIN_MAX, (replicas / trial.replicas - 1) / 3) + chance
+        serves_more = after.served_per_s > (1 + gain_min) * before.served_per_s
         fails_no_more = after.errors / after.seconds <= before.errors / before.seconds
-        is_faster = after.p50_s <= 0.8 * before.p50_s and fails_no_more and not after.has_excess  # shedding is fast too
+        is_faster = after.p50_s <= FASTER * before.p50_s and fails_no_more and not after.has_excess  # shedding is fast too
         is_relieved = before.bad_share >= PLAINLY_BAD and after.bad_share <= before.bad_share / 2
-        if after.served_per_s > (1 + gain) * before.served_per_s or is_faster or is_relieved:
+        have_most_left = after.abandoned > after.requests / 2
+        if serves_more or is_faster or is_relieved:
             self.futility = None
             self._has_helped = True
-            self._replica_per_s = before.served_per_s / count
-        elif after.abandoned > after.requests / 2 and replicas < 4 * count and not after.has_excess:
+            self._replica_per_s = before.served_per_s / trial.replicas
+        elif have_most_left and replicas < HIDDEN_RISE_MAX * trial.replicas and not after.has_excess:
             return  # The replicas work for visitors who have left, which hides their effect.
         elif self._is_strained(after):
-            self.futility = Futility(count, replicas, after, self._now_s + self._retry_s)
-            self._retry_s = min(2 * self._retry_s, 48 * RETRY_S)
+            self.futility = Futility(trial.replicas, replicas, after, retry_s=self._now_s + self._retry_s)
+            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
         self._trial = None
 
     def _is_strained(self, load: Load) -> bool:
-        if load.late + load.errors < max(BAD_MIN, (1 - self._goal.availability) * load.requests):
+        tolerated = max(BAD_MIN, (1 - self._goal.availability) * load.requests)
+        if load.late + load.errors < tolerated:
             return False
-        if load.late < BAD_MIN and load.in_flight < 0.8 * len(self._replicas):  # errors of replicas that are partly idle
+        if load.late < BAD_MIN and load.in_flight < BUSY_IN_FLIGHT * len(self._replicas):
             return False
-        usual_s = quantile((one.p50_s for one in self._loads if one.p50_s), 0.25)
-        return load.bad_share >= PLAINLY_BAD or load.p50_s >= 1.3 * usual_s
+        usual_s = quantile((sample.p50_s for sample in self._loads if sample.p50_s), USUAL_QUANTILE)
+        return load.bad_share >= PLAINLY_BAD or load.p50_s >= SLOWED * usual_s
 
     def _is_settled(self) -> bool:
-        return self._steady >= 2 and self._steady * self._loads[-1].seconds >= RECENT_S_MIN
+        """Return whether the present count has served for long enough to show its effect."""
+        return self._steady >= STEADY_SAMPLES_MIN and self._steady * self._loads[-1].seconds >= RECENT_S_MIN
 
     def _last(self, seconds: float) -> list[Load]:
+        """Return the samples that cover the last `seconds`."""
         return list(self._loads)[-ceil(seconds / self._loads[-1].seconds) :]
 
     def _recent(self, share: float = 1.0) -> Load:
         """Return the total of the latest `share` of the recent samples at the present count."""
         sample_s = self._loads[-1].seconds
-        return total(self._last(share * min(max(RECENT_S, 2 * sample_s), max(self._steady, 1) * sample_s)))
+        recent_s = max(RECENT_S, 2 * sample_s)
+        steady_s = max(self._steady, 1) * sample_s
+        return total(self._last(share * min(recent_s, steady_s)))
+
+    def _latest(self) -> Load:
+        """Return the total of the later half of the recent samples."""
+        return self._recent(share=0.5)
 
     def _coming_per_s(self) -> float:
-        """Return the rate that is expected in START_S. It leaves out the replicas' errors, which invite more requests."""
-        latest, longer = total(self._last(RECENT_S / 2)), total(self._last(START_S))
-        now, mean = ((one.requests - one.errors + one.refused) / one.seconds for one in (latest, longer))
-        rise = max(now - mean - 2 * sqrt(latest.requests) / latest.seconds, 0)
-        return now + min(2 * rise, now / 2)  # the mean of the last START_S lags by half of that time
+        """Return the rate that is expected in START_S. It is at most half as much again as the present one."""
+        latest = total(self._last(RECENT_S / 2))
+        now_per_s = _wanted_per_s(latest)
+        mean_per_s = _wanted_per_s(total(self._last(START_S)))
+        chance_per_s = 2 * sqrt(latest.requests) / latest.seconds
+        rise_per_s = max(now_per_s - mean_per_s - chance_per_s, 0)
+        return now_per_s + min(2 * rise_per_s, now_per_s / 2)  # the mean of the last START_S lags by half of that time
+
+
+def _wanted_per_s(load: Load) -> float:
+    """Return the rate of requests without the replicas' errors, which invite more requests. Those that a proxy refused count."""
+    return (load.requests - load.errors + load.refused) / load.seconds

@@ -1,8 +1,10 @@
-"""Recognises that a service gets more requests than its replicas can answer, from the proxies' queues. This module is pure.
+"""Recognises a *surge*: a service gets more requests than its replicas can answer. This module is pure.
 
-The counts are read every READING_S, whatever the history's sampling interval is. A surge begins somewhere within the first
-reading that has an excess, so that one understates the arrivals and what a full replica serves. The following ones show both.
-A burst has an excess in one reading at most, because the next one works it off.
+A *reading* has the proxies' counts of the last READING_S, whatever the history's sampling interval is. It has an *excess* if
+requests waited in the proxies' queues, and clearly more arrived than were answered.
+
+A surge begins somewhere within the first reading that has an excess, so that reading understates the arrivals and what a full
+replica serves. The following readings show both. A mere burst has an excess in one reading at most: the next works it off.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ class SurgeWatch:
     """Follows one service's readings."""
 
     def __init__(self) -> None:
-        self._full: deque[Load] = deque(maxlen=READINGS_MAX)
+        self._full: deque[Load] = deque(maxlen=READINGS_MAX)  # the latest readings throughout which the replicas were full
         self._had_excess = False
         self._replicas = 0
 

@@ -1,4 +1,9 @@
-"""What a scenario does to the quorum, and to the partitions and blocks."""
+"""What a scenario does to the quorum, and to the partitions of topics and the blocks of files.
+
+`Holdings` says where the data is. Each of its `Copies` stands for the partitions or blocks that have their replicas on the same
+nodes: `holders` have all that was acknowledged, `live` ones run, and a write needs `needed` of them. `stores` are the nodes that
+take new blocks. An `Effect` is the fate of one thing in the scenario, with the reason in words.
+"""
 
 from __future__ import annotations
 
@@ -18,41 +23,50 @@ STORES_NEEDED: Final = 2  # for a write to a file, in a cluster that has as many
 
 def promoted(members: Sequence[Member]) -> tuple[Member, ...]:
     """Return the members once the leader has promoted the learners that it would. It keeps the number of voters odd."""
-    voters = sum(each.is_voter for each in members)
-    ready = [each.node for each in members if each.wants_vote and each.is_up and not each.is_voter]
-    most = min(voters + len(ready), VOTERS_MAX) if quorum_effect(members, ()).fate == "serves" else 0
-    chosen = ready[: max(most - (most + 1) % 2 - voters, 0)]
-    return tuple(replace(each, is_voter=True) if each.node in chosen else each for each in members)
+    voters = sum(member.is_voter for member in members)
+    ready = [member.node for member in members if member.wants_vote and member.is_up and not member.is_voter]
+    has_quorum = quorum_effect(members, ()).fate == "serves"
+    most = min(voters + len(ready), VOTERS_MAX) if has_quorum else 0
+    most_odd = most if most % 2 else most - 1
+    chosen = ready[: max(most_odd - voters, 0)]
+    return tuple(replace(member, is_voter=True) if member.node in chosen else member for member in members)
 
 
 def quorum_effect(members: Sequence[Member], without: Collection[int]) -> Effect:
     """Return whether a majority of the voters runs without some nodes."""
-    voters = [each for each in members if each.is_voter]
+    voters = [member for member in members if member.is_voter]
     if not members:
         return Effect("quorum", "quorum", "unknown", "the nodes did not report which of them are voters")
-    left = sum(each.is_up and each.node not in without for each in voters)
+    left = sum(member.is_up and member.node not in without for member in voters)
     why = f"{left} of {counted(len(voters), 'voter')} would run"
     if 2 * left <= len(voters):
-        down = [str(each.node) for each in voters if not each.is_up and each.node not in without]
-        why += f", with node {', '.join(down)} already down" if down else ""
-        return Effect("quorum", "quorum", "stops", f"{why}; that is no majority" if down else f"{why}, which is no majority")
-    if any(each.is_up and each.node in without for each in voters):
+        down = [str(member.node) for member in voters if not member.is_up and member.node not in without]
+        if down:
+            return Effect("quorum", "quorum", "stops", f"{why}, with node {', '.join(down)} already down; that is no majority")
+        return Effect("quorum", "quorum", "stops", f"{why}, which is no majority")
+    if any(member.is_up and member.node in without for member in voters):
         return Effect("quorum", "quorum", "pauses", f"{why}; writes wait for an election if the leader is lost")
     return Effect("quorum", "quorum", "serves", why)
 
 
 def grown(holdings: Holdings, added: Sequence[int], without: Collection[int]) -> Holdings:
-    """Return where the data is once the `added` nodes have their share. That is not known, so those in `without` get most."""
+    """Return where the data is once the `added` nodes have their share.
+
+    Which replicas move is not known. So the worst is assumed: the added nodes that will fail, which are in `without`, get most.
+    """
     failing_first = sorted(added, key=lambda node: node not in without)
 
     def moved(copies: Copies) -> Copies:
         if not copies.live:
             return copies
-        gained = failing_first[: copies.missing]
+        gained = failing_first[: copies.missing]  # These nodes get the replicas that are lacking today.
         taking = [node for node in failing_first[copies.missing :] if node in without]
-        moves = dict(zip((node for node in copies.live if node not in without), taking, strict=False))
-        holders, live = ((*(moves.get(node, node) for node in nodes), *gained) for nodes in (copies.holders, copies.live))
-        return replace(copies, holders=holders, live=live, needed=max(copies.needed, min(copies.minimum, len(holders))))
+        giving = [node for node in copies.live if node not in without]
+        moves = dict(zip(giving, taking, strict=False))
+        holders = (*(moves.get(node, node) for node in copies.holders), *gained)
+        live = (*(moves.get(node, node) for node in copies.live), *gained)
+        reachable_minimum = min(copies.minimum, len(holders))
+        return replace(copies, holders=holders, live=live, needed=max(copies.needed, reachable_minimum))
 
     stores = (*holdings.stores, *added) if holdings.stores else ()
     needed = max(holdings.stores_needed, min(len(stores), STORES_NEEDED))
@@ -67,12 +81,14 @@ def drained(holdings: Holdings, removed: Collection[int], targets: Sequence[int]
             return copies
         leaving = sum(node in removed for node in copies.holders)
         added = [node for node in targets if node not in copies.holders][:leaving]
-        holders, live = ((*(node for node in nodes if node not in removed), *added) for nodes in (copies.holders, copies.live))
+        holders = (*(node for node in copies.holders if node not in removed), *added)
+        live = (*(node for node in copies.live if node not in removed), *added)
         needed = min(copies.needed, len(holders)) if leaving else copies.needed
         return replace(copies, holders=holders, live=live, needed=needed)
 
     stores = tuple(node for node in holdings.stores if node not in removed)
-    needed = min(holdings.stores_needed, max(sum(each.node not in removed for each in holdings.members), 1))
+    members_left = sum(member.node not in removed for member in holdings.members)
+    needed = min(holdings.stores_needed, max(members_left, 1))
     return replace(holdings, copies=tuple(map(moved, holdings.copies)), stores=stores, stores_needed=needed)
 
 
@@ -104,13 +120,15 @@ def _fate(copies: Copies, without: Collection[int]) -> tuple[Fate, str]:
 def lost_data(holdings: Holdings, absent: Collection[int]) -> Iterator[Loss]:
     """Yield the partitions and blocks of which only absent nodes have all that was acknowledged."""
     for kind in ("partitions", "blocks"):
-        if group := [each for each in holdings.copies if each.kind == kind and all(node in absent for node in each.holders)]:
+        of_kind = (copies for copies in holdings.copies if copies.kind == kind)
+        if group := [copies for copies in of_kind if all(node in absent for node in copies.holders)]:
             yield Loss(group[0].kind, _described(group))
 
 
 def _described(group: Iterable[Copies]) -> str:
     first, *others = group
-    count = first.count + sum(each.count for each in others)
+    count = first.count + sum(copies.count for copies in others)
     if first.kind == "blocks":
         return counted(count, "file block")
-    return f"{counted(count, 'partition')} ({'such as ' * (count > 1)}{first.example})"
+    example = f"such as {first.example}" if count > 1 else first.example
+    return f"{counted(count, 'partition')} ({example})"

@@ -1,4 +1,12 @@
-"""The what-if engine. `what_if` plays a scenario on a copy of the tables, with the real scheduler, and judges what is left."""
+"""The what-if engine. `what_if` plays a scenario on a copy of the fleet's tables, and judges what is left. It has three stages:
+
+1. `_prepared` adds the scenario's nodes, and applies its release.
+2. `_impact` takes away the nodes in `scenario.without`, and has the real scheduler place the replicas that the load calls for.
+3. It then collects the *fate* of the quorum, the services, the visitors and the data, and the *limits*, which compare a use with
+   its capacity. The verdict follows from those.
+
+A *load* is a multiple of today's busy load. A service's *headroom* is what is known of the rate that its replicas can take.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,7 @@ from loggos.capacity.impact.connections import connection_limits, rollout_limits
 from loggos.capacity.impact.evidence import fate_until_moved, load_fate
 from loggos.capacity.impact.inputs import ADDED_MAX, ClusterState, Member, NodeSize, Scenario
 from loggos.capacity.impact.limits import autoscaled, by_urgency, node_limits, service_limits
-from loggos.capacity.impact.results import FATES, Answer, Effect, Impact, Need
+from loggos.capacity.impact.results import FATES, Answer, Effect, Fate, Impact, Need
 from loggos.capacity.impact.services import Replicas, lost_volumes, service_effect, with_dependencies
 from loggos.capacity.impact.visitors import visitor_effects
 from loggos.fleet.placement.node_loss import Placed, place_without, wanted_replicas
@@ -36,13 +44,11 @@ def what_if(state: ClusterState, scenario: Scenario) -> Impact:
 
 def each_loss(state: ClusterState, scenario: Scenario) -> list[Impact]:
     """Return the impact of losing each running node in turn, in addition to the scenario. Of equal added nodes, only one."""
-    first = _next_id(state)
+    first_added = _next_id(state)
     state = _prepared(state, scenario)
-    voters = {each.node for each in state.members if each.is_voter}
-    added = [(node, size) for node, size in enumerate(scenario.added, first) if node not in scenario.without]
-    alike = {node for node, _ in added} - {*{(size, node in voters): node for node, size in added[::-1]}.values()}
-    running = {each.node for each in state.members if each.is_up} | {each.node for each in state.tables.nodes if each.is_live}
-    further = sorted(running - _down(state) - alike - set(scenario.without))
+    running = {member.node for member in state.members if member.is_up}
+    running |= {row.node for row in state.tables.nodes if row.is_live}
+    further = sorted(running - _down(state) - _duplicates(state, scenario, first_added) - set(scenario.without))
     losses = []
     for node in further:
         before = _without_members(state, scenario.without, node) if scenario.is_removal else state
@@ -50,19 +56,35 @@ def each_loss(state: ClusterState, scenario: Scenario) -> list[Impact]:
     return losses
 
 
+def _duplicates(state: ClusterState, scenario: Scenario, first_added: int) -> set[int]:
+    """Return the added nodes that have the size and the voting right of an earlier one, so that their loss is the same."""
+    voters = {member.node for member in state.members if member.is_voter}
+    seen = set()
+    duplicates = set()
+    for node, size in enumerate(scenario.added, first_added):
+        if node not in scenario.without:
+            kind = (size, node in voters)
+            if kind in seen:
+                duplicates.add(node)
+            seen.add(kind)
+    return duplicates
+
+
 def answer(state: ClusterState, scenario: Scenario, *, with_losses: bool = True) -> Answer:
     """Return the impact of a scenario, what its load needs, and, unless nodes fail in it, the loss of each node."""
     impact = what_if(state, scenario)
-    losses = each_loss(state, scenario) if with_losses and (scenario.is_removal or not scenario.without) else []
+    do_nodes_fail = bool(scenario.without) and not scenario.is_removal
+    losses = each_loss(state, scenario) if with_losses and not do_nodes_fail else []
     needs = _needs(_prepared(state, scenario), scenario.load)
     return Answer(impact, losses, needs, _more_nodes(state, scenario, needs))
 
 
 def _prepared(state: ClusterState, scenario: Scenario) -> ClusterState:
     """Return the state once the scenario's nodes have joined, and its workloads have been applied."""
-    state = replace(state, carried=state.carried or _counts(state, 1))
-    state = _with_nodes(state, scenario.added) if scenario.added else state
-    known = sorted({each.node for each in state.members} | {each.node for each in state.tables.nodes})
+    state = replace(state, carried=state.carried or _counts(state, load=1))
+    if scenario.added:
+        state = _with_nodes(state, scenario.added)
+    known = sorted(_node_ids(state))
     for node in scenario.without:
         if node not in known:
             raise InputError(f"the cluster has no node {node}: its nodes are {', '.join(map(str, known))}")
@@ -74,47 +96,68 @@ def _prepared(state: ClusterState, scenario: Scenario) -> ClusterState:
 
 def released(state: ClusterState, after: Tables, changed: Collection[str]) -> ClusterState:
     """Return the state once a release has led to the tables `after`, and has given the workloads in `changed` fresh tasks."""
-    before, now = (Counter(task.workload for task in wanted_replicas(tables, {})) for tables in (state.tables, after))
-    headrooms = {name: replace(one, is_outdated=one.is_outdated or name in changed) for name, one in state.headrooms.items()}
-    carried = state.carried or _counts(state, 1)
-    state = replace(state, rolled=frozenset(changed).intersection(before))
-    return replace(state, tables=after, changed=frozenset(changed).union(now - before), headrooms=headrooms, carried=carried)
+    before = Counter(task.workload for task in wanted_replicas(state.tables, {}))
+    now = Counter(task.workload for task in wanted_replicas(after, {}))
+    headrooms = {
+        name: replace(headroom, is_outdated=headroom.is_outdated or name in changed) for name, headroom in state.headrooms.items()
+    }
+    return replace(
+        state,
+        tables=after,
+        rolled=frozenset(changed).intersection(before),
+        changed=frozenset(changed).union(now - before),
+        headrooms=headrooms,
+        carried=state.carried or _counts(state, load=1),
+    )
+
+
+def _node_ids(state: ClusterState) -> set[int]:
+    return {member.node for member in state.members} | {row.node for row in state.tables.nodes}
 
 
 def _next_id(state: ClusterState) -> int:
-    return max([0, *(each.node for each in state.members), *(each.node for each in state.tables.nodes)]) + 1
+    return max([0, *_node_ids(state)]) + 1
 
 
 def _with_nodes(state: ClusterState, sizes: tuple[NodeSize, ...]) -> ClusterState:
+    """Return the state once nodes of these sizes have joined. What a size leaves open is as on the largest node."""
     tables = state.tables
-    largest = max((each.offer for each in tables.nodes), key=lambda offer: (offer.cpu_milli, offer.memory_mib), default=None)
+    largest = max((row.offer for row in tables.nodes), key=lambda offer: (offer.cpu_milli, offer.memory_mib), default=None)
     first = _next_id(state)
     nodes = []
-    for node, size in enumerate(sizes, first) if largest else ():
-        assert largest is not None
-        offer = NodeOffer("", size.cpu_milli or largest.cpu_milli, size.memory_mib or largest.memory_mib, largest.gpus)
-        nodes.append(FleetNode(node, 0, replace(offer, labels=largest.labels, disk_mib=largest.disk_mib), is_live=True))
+    if largest:
+        for node, size in enumerate(sizes, first):
+            offer = NodeOffer("", size.cpu_milli or largest.cpu_milli, size.memory_mib or largest.memory_mib, largest.gpus)
+            nodes.append(FleetNode(node, 0, replace(offer, labels=largest.labels, disk_mib=largest.disk_mib), is_live=True))
+    tasks = _with_tasks_for(tables, nodes)
+    joined = [Member(node, is_voter=False) for node in range(first, first + len(sizes))]
+    members = promoted([*state.members, *joined]) if state.members else ()
+    tables = replace(tables, nodes=(*tables.nodes, *nodes), tasks=tasks)
+    return replace(state, tables=tables, members=members, added=tuple(member.node for member in joined))
+
+
+def _with_tasks_for(tables: Tables, added: list[FleetNode]) -> tuple[Task, ...]:
+    """Return the tasks, with a further one on each added node for each service that runs on every node."""
     tasks = list(tables.tasks)
     last_id = max((task.id for task in tasks), default=0)
     specs = _specs(tables)
-    for task in {task.workload: task for task in wanted_replicas(tables, {}) if task.wanted_node}.values():
-        for node in (each.node for each in nodes if is_open_to(each, specs[task.workload])):
-            last_id += 1
-            tasks.append(Task(last_id, task.workload, task.revision, term=0, wanted_node=node))
-    joined = [Member(node, is_voter=False) for node in range(first, first + len(sizes))]
-    members = promoted([*state.members, *joined]) if state.members else ()
-    tables = replace(tables, nodes=(*tables.nodes, *nodes), tasks=tuple(tasks))
-    return replace(state, tables=tables, members=members, added=tuple(each.node for each in joined))
+    on_every_node = {task.workload: task for task in wanted_replicas(tables, {}) if task.wanted_node}
+    for name, task in on_every_node.items():
+        for row in added:
+            if is_open_to(row, specs[name]):
+                last_id += 1
+                tasks.append(Task(last_id, name, task.revision, term=0, wanted_node=row.node))
+    return tuple(tasks)
 
 
 def _without_members(state: ClusterState, removed: tuple[int, ...], target: int = 0) -> ClusterState:
     """Return the members and the data after a removal. Where data moves is not known, so `target` gets all that it can."""
-    staying = [each for each in state.members if each.node not in removed]
-    if not any(each.is_voter for each in staying) or quorum_effect(state.members, ()).fate == "stops":
+    staying = [member for member in state.members if member.node not in removed]
+    if not any(member.is_voter for member in staying) or quorum_effect(state.members, ()).fate == "stops":
         return state  # the removal is refused
     holdings = state.holdings
     if holdings is not None:
-        targets = sorted((each.node for each in staying if each.is_up), key=lambda node: node != target)
+        targets = sorted((member.node for member in staying if member.is_up), key=lambda node: node != target)
         holdings = drained(holdings, removed, targets)
     return replace(state, members=promoted(staying), holdings=holdings)
 
@@ -122,14 +165,14 @@ def _without_members(state: ClusterState, removed: tuple[int, ...], target: int 
 def _specs(tables: Tables) -> dict[str, WorkloadSpec]:
     """Return the latest specification of each service that wants replicas, sorted by name."""
     used = {(task.workload, task.revision) for task in wanted_replicas(tables, {})}
-    revisions = sorted((each for each in tables.revisions if (each.workload, each.number) in used), key=lambda each: each.number)
-    return dict(sorted({each.workload: each.spec for each in revisions}.items()))
+    revisions = sorted((row for row in tables.revisions if (row.workload, row.number) in used), key=lambda row: row.number)
+    return dict(sorted({row.workload: row.spec for row in revisions}.items()))
 
 
 def _down(state: ClusterState) -> set[int]:
     if state.members:
-        return {each.node for each in state.members if not each.is_up}
-    return {each.node for each in state.tables.nodes if not each.is_live}
+        return {row.node for row in state.members if not row.is_up}
+    return {row.node for row in state.tables.nodes if not row.is_live}
 
 
 def _counts(state: ClusterState, load: float) -> dict[str, int]:
@@ -139,6 +182,7 @@ def _counts(state: ClusterState, load: float) -> dict[str, int]:
 
 
 def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] | None = None) -> Impact:
+    """Return the impact of a scenario on a state that is `_prepared`. `counts` overrides the replicas of the services."""
     without = scenario.without
     absent = _down(state).union(without)
     state = _without_members(state, without) if scenario.is_removal else state
@@ -150,17 +194,17 @@ def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] |
     services = _replicas(placed, specs, _blocked(state.tables, absent, counts, placed) if has_quorum else Counter())
     limits = node_limits(state, placed.after.nodes, services, scenario.load)
     limits += rollout_limits(state, services, is_loss=bool(without))
-    own: dict[str, Effect] = {}
+    own_effects: dict[str, Effect] = {}  # of each service, before those of the services that it uses are considered
     for name, replicas in services.items():
-        own[name] = service_effect(replicas, has_quorum=has_quorum, is_removal=scenario.is_removal)
+        effect = service_effect(replicas, has_quorum=has_quorum, is_removal=scenario.is_removal)
         if replicas.serving:
-            found = [*service_limits(state, replicas, scenario.load), *connection_limits(state, services, name)]
-            limits += found
-            fates = [(own[name].fate, own[name].why), load_fate(state, services, name, found, scenario.load)]
-            fates += [] if scenario.is_removal else [fate_until_moved(state, replicas, scenario.load)]
-            fate, why = max(fates, key=lambda each: FATES.index(each[0]))
-            own[name] = replace(own[name], fate=fate, why=why)
-    effects = [quorum, *with_dependencies(own, specs)]
+            own_limits = [*service_limits(state, replicas, scenario.load), *connection_limits(state, services, name)]
+            limits += own_limits
+            effect = _worsened(effect, *load_fate(state, services, name, own_limits, scenario.load))
+            if not scenario.is_removal:
+                effect = _worsened(effect, *fate_until_moved(state, replicas, scenario.load))
+        own_effects[name] = effect
+    effects = [quorum, *with_dependencies(own_effects, specs)]
     effects += visitor_effects(state.entrances, absent, has_quorum=has_quorum, is_removal=scenario.is_removal)
     lost = list(lost_volumes(state.tables, services, absent))
     if state.holdings is not None:
@@ -175,29 +219,40 @@ def _impact(state: ClusterState, scenario: Scenario, counts: Mapping[str, int] |
         outcome.evicted,
         outcome.obstacles,
         outcome.waiting,
-        effects=sorted(effects, key=lambda each: -FATES.index(each.fate)),
+        effects=sorted(effects, key=lambda effect: -FATES.index(effect.fate)),
         lost=lost,
         limits=by_urgency(limits),
         unknown=_missing_evidence(state, specs),
         unmeasured=[name for name, spec in specs.items() if spec.routes and not _has_known_limit(state, name)],
     )
-    if not outcome.fits or impact.failures or impact.exceeded:
+    return _judged(impact, state, scenario.load)
+
+
+def _worsened(effect: Effect, fate: Fate, why: str) -> Effect:
+    """Return the effect with this fate and reason, if that is worse than its own."""
+    return replace(effect, fate=fate, why=why) if FATES.index(fate) > FATES.index(effect.fate) else effect
+
+
+def _judged(impact: Impact, state: ClusterState, load: float) -> Impact:
+    """Return the impact with its verdict. The cluster "survives" only if nothing fails and no evidence is missing."""
+    if not impact.fits or impact.failures or impact.exceeded:
         return replace(impact, fits=False, verdict="fails")
-    is_known = state.holdings is not None and state.is_current and state.is_complete
-    is_known &= all(each.fate != "unknown" for each in effects)
-    is_known &= scenario.load <= 1 or not state.missing
-    return replace(impact, verdict="survives" if is_known else "unknown")
+    is_state_known = state.holdings is not None and state.is_current and state.is_complete
+    are_fates_known = all(effect.fate != "unknown" for effect in impact.effects)
+    is_use_known = load <= 1 or not state.missing
+    return replace(impact, verdict="survives" if is_state_known and are_fates_known and is_use_known else "unknown")
 
 
 def _blocked(tables: Tables, absent: Collection[int], counts: Mapping[str, int], placed: Placed) -> Counter[str]:
     """Count the replicas that find room only once the running batch tasks have ended."""
-    names = {each.workload for each in tables.revisions if each.spec.kind is Kind.TASK}
+    names = {revision.workload for revision in tables.revisions if revision.spec.kind is Kind.TASK}
     if not (batch := [task for task in tables.tasks if task.workload in names and task.holds_room and task.is_active]):
         return Counter()
     return Counter(place_without(tables, absent, counts, beside=batch).outcome.unplaced) - Counter(placed.outcome.unplaced)
 
 
 def _replicas(placed: Placed, specs: Mapping[str, WorkloadSpec], blocked: Counter[str]) -> dict[str, Replicas]:
+    """Return which replicas of each service the placement has kept, lost and started."""
     nodes = {task.id: task.node for task in placed.after.tasks if task.holds_room}
     after: dict[str, list[Task]] = defaultdict(list)
     for task in placed.after.tasks:
@@ -222,20 +277,24 @@ def _has_known_limit(state: ClusterState, name: str) -> bool:
 
 
 def _missing_evidence(state: ClusterState, specs: Mapping[str, WorkloadSpec]) -> list[str]:
-    found = [] if state.is_current else ["the node that responded has no quorum, so its view may be out of date"]
+    """Return a clause for each input that is missing or may be out of date."""
+    clauses = [] if state.is_current else ["the node that responded has no quorum, so its view may be out of date"]
     if not state.is_complete:
-        found.append("the services could not be read")
+        clauses.append("the services could not be read")
     if state.holdings is None:
-        found.append("it was not checked on which nodes the partitions and files are")
+        clauses.append("it was not checked on which nodes the partitions and files are")
     if state.missing:
-        found.append(f"the history lacks the share of node {', '.join(map(str, state.missing))}, so the use may be higher")
+        clauses.append(f"the history lacks the share of node {', '.join(map(str, state.missing))}, so the use may be higher")
     if names := [name for name in specs if name not in state.use]:
-        listed = ", ".join(names[:NAMES_MAX]) + " and others" * (len(names) > NAMES_MAX)
-        found.append(f"there is no measured use of {listed}, so only reservations count")
-    return found
+        listed = ", ".join(names[:NAMES_MAX])
+        if len(names) > NAMES_MAX:
+            listed += " and others"
+        clauses.append(f"there is no measured use of {listed}, so only reservations count")
+    return clauses
 
 
 def _needs(state: ClusterState, load: float) -> list[Need]:
+    """Return how many replicas each routed service needs for a load, and how many it would have."""
     counts = _counts(state, load)
     specs = _specs(state.tables)
     needs = []
@@ -243,14 +302,15 @@ def _needs(state: ClusterState, load: float) -> list[Need]:
         if name in counts:
             load_per_s = load * headroom.load_per_s
             needed = headroom.replicas_for(load_per_s) if load_per_s else None
-            shared = (
-                (headroom.shared or "what its replicas share") if load_per_s > (headroom.shared_per_s or float("inf")) else ""
-            )
+            shared = ""
+            if headroom.shared_per_s and load_per_s > headroom.shared_per_s:
+                shared = headroom.shared or "what its replicas share"
             needs.append(Need(headroom, load_per_s, counts[name], needed, shared, _obstacle(specs[name], needed or 0)))
     return needs
 
 
 def _obstacle(spec: WorkloadSpec, needed: int) -> str:
+    """Return why a service cannot simply get the replicas that it needs, as a clause, or ""."""
     if spec.autoscale is not None and needed > spec.autoscale.replicas_max:
         return f"its autoscaler's `max` is {spec.autoscale.replicas_max}"
     if spec.autoscale is not None:
@@ -261,9 +321,9 @@ def _obstacle(spec: WorkloadSpec, needed: int) -> str:
 
 
 def _more_nodes(state: ClusterState, scenario: Scenario, needs: list[Need]) -> int | None:
-    """Return how many further nodes would give the needed replicas their reservations and their CPU."""
+    """Return how many further nodes would give the needed replicas their reservations and their CPU, or None if none would."""
     counts = _counts(_prepared(state, scenario), scenario.load)
-    counts |= {each.headroom.service: max(each.needed or 0, each.replicas) for each in needs}
+    counts |= {need.headroom.service: max(need.needed or 0, need.replicas) for need in needs}
 
     def suffices(more: int) -> bool:
         grown = replace(scenario, added=(*scenario.added, *[NodeSize()] * more))
@@ -275,4 +335,6 @@ def _more_nodes(state: ClusterState, scenario: Scenario, needs: list[Need]) -> i
     if suffices(0):
         return 0
     most = min(sum(counts.values()) + 1, ADDED_MAX)  # a node for each replica
-    return bisect_left(range(most), True, lo=1, key=suffices) if suffices(most) else None
+    if not suffices(most):
+        return None
+    return bisect_left(range(most), True, lo=1, key=suffices)  # the smallest number that suffices

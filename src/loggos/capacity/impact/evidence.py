@@ -1,7 +1,8 @@
-"""Decides whether a service holds the load of a scenario.
+"""Decides whether a service holds the load of a scenario, which is a multiple of today's busy load.
 
 A service is *stressed* if each replica would get more work than it has at the busy load today. A stressed service keeps serving
-only on evidence: a routed one by its headroom, the proxy by its CPU, and another by the load that its users have tried.
+only on evidence, and otherwise its fate is "unknown". For a routed service, the evidence is its *headroom*: the rate of requests
+that a replica is known to take. For the proxy it is its CPU, and for any other service the load that its users have tried.
 
 Replicas share backends, also some that Loggos does not know. So a total load that was never tried is unknown, however many
 replicas there are. A live measurement tries no higher total, because it only moves the present load to one replica.
@@ -38,19 +39,19 @@ def load_fate(
         return "stops", f"a replica has used {peak_mib:,} MiB, and would be killed at {spec.resources.memory_mib:,} MiB"
     if headroom is not None and headroom.is_saturated and load * headroom.replicas >= replicas.serving:
         return "overloaded", f"it is saturated already, at {rate(headroom.load_per_s)}"
-    if exceeded := [each for each in limits if each.share > 1]:
-        is_at_max = spec.autoscale is not None and replicas.wanted >= spec.autoscale.replicas_max
-        return (
-            "overloaded",
-            f"it exceeds the {max(exceeded, key=lambda each: each.share)}" + ", at its autoscale's max" * is_at_max,
-        )
+    if exceeded := [limit for limit in limits if limit.share > 1]:
+        why = f"it exceeds the {max(exceeded, key=lambda limit: limit.share)}"
+        if spec.autoscale is not None and replicas.wanted >= spec.autoscale.replicas_max:
+            why += ", at its autoscale's max"
+        return "overloaded", why
     if (miss := state.misses.get(name)) is not None:
         if name in state.changed or load < 1:
             return "unknown", f"this may or may not cure it: at present, {miss.summary}"
         return "failing" if miss.is_grave else "unknown", f"at present, {miss.summary}"
-    if lacked := next((each for each in state.scarce if _lacks(services, name, each)), None):  # its users then fare no better
-        what = headline(lacked)
-        return "unknown", f"at present, {what[0].lower()}{what[1:]}: see `loggos fleet why {name}`"
+    for resource in state.scarce:
+        if _lacks(services, name, resource):
+            shortage = headline(resource)
+            return "unknown", f"at present, {shortage[0].lower()}{shortage[1:]}: see `loggos fleet why {name}`"
     if load > 1 and name not in state.use:
         return "unknown", "its use is not known until it has run for a minute"
     if spec.routes:
@@ -74,7 +75,8 @@ def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tu
     left = sum(task.is_ready for task in replicas.kept)
     if headroom is None or headroom.is_lower_bound or not (left and replicas.gone):
         return "serves", ""
-    if load * headroom.load_per_s <= (most := headroom.capacity_of(left) or inf):
+    most = headroom.capacity_of(left) or inf
+    if load * headroom.load_per_s <= most:
         return "serves", ""
     figures = f"it gets {rate(load * headroom.load_per_s)}, and {counted(left, 'replica')} can take {figure(most)}"
     return "pauses", f"it is overloaded until its successors are ready: {figures}"
@@ -83,11 +85,15 @@ def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tu
 def _stress(state: ClusterState, replicas: Replicas, load: float) -> float:
     """Return how many times its busy load a replica would get."""
     spec = replicas.spec
-    if replicas.has_one_worker or (spec.is_on_every_node and not spec.routes and not managed_of(spec).serves_routes):
+    serves_requests = bool(spec.routes) or managed_of(spec).serves_routes
+    works_for_own_node = spec.is_on_every_node and not serves_requests
+    if replicas.has_one_worker or works_for_own_node:  # The number of replicas does not change the work of each.
         return load
-    carried = state.carried.get(spec.name, 0)
-    is_by_lag = spec.autoscale is not None and spec.autoscale.signal is Signal.LAG  # further consumers may get no partition
-    return load * carried / (min(replicas.serving, carried or 1) if is_by_lag else replicas.serving)
+    carried = state.carried.get(spec.name, 0)  # the replicas that carry today's load
+    sharing = replicas.serving
+    if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:  # further consumers may get no partition
+        sharing = min(sharing, carried or 1)
+    return load * carried / sharing
 
 
 def _routed_lack(state: ClusterState, replicas: Replicas, load: float) -> str:
@@ -120,7 +126,8 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     cores = state.use[name].cpu_milli / 1000 / replicas.workers if name in state.use else 0
     if stress <= 1 or (load <= 1 and cores < IDLE_CORES):
         return ""
-    if not managed_of(spec).uses_many_cores and load * cores / stress <= ONE_PROCESS_CORES < load * cores:
+    outgrows_one_process = load * cores / stress <= ONE_PROCESS_CORES < load * cores
+    if outgrows_one_process and not managed_of(spec).uses_many_cores:
         return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
     if managed_of(spec).serves_routes:
         return ""
@@ -130,8 +137,11 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     if spec.autoscale is not None and spec.autoscale.signal is Signal.LAG:
         return f"{more}, unless there are partitions with lag for more consumers: try it with that load"
     can_share = not (replicas.has_one_worker or spec.is_exclusive or spec.is_on_every_node or spec.volumes)
-    even = f", or run it with {counted(ceil(round(stress * replicas.serving, 6)), 'replica')}" * can_share
-    return f"{more}, and without a route Loggos cannot see whether it keeps up: try it with that load{even}"
+    advice = "try it with that load"
+    if can_share:
+        unstressed = ceil(round(stress * replicas.serving, 6))
+        advice += f", or run it with {counted(unstressed, 'replica')}"
+    return f"{more}, and without a route Loggos cannot see whether it keeps up: {advice}"
 
 
 def _total_lack(headroom: Headroom | None, load: float) -> str:
@@ -159,7 +169,7 @@ def _backend_lack(state: ClusterState, services: Mapping[str, Replicas], name: s
 def _routed_users(state: ClusterState, services: Mapping[str, Replicas], name: str) -> list[Headroom]:
     """Return the headrooms of the routed services that use a service, directly or through others."""
     names = [name]
-    for used in names:
+    for used in names:  # The list grows while it is read, until no further user is found.
         names += [user for user, replicas in services.items() if used in replicas.spec.uses and user not in names]
     return [state.headrooms[user] for user in names[1:] if user in state.headrooms]
 

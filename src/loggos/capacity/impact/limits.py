@@ -1,6 +1,7 @@
-"""Compares measured use and headroom with what the nodes and replicas of a scenario can take.
+"""Compares what services would use in a scenario with what its nodes and replicas can take. Each comparison is a `Limit`.
 
-All use of CPU is taken to grow in proportion to the load, and all services to peak at the same time.
+`load` is a multiple of today's busy load. All use of CPU is taken to grow in proportion to it, and all services to peak at the
+same time. A service's *headroom* has its busy rate of requests, and the rate that a replica is known to take.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from loggos.fleet.state.table_rows import FleetNode
 
 
 def autoscaled(state: ClusterState, spec: WorkloadSpec, replicas: int, load: float) -> int:
-    """Return the replicas that a service's own rule would give it at `load` times its busy load. It gives none back."""
+    """Return the replicas that a service's autoscaler would give it at `load`. The result is never below `replicas`."""
     rule = spec.autoscale
     if rule is None:
         return replicas
@@ -30,27 +31,29 @@ def autoscaled(state: ClusterState, spec: WorkloadSpec, replicas: int, load: flo
         wanted = headroom.replicas_for(min(load * headroom.load_per_s, headroom.shared_per_s or inf)) or wanted
     elif rule.signal in (Signal.CPU, Signal.REQUESTS):
         wanted = load * (use.cpu_milli if rule.signal is Signal.CPU else use.in_flight) / rule.target
-    return max(min(ceil(round(wanted, 6)), rule.replicas_max), replicas)
+    allowed = min(ceil(round(wanted, 6)), rule.replicas_max)
+    return max(allowed, replicas)
 
 
 def node_limits(state: ClusterState, nodes: Sequence[FleetNode], services: Mapping[str, Replicas], load: float) -> list[Limit]:
     """Return the use of the busiest node and of all nodes, and the reservations, against what the nodes offer."""
     if not nodes:
         return []
-    cpu: dict[int, float] = dict.fromkeys((node.node for node in nodes), 0.0)
-    memory = dict(cpu)
+    cpu: dict[int, float] = dict.fromkeys((node.node for node in nodes), 0.0)  # thousandths of a core, by node
+    memory = dict(cpu)  # MiB, by node
     reserved: Counter[str] = Counter()
     all_milli = state.batch.cpu_milli
     for name, replicas in services.items():
         resources = replicas.spec.resources
         use = state.use.get(name, Use(0))
         sharing = min(len(replicas.running), 1) if replicas.has_one_worker else len(replicas.running)
-        each_milli = min(load * use.cpu_milli / max(sharing, 1), resources.cpu_limit_milli or inf)
-        all_milli += sharing * each_milli
+        replica_milli = min(load * use.cpu_milli / max(sharing, 1), resources.cpu_limit_milli or inf)
+        all_milli += sharing * replica_milli
         primary = next((task for task in replicas.kept if task.is_primary and replicas.has_one_worker), None)
         for task in replicas.running:
             reserved.update(cpu=resources.cpu_milli, memory=resources.memory_mib)
-            cpu[task.node] += each_milli if primary in (None, task) else 0  # any replica may follow a lost primary
+            if primary in (None, task):  # any replica may follow a lost primary
+                cpu[task.node] += replica_milli
             memory[task.node] += use.memory_mib
     cores = sum(node.offer.cpu_milli for node in nodes) / 1000
     memory_mib = sum(node.offer.memory_mib for node in nodes)
@@ -64,8 +67,8 @@ def node_limits(state: ClusterState, nodes: Sequence[FleetNode], services: Mappi
         limits.append(_memory_limit("all nodes", sum(memory.values()) + state.batch.memory_mib, nodes, state))
     by_cpu = (_cpu_limit(f"node {node.node}", cpu[node.node], [node], state) for node in nodes)
     by_memory = (_memory_limit(f"node {node.node}", memory[node.node], [node], state) for node in nodes)
-    limits += [max(by_cpu, key=lambda each: each.share), max(by_memory, key=lambda each: each.share)]
-    return [each for each in limits if each.used]
+    limits += [max(by_cpu, key=lambda limit: limit.share), max(by_memory, key=lambda limit: limit.share)]
+    return [limit for limit in limits if limit.used]
 
 
 def _cpu_limit(owner: str, used_milli: float, nodes: Sequence[FleetNode], state: ClusterState) -> Limit:
@@ -87,7 +90,7 @@ def _memory_limit(owner: str, used_mib: float, nodes: Sequence[FleetNode], state
 
 
 def service_limits(state: ClusterState, replicas: Replicas, load: float) -> Iterator[Limit]:
-    """Yield the limits of a service's own: its replicas, what it shares, and its `cpu_limit`."""
+    """Yield a service's own limits: the rate that its replicas take, the rate of what they share, and its `cpu_limit`."""
     name = replicas.spec.name
     headroom = state.headrooms.get(name)
     use = state.use.get(name)
@@ -99,11 +102,12 @@ def service_limits(state: ClusterState, replicas: Replicas, load: float) -> Iter
         if headroom.shared_per_s:
             shared = f"{headroom.shared or 'resource'} that the replicas of {name} share"
             yield Limit(shared, load_per_s, headroom.shared_per_s, "requests/s", workload=name)
-    if use is not None and use.cpu_milli and (quota := replicas.spec.resources.cpu_limit_milli):
+    quota = replicas.spec.resources.cpu_limit_milli
+    if use is not None and use.cpu_milli and quota:
         most = max(quota, use.cpu_milli) if replicas.has_one_worker else replicas.serving * quota  # the use includes standbys
         yield Limit(f"cpu_limit of {name}", load * use.cpu_milli / 1000, most / 1000, "cores", workload=name)
 
 
 def by_urgency(limits: Sequence[Limit]) -> list[Limit]:
     """Sort limits so that the first binds first: those that are exceeded, then those that grow with the load."""
-    return sorted(limits, key=lambda each: (each.share <= 1, not each.grows, -each.share))
+    return sorted(limits, key=lambda limit: (limit.share <= 1, not limit.grows, -limit.share))

@@ -25,8 +25,8 @@ def release_fit(
     command, rollout, services, tasks, after = place_release(state.tables, specs, queues, changed)
     state = released(state, after, changed)
     losses = each_loss(state, Scenario())
-    fits = all(each.fits for each in (command, services, *tasks) if each)
-    survives = services.fits and all(each.fits for each in losses)
+    fits = all(step.fits for step in (command, services, *tasks) if step)
+    survives = services.fits and all(loss.fits for loss in losses)
     return ReleaseFit(fits, survives, command, rollout, services, tasks, losses, what_if(state, Scenario()))
 
 
@@ -34,30 +34,35 @@ def masked(fit: ReleaseFit, is_visible: Callable[[str], bool]) -> ReleaseFit:
     """Return the result without the names of the workloads that a user may not view."""
 
     def counts(by_name: dict[str, int]) -> dict[str, int]:
-        hidden = sum(count for name, count in by_name.items() if not is_visible(name))
-        return {name: count for name, count in by_name.items() if is_visible(name)} | ({OTHERS: hidden} if hidden else {})
+        shown = {name: count for name, count in by_name.items() if is_visible(name)}
+        if hidden := sum(count for name, count in by_name.items() if not is_visible(name)):
+            shown[OTHERS] = hidden
+        return shown
 
-    def placement(outcome: Outcome) -> Outcome:
-        obstacles = {name: each for name, each in outcome.obstacles.items() if is_visible(name)}
+    def masked_placement(outcome: Outcome) -> Outcome:
+        obstacles = {name: obstacle for name, obstacle in outcome.obstacles.items() if is_visible(name)}
         outcome = replace(outcome, waiting=counts(outcome.waiting), obstacles=obstacles)
         return replace(outcome, unplaced=counts(outcome.unplaced), evicted=counts(outcome.evicted))
 
-    def effect(one: Effect) -> Effect:
-        if one.kind != "quorum" and not is_visible(one.name):
-            return Effect("service", OTHERS, one.fate)
-        return replace(one, why="it depends on another workload", cause="") if one.cause and not is_visible(one.cause) else one
+    def masked_effect(effect: Effect) -> Effect:
+        if effect.kind != "quorum" and not is_visible(effect.name):
+            return Effect("service", OTHERS, effect.fate)
+        if effect.cause and not is_visible(effect.cause):
+            return replace(effect, why="it depends on another workload", cause="")
+        return effect
 
-    def impact(whole: Impact) -> Impact:
-        effects = [each for each in dict.fromkeys(map(effect, whole.effects)) if each.name != OTHERS or each.fate in FAILURES]
-        lost = [each for each in whole.lost if is_visible(each.workload)]
-        return replace(placement(whole), effects=effects, lost=lost, limits=[], unknown=[], unmeasured=[])
+    def masked_impact(impact: Impact) -> Impact:
+        distinct = dict.fromkeys(map(masked_effect, impact.effects))
+        effects = [effect for effect in distinct if effect.name != OTHERS or effect.fate in FAILURES]
+        lost = [loss for loss in impact.lost if is_visible(loss.workload)]
+        return replace(masked_placement(impact), effects=effects, lost=lost, limits=[], unknown=[], unmeasured=[])
 
     return replace(
         fit,
-        command=fit.command and placement(fit.command),
-        rollout=fit.rollout and placement(fit.rollout),
-        services=placement(fit.services),
-        tasks=list(map(placement, fit.tasks)),
-        losses=list(map(impact, fit.losses)),
-        impact=fit.impact and impact(fit.impact),
+        command=masked_placement(fit.command) if fit.command else None,
+        rollout=masked_placement(fit.rollout) if fit.rollout else None,
+        services=masked_placement(fit.services),
+        tasks=list(map(masked_placement, fit.tasks)),
+        losses=list(map(masked_impact, fit.losses)),
+        impact=masked_impact(fit.impact) if fit.impact else None,
     )

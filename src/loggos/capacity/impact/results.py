@@ -1,4 +1,4 @@
-"""What the what-if engine returns."""
+"""The results of the what-if engine (engine.py), which predicts what a scenario, such as a lost node, would do to a cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import msgspec
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.state.headroom import Headroom
 
-# From the best to the worst. What "pauses" returns by itself. What is "degraded" serves with fewer replicas than it wants.
+# What would happen to a service or to data, from the best to the worst. A service that "pauses" resumes by itself. One that is
+# "degraded" serves with fewer replicas than it wants.
 # A host is "unreachable" if its DNS records keep sending visitors to a dead machine.
 Fate = Literal["serves", "pauses", "degraded", "unknown", "failing", "unreachable", "overloaded", "read-only", "stops"]
 FATES: Final[tuple[Fate, ...]] = get_args(Fate)
@@ -73,18 +74,18 @@ class Impact(NodeLoss, frozen=True, kw_only=True):
     @property
     def failures(self) -> list[Effect]:
         """What would not serve its users."""
-        return [each for each in self.effects if each.fate in FAILURES]
+        return [effect for effect in self.effects if effect.fate in FAILURES]
 
     @property
     def troubled(self) -> list[str]:
         """The services and databases that run, but may not cope with their load for a reason of their own."""
-        own = (each for each in self.effects if each.replicas and not each.cause)
-        return [each.name for each in own if each.fate in ("unknown", "failing", "overloaded")]
+        running = (effect for effect in self.effects if effect.replicas and not effect.cause)
+        return [effect.name for effect in running if effect.fate in ("unknown", "failing", "overloaded")]
 
     @property
     def exceeded(self) -> list[Limit]:
         """The limits of machines that would be exceeded. Those of a service are among its effects."""
-        return [each for each in self.limits if each.share > 1 and not each.workload]
+        return [limit for limit in self.limits if limit.share > 1 and not limit.workload]
 
 
 class Need(msgspec.Struct, frozen=True):
@@ -101,7 +102,8 @@ class Need(msgspec.Struct, frozen=True):
 class Answer(msgspec.Struct, frozen=True):
     """The impact of a scenario, and that of losing each node besides.
 
-    `more_nodes` like the largest would hold the load with the replicas in `needs`. It is None if no number of them would.
+    `more_nodes` is the number of further nodes, as large as the largest, that would hold the replicas in `needs`. It is None if
+    no number of them would.
     """
 
     impact: Impact
@@ -111,7 +113,10 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class ReleaseFit(msgspec.Struct, frozen=True):
-    """The outcome of each step, as in `ReleaseSteps`. `fits` does not depend on `rollout`, since an old replica can stop first.
+    """How a release would fit on the nodes.
+
+    `command`, `rollout`, `services` and `tasks` are the placements at each step of the release, as in `ReleaseSteps`. `fits` does
+    not depend on `rollout`, since an old replica can stop first. `losses` has the impact of losing each node afterwards.
 
     `impact` is that of the release itself. An older agent sends none.
     """

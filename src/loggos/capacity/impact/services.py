@@ -1,4 +1,8 @@
-"""What a scenario does to services, databases and volumes. docs/guides/fleet.md and docs/reference/postgres.md have the rules."""
+"""What a scenario, such as the loss of a node, does to services, databases and volumes.
+
+Most functions return a *fate* (results.py), and a clause with its reason. The rules that they predict are described in
+docs/guides/fleet.md and docs/reference/postgres.md.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ from loggos.fleet.placement.tables import Tables
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import Task, VolumeState
 
+# The fates that a service passes on to those that use it, with the words for each.
 _DEPENDENT: Mapping[Fate, str] = {
     "pauses": "pauses",
     "unknown": "may not keep serving",
@@ -34,8 +39,8 @@ class Replicas(NamedTuple):
     kept: Sequence[Task]
     gone: Sequence[Task]
     started: Sequence[Task]
-    waiting: int  # for the nodes with their volumes
-    blocked: int  # of the started ones, which get their room only when batch tasks end
+    waiting: int  # the replicas that wait for the nodes with their volumes
+    blocked: int  # the started replicas that get their reservations only when batch tasks end
 
     @property
     def running(self) -> list[Task]:
@@ -112,6 +117,7 @@ def _why_missing(replicas: Replicas, *, has_quorum: bool) -> str:
 
 
 def _database_fate(replicas: Replicas, *, has_quorum: bool) -> tuple[Fate, str]:
+    """Return the fate of a database whose commits need the primary and a synchronous standby."""
     left = replicas.serving
     missing = replicas.wanted - left
     if not missing:
@@ -133,7 +139,10 @@ def _database_fate(replicas: Replicas, *, has_quorum: bool) -> tuple[Fate, str]:
 
 
 def _majority_fate(replicas: Replicas) -> tuple[Fate, str]:
-    """Such a service elects its primary without the cluster's quorum. A replica that has never found a node has no vote."""
+    """Return the fate of a service whose own replicas elect its primary, without the cluster's quorum.
+
+    A replica that has never found a node has no vote.
+    """
     voters = len(replicas.running) + replicas.waiting
     if 2 * replicas.serving <= voters:
         return "stops", f"{replicas.serving} of {voters} instances would run, and its primary needs a majority"
@@ -144,32 +153,35 @@ def _majority_fate(replicas: Replicas) -> tuple[Fate, str]:
 
 def with_dependencies(effects: Mapping[str, Effect], specs: Mapping[str, WorkloadSpec]) -> list[Effect]:
     """Return the effects, where no service fares better than what it uses, or than the proxy that routes to it."""
-    found = dict(effects)
-    for _ in specs:  # as often as the longest chain may be long
-        before = dict(found)
+    result = dict(effects)
+    for _ in specs:  # Each pass moves a fate at least one step along a chain of uses, and no chain is longer than this.
+        before = dict(result)
         for name, spec in specs.items():
-            for used in (*spec.uses, *[PROXY] * bool(spec.routes and not managed_of(spec).serves_routes and PROXY in found)):
-                fate = found[used].fate if used in found else "unknown"
-                if fate in _DEPENDENT and FATES.index(fate) > FATES.index(found[name].fate):
-                    why = f"it uses {used}, which {_DEPENDENT[fate] if used in found else 'has no replicas'}"
-                    found[name] = replace(found[name], fate=fate, why=why, cause=used)
-        if found == before:
+            dependencies = list(spec.uses)
+            if spec.routes and not managed_of(spec).serves_routes and PROXY in result:
+                dependencies.append(PROXY)
+            for used in dependencies:
+                fate = result[used].fate if used in result else "unknown"
+                if fate in _DEPENDENT and FATES.index(fate) > FATES.index(result[name].fate):
+                    why = f"it uses {used}, which {_DEPENDENT[fate] if used in result else 'has no replicas'}"
+                    result[name] = replace(result[name], fate=fate, why=why, cause=used)
+        if result == before:
             break
-    return list(found.values())
+    return list(result.values())
 
 
 def lost_volumes(tables: Tables, services: Mapping[str, Replicas], absent: Collection[int]) -> Iterator[Loss]:
     """Yield the volumes on absent nodes. A database loses nothing while the primary or its synchronous standby is left."""
-    created = [each for each in tables.volumes if each.state is VolumeState.CREATED]
-    for name in sorted({each.workload for each in created if each.node in absent}):
-        own = [each for each in created if each.workload == name]
-        gone = [each for each in own if each.node in absent]
+    created = [volume for volume in tables.volumes if volume.state is VolumeState.CREATED]
+    for name in sorted({volume.workload for volume in created if volume.node in absent}):
+        volumes = [volume for volume in created if volume.workload == name]
+        gone = [volume for volume in volumes if volume.node in absent]
         replicas = services.get(name)
-        if replicas is not None and managed_of(replicas.spec).needs_majority and len(gone) < len(own):
+        if replicas is not None and managed_of(replicas.spec).needs_majority and len(gone) < len(volumes):
             continue  # as in any fail-over, it loses at most the last seconds of writes
         if replicas is None or not managed_of(replicas.spec).is_synchronous:
-            yield from (Loss("volume", f"the volume {each.label} on node {each.node}", name) for each in gone)
-        elif len(gone) == len(own):
+            yield from (Loss("volume", f"the volume {volume.label} on node {volume.node}", name) for volume in gone)
+        elif len(gone) == len(volumes):
             yield Loss("commits", f"the database {name}, except what its archive and backups have", name)
-        elif len({each.replica for each in gone}) > 1 and not any(task.is_primary for task in replicas.kept):
+        elif len({volume.replica for volume in gone}) > 1 and not any(task.is_primary for task in replicas.kept):
             yield Loss("commits", f"the latest commits of {name}, if its synchronous standby is lost with its primary", name)

@@ -1,4 +1,8 @@
-"""What a scenario does to new visitors, who go where the DNS records of a route's host send them."""
+"""What a scenario does to new visitors, who go where the DNS records of a route's host send them.
+
+An `Entrance` is one routed host, with the nodes at its addresses. Its `failover_s` is the time within which Loggos takes a dead
+machine out of the records, or 0 if Loggos does not manage them.
+"""
 
 from __future__ import annotations
 

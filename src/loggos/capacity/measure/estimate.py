@@ -1,4 +1,10 @@
-"""Works out a service's headroom from its measurement and its history. This module is pure.
+"""Works out a service's *headroom*, the rate of requests that a replica takes within the objective. This module is pure.
+
+There are two sources: a measurement (`loggos plan measure`), and an estimate from the history. `_reconciled` chooses one.
+
+The history is a sequence of *steps*, which are joined into *windows* with enough requests (estimate_steps.py). A *run* is a
+stretch of consecutive windows, here those in which the service was saturated (estimate_saturation.py). `calm` is the quietest
+windows joined into one, which shows the latencies without a queue.
 
 The history gives a replica's *peak*, the rate at which it would never be idle: the rate at which it saturated, or else the one
 to which its rising latency or its CPU points. Without any of these, one worker is assumed, which gives a lower bound. The load
@@ -28,13 +34,27 @@ BUSY_QUANTILE: Final = 0.9
 HOUR_S: Final = 3_600
 LATEST_WINDOWS: Final = 12  # whose load counts by itself, so that a rise shows at once
 HELD_S: Final = 30  # for which a load must have been served; a shorter burst may only have filled a backend's queue
-UTILISATION: Final = (0.3, 0.9)  # the range within which the approximation is used
+UTILISATION_MIN: Final = 0.3  # Kingman's approximation is used only between these shares of the peak.
+UTILISATION_MAX: Final = 0.9
 KNEE: Final = 1.3  # the factor by which the latency must have grown with the load
-CONTRADICTED: Final = (0.75, 2.0)  # a measurement is not used if the history shows a rate outside this share of it
+CONTRADICTED_BELOW: Final = 0.75  # A measurement is not used if a replica has saturated below this share of it,
+CONTRADICTED_ABOVE: Final = 2.0  # or has served more than this multiple of it within the objective.
 POOLING_POLICIES: Final = ("", "least_request")  # they send a request past a busy replica
+BUCKET_ERROR: Final = 1.1  # The buckets of the latencies' histogram add up to 9 %.
+SAME_COUNT: Final = 0.5  # Means of the number of replicas that differ by less count as equal.
+NEAR_BUSY: Final = 0.9  # of the busy load, from which a window counts as busy
+TAIL_RATIO_MAX: Final = 2.5  # of the p99 to the median, as far as latencies with a queue are trusted
+MORE_REPLICAS_MIN: Final = 1.4  # the factor by which two counts must differ to show whether more replicas help
+UNSATURATED_SHARE: Final = 0.95  # of the highest rates without saturation, which the peak is at least
+VARIED: Final = 1.5  # times the calm rate, from which the load has varied enough to compare the two
+ONE_PROCESS_CORES: Final = 1.1  # A replica that uses more is not bound to one core.
+KNEE_WORKERS_MIN: Final = 0.25  # that must be busy on average before a queue can explain a longer latency
+EXPONENTIAL_SPREAD: Final = 0.81  # `Step.spread` of exponentially distributed latencies
 
 
 class _Peak(NamedTuple):
+    """The rate at which a replica would never be idle, what limits it, and a sentence that says how that is known."""
+
     per_s: float
     limit: str
     evidence: str
@@ -47,22 +67,25 @@ def headroom_of(
     """Return the headroom of a service at `revision`. `measured` is the specification that was measured, if it is known."""
     spec = revision.spec
     windows = windows_of(steps)
-    loads = [one.requests for one in windows] or [one.requests for one in steps if one.requests]
+    loads = [window.requests for window in windows] or [step.requests for step in steps if step.requests]
     load = max(_busy(loads), _busiest_hour(steps))
-    own = [one for one in windows if one.time_s * 1000 >= revision.wall_ms]
-    runs = saturated_runs(steps, own, windows[: len(windows) - len(own)], spec.resources.cpu_limit_milli / 1000)
-    found = _estimated(Headroom(service=spec.name, basis="unknown", replicas=replicas, load_per_s=load), spec, own, runs)
+    of_revision = [window for window in windows if window.time_s * 1000 >= revision.wall_ms]
+    earlier = windows[: len(windows) - len(of_revision)]
+    runs = saturated_runs(steps, of_revision, earlier, spec.resources.cpu_limit_milli / 1000)
+    unknown = Headroom(service=spec.name, basis="unknown", replicas=replicas, load_per_s=load)
+    headroom = _estimated(unknown, spec, of_revision, runs)
     if measurement is not None:
         stored = from_measurement(measurement, spec, measured, replicas)
-        later = [one for one in own if stored.is_outdated or one.time_s * 1000 >= measurement.wall_ms]
-        found = _reconciled(stored, found, 0 if runs else _held_per_s(later, goal_of(spec)), _saturated_per_s(runs))
-    found = replace(found, held_per_s=_held_in_total_per_s(own, goal_of(spec)))
-    if found.is_saturated:
-        found = replace(found, evidence=f"{found.evidence} Its visitors may want more than the load that was counted.")
-    if is_hanging([one for one in steps if (one.time_s + one.seconds) * 1000 >= revision.wall_ms]):
+        later = [window for window in of_revision if stored.is_outdated or window.time_s * 1000 >= measurement.wall_ms]
+        held_per_s = 0 if runs else _held_per_s(later, goal_of(spec))
+        headroom = _reconciled(stored, headroom, held_per_s, _saturated_per_s(runs))
+    headroom = replace(headroom, held_per_s=_held_in_total_per_s(of_revision, goal_of(spec)))
+    if headroom.is_saturated:
+        headroom = replace(headroom, evidence=f"{headroom.evidence} Its visitors may want more than the load that was counted.")
+    if is_hanging([step for step in steps if (step.time_s + step.seconds) * 1000 >= revision.wall_ms]):
         hanging = f"{figure(steps[-1].in_flight)} requests are in flight, and it answers none."
-        return replace(found, is_saturated=True, evidence=f"{hanging} {found.evidence}")
-    return found
+        return replace(headroom, is_saturated=True, evidence=f"{hanging} {headroom.evidence}")
+    return headroom
 
 
 def behaviour_of(spec: WorkloadSpec) -> tuple[object, ...]:
@@ -76,12 +99,14 @@ def from_measurement(measurement: Measurement, spec: WorkloadSpec, measured: Wor
     is_outdated = measured is None or behaviour_of(measured) != behaviour_of(spec)
     per_s = measurement.requests_per_s
     how = "visitors' requests" if measurement.is_live else f"GETs of {', '.join(measurement.paths)}"
-    evidence = f"One replica took {'at least ' * measurement.is_lower_bound}{rate(per_s)} when it was measured with {how}."
+    took = f"at least {rate(per_s)}" if measurement.is_lower_bound else rate(per_s)
+    evidence = f"One replica took {took} when it was measured with {how}."
     if is_outdated:
         evidence += f" That was revision {measurement.revision}, whose code or settings differ: {_measure_again(spec)}."
     is_shared = measurement.limit == "shared" and not measurement.is_live  # all replicas wait in the same queue
     is_cpu = measurement.limit in ("cpu", "cpu_limit") and measurement.cpu_us > 0
-    peak = min(spec.resources.cpu_limit_milli or 1000, 1000) * 1000 / measurement.cpu_us if is_cpu else 0.0
+    usable_milli = min(spec.resources.cpu_limit_milli or 1000, 1000)  # One process uses at most one core.
+    peak_per_s = usable_milli * 1000 / measurement.cpu_us if is_cpu else 0.0
     return Headroom(
         service=spec.name,
         basis="measured",
@@ -93,8 +118,13 @@ def from_measurement(measurement: Measurement, spec: WorkloadSpec, measured: Wor
         shared_per_s=(per_s if is_shared else measurement.shared_milli / 1000) or None,
         evidence=evidence,
         is_outdated=is_outdated,
-        reserve_per_s=min(max(peak - per_s, 0), per_s) * (spec.policy in POOLING_POLICIES),
+        reserve_per_s=_reserve_per_s(peak_per_s, per_s) if spec.policy in POOLING_POLICIES else 0.0,
     )
+
+
+def _reserve_per_s(peak_per_s: float, measured_per_s: float) -> float:
+    """Return what a measured rate leaves of the peak for bursts. It is at most as much as that rate."""
+    return min(max(peak_per_s - measured_per_s, 0), measured_per_s)
 
 
 def _measure_again(spec: WorkloadSpec) -> str:
@@ -102,50 +132,56 @@ def _measure_again(spec: WorkloadSpec) -> str:
 
 
 def _reconciled(stored: Headroom, estimate: Headroom, held_per_s: float, saturated_per_s: float) -> Headroom:
-    """Return the measurement, unless the history knows better."""
+    """Return the `stored` measurement, unless the history contradicts it or gives a better `estimate`.
+
+    A replica has served `held_per_s` within the objective, and has saturated at `saturated_per_s`. Either is 0 if it is unknown.
+    """
     per_s = stored.replica_per_s or 0.0
-    is_shared = estimate.shared_per_s is not None or (
-        stored.shared_per_s is not None and estimate.load_per_s >= NEAR_TOP * stored.shared_per_s
-    )
+    is_near_shared_limit = stored.shared_per_s is not None and estimate.load_per_s >= NEAR_TOP * stored.shared_per_s
+    is_shared = estimate.shared_per_s is not None or is_near_shared_limit
     has_limit = estimate.replica_per_s is not None and not estimate.is_lower_bound
-    is_too_high = 0 < saturated_per_s < CONTRADICTED[0] * per_s and not is_shared
-    is_too_low = held_per_s > per_s * (1 if stored.is_lower_bound else CONTRADICTED[1]) and estimate.replica_per_s is not None
+    is_too_high = 0 < saturated_per_s < CONTRADICTED_BELOW * per_s and not is_shared
+    credible_per_s = per_s if stored.is_lower_bound else CONTRADICTED_ABOVE * per_s
+    is_too_low = held_per_s > credible_per_s and estimate.replica_per_s is not None
     is_weaker = stored.is_outdated or (stored.is_lower_bound and (estimate.replica_per_s or 0) > per_s)
     if is_too_high or is_too_low or (is_weaker and has_limit):
-        why = (
-            "is of an earlier revision" if stored.is_outdated else "is a lower bound" if is_weaker else "does not agree with that"
-        )
+        if stored.is_outdated:
+            why = "is of an earlier revision"
+        elif is_weaker:
+            why = "is a lower bound"
+        else:
+            why = "does not agree with that"
         note = f"The measurement of {rate(per_s)} {why}, and is not used."
         shared_per_s = estimate.shared_per_s or (None if stored.is_outdated else stored.shared_per_s)
         return replace(estimate, evidence=f"{estimate.evidence} {note}", shared=stored.shared, shared_per_s=shared_per_s)
-    peak = 0.0 if is_shared or not estimate.reserve_per_s else (estimate.replica_per_s or 0) + estimate.reserve_per_s
+    peak_per_s = 0.0 if is_shared or not estimate.reserve_per_s else (estimate.replica_per_s or 0) + estimate.reserve_per_s
     return replace(
         stored,
         load_per_s=estimate.load_per_s,
         is_saturated=estimate.is_saturated,
         shared_per_s=estimate.shared_per_s or stored.shared_per_s,
         evidence=f"{stored.evidence} {estimate.evidence}" if estimate.is_saturated else stored.evidence,
-        reserve_per_s=stored.reserve_per_s or min(max(peak - per_s, 0), per_s),
+        reserve_per_s=stored.reserve_per_s or _reserve_per_s(peak_per_s, per_s),
     )
 
 
 def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequence[Step]]) -> Headroom:
+    """Return the headroom by the history alone. `unknown` has the service's name, count and load, and nothing else."""
     goal = goal_of(spec)
-    clean = sorted(
-        (one for one in windows if one.served > (1 - FAILING) * one.requests and one.p50_s), key=lambda one: one.in_flight
-    )
-    if not runs and sum(one.finished for one in clean) < WINDOW_REQUESTS:
+    clean = [window for window in windows if window.served > (1 - FAILING) * window.requests and window.p50_s]
+    clean.sort(key=lambda window: window.in_flight)
+    if not runs and sum(window.finished for window in clean) < WINDOW_REQUESTS:
         return replace(
             unknown, evidence=f"This revision has served too few requests without errors to tell: {_measure_again(spec)}."
         )
-    calm = joined(clean[: len(clean) // 4 + 1] or windows)
+    quietest_quarter = clean[: len(clean) // 4 + 1]
+    calm = joined(quietest_quarter or windows)
     if runs:
         peak = _saturation(spec, windows, runs)
-        if calm.in_flight > min(one.in_flight for run in runs for one in run) / 2:  # a queue lengthened all known latencies
-            served_s = min(calm.fastest_s, (calm.in_flight - calm.queued - calm.waiting) / (calm.requests or 1))
-            alone_s = min(max(served_s, 1 / peak.per_s), calm.p50_s) if peak.per_s else calm.p50_s
-            calm = calm._replace(p50_s=alone_s, p99_s=alone_s * min(calm.p99_s / (calm.p50_s or 1), 2.5) ** 2)
-    elif goal.latency_s and calm.p99_s > 1.1 * goal.latency_s:  # the histogram's buckets add up to 9 %
+        saturated_in_flight = min(window.in_flight for run in runs for window in run)
+        if calm.in_flight > saturated_in_flight / 2:  # a queue lengthened all known latencies
+            calm = _without_queue(calm, peak.per_s)
+    elif goal.latency_s and calm.p99_s > BUCKET_ERROR * goal.latency_s:
         late = f"Even at its lowest load, with {figure(calm.in_flight)} in flight, requests take longer than the objective allows"
         return replace(unknown, evidence=f"{late}. To see whether they wait in a queue, {_measure_again(spec)}.")
     else:
@@ -155,6 +191,9 @@ def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], r
         per_s = max(per_s, _held_per_s(windows, goal))
     shared_per_s = _shared_per_s(runs)
     most_per_s = min(peak.per_s * unknown.replicas, shared_per_s or inf)
+    evidence = peak.evidence
+    if shared_per_s:
+        evidence += f" More replicas did not raise the total above {rate(shared_per_s)}."
     return replace(
         unknown,
         basis="estimated" if per_s else "unknown",
@@ -163,41 +202,78 @@ def _estimated(unknown: Headroom, spec: WorkloadSpec, windows: Sequence[Step], r
         is_saturated=bool(runs) and _is_saturated(unknown, most_per_s, windows, runs),
         limit="shared" if shared_per_s else peak.limit,
         shared_per_s=shared_per_s,
-        evidence=peak.evidence + f" More replicas did not raise the total above {rate(shared_per_s or 0)}." * bool(shared_per_s),
-        reserve_per_s=max(peak.per_s - per_s, 0) * (spec.policy in POOLING_POLICIES),
+        evidence=evidence,
+        reserve_per_s=max(peak.per_s - per_s, 0) if spec.policy in POOLING_POLICIES else 0.0,
     )
+
+
+def _without_queue(window: Step, peak_per_s: float) -> Step:
+    """Return a window with the latencies that its requests would have had if they had not waited."""
+    in_service = window.in_flight - window.queued - window.waiting
+    served_s = min(window.fastest_s, in_service / (window.requests or 1))  # by Little's law
+    alone_s = window.p50_s
+    if peak_per_s:
+        one_worker_s = 1 / peak_per_s  # No request is faster, or the peak would be higher.
+        alone_s = min(max(served_s, one_worker_s), window.p50_s)
+    tail_ratio = min(window.p99_s / (window.p50_s or 1), TAIL_RATIO_MAX)
+    return window._replace(p50_s=alone_s, p99_s=alone_s * tail_ratio**2)
 
 
 def _is_saturated(now: Headroom, most_per_s: float, windows: Sequence[Step], runs: Sequence[Sequence[Step]]) -> bool:
     """Return whether the present replicas are saturated, or are so at the busy load. A rare burst is not enough."""
-    if runs[-1][-1] in windows[-2:] and runs[-1][-1].replicas > now.replicas - 0.5:
+    last_saturated = runs[-1][-1]
+    if last_saturated in windows[-2:] and last_saturated.replicas > now.replicas - SAME_COUNT:
         return True
-    saturated = {one for run in runs for one in run}
-    busy = [one for one in windows if one.requests >= 0.9 * now.load_per_s and one.replicas < now.replicas + 0.5]
-    return now.load_per_s >= UTILISATION[1] * most_per_s and 4 * len(saturated.intersection(busy)) >= len(busy) > 0
+    saturated = {window for run in runs for window in run}
+    busy = [
+        window
+        for window in windows
+        if window.requests >= NEAR_BUSY * now.load_per_s and window.replicas < now.replicas + SAME_COUNT
+    ]
+    is_often_saturated = bool(busy) and len(saturated.intersection(busy)) >= len(busy) / 4
+    return now.load_per_s >= UTILISATION_MAX * most_per_s and is_often_saturated
 
 
 def _saturated_per_s(runs: Sequence[Sequence[Step]]) -> float:
-    """Return what a replica served when the fewest were saturated, or 0."""
+    """Return what a replica served in the saturated runs that had the fewest replicas, or 0."""
     fewest = min((run[0].replicas for run in runs), default=0)
-    windows = [one for run in runs if run[0].replicas < fewest + 0.5 for one in run]
+    windows = [window for run in runs if run[0].replicas < fewest + SAME_COUNT for window in run]
     # Without the proxy's queue, replicas work for visitors who have left, and that work is not counted.
-    awaited = [one for one in windows if one.refused + one.abandoned - one.shed < FAILING * one.requests]
-    return quantile((one.served / one.replicas for one in awaited), 0.5)
+    awaited = [window for window in windows if window.refused + window.abandoned - window.shed < FAILING * window.requests]
+    return quantile((window.served / window.replicas for window in awaited), 0.5)
 
 
 def _shared_per_s(runs: Sequence[Sequence[Step]]) -> float | None:
     """Return the total at which the service saturated, if more replicas brought less than a third of their share."""
-    wholes = sorted(map(joined, runs), key=lambda one: one.replicas)
-    if not wholes or not wholes[0].served or (more := wholes[-1].replicas / wholes[0].replicas) < 1.4:
+    by_replicas = sorted(map(joined, runs), key=lambda run: run.replicas)
+    if not by_replicas or not by_replicas[0].served:
         return None
-    is_futile = wholes[-1].served / wholes[0].served - 1 < (more - 1) / 3
-    return max(wholes[0].served, wholes[-1].served) if is_futile else None
+    fewest = by_replicas[0]
+    most = by_replicas[-1]
+    more_replicas = most.replicas / fewest.replicas
+    if more_replicas < MORE_REPLICAS_MIN:
+        return None
+    is_futile = most.served / fewest.served - 1 < (more_replicas - 1) / 3
+    return max(fewest.served, most.served) if is_futile else None
 
 
 def _saturation(spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequence[Step]]) -> _Peak:
-    worst = max((one for run in runs for one in run), key=lambda one: one.in_flight)
-    limit = cpu_bound(worst, spec.resources.cpu_limit_milli / 1000) or ("waiting" if 0 < worst.cpu < worst.replicas / 4 else "")
+    """Return the peak of a replica that was saturated during `runs`."""
+    worst = max((window for run in runs for window in run), key=lambda window: window.in_flight)
+    limit = cpu_bound(worst, spec.resources.cpu_limit_milli / 1000)
+    if not limit and 0 < worst.cpu < worst.replicas / 4:
+        limit = "waiting"
+    per_s = _saturated_per_s(runs)
+    if not per_s:  # The highest rate that a replica has served must do, or else what one worker could serve.
+        served = [window.served / window.replicas for window in windows]
+        of_one_worker = [1 / window.p50_s for window in windows if window.p50_s and window.error_share < FAILING]
+        per_s = max(*served, 0, *of_one_worker)
+    saturated = {window for run in runs for window in run}
+    unsaturated_per_s = quantile((window.served / window.replicas for window in windows if window not in saturated), 0.99)
+    return _Peak(max(per_s, unsaturated_per_s * UNSATURATED_SHARE), limit, _saturation_evidence(worst))
+
+
+def _saturation_evidence(worst: Step) -> str:
     served = f"{counted(round(worst.replicas), 'replica')} served only {rate(worst.served)}"
     in_flight = f"{figure(worst.in_flight)} in flight"
     if worst.waiting >= 1:
@@ -207,49 +283,67 @@ def _saturation(spec: WorkloadSpec, windows: Sequence[Step], runs: Sequence[Sequ
         outcome = f"and the proxy refused {100 * worst.refused / worst.requests:.0f} %"
     elif worst.error_share >= FAILING:
         outcome += f", and {100 * worst.error_share:.0f} % failed"
-    lone_workers = (1 / one.p50_s for one in windows if one.p50_s and one.error_share < FAILING)
-    per_s = _saturated_per_s(runs) or max(*(one.served / one.replicas for one in windows), 0, *lone_workers)
-    saturated = {one for run in runs for one in run}
-    per_s = max(per_s, quantile((one.served / one.replicas for one in windows if one not in saturated), 0.99) * 0.95)
-    return _Peak(per_s, limit, f"With {in_flight}, {served}, {outcome}.")
+    return f"With {in_flight}, {served}, {outcome}."
 
 
 def _extrapolated(spec: WorkloadSpec, clean: Sequence[Step], calm: Step) -> _Peak:
-    """Return the peak of a replica that has never been saturated."""
-    busy = joined(sorted(clean, key=lambda one: one.requests / one.replicas)[-(len(clean) // 10 + 1) :])
+    """Return the peak of a replica that has never been saturated: by its CPU, by its rising latency, or else for one worker."""
+    by_rate = sorted(clean, key=lambda window: window.requests / window.replicas)
+    busy = joined(by_rate[-(len(clean) // 10 + 1) :])  # the busiest tenth
     per_s = busy.requests / busy.replicas
-    mean_s = max(min(calm.in_flight / calm.requests, calm.p99_s), calm.p50_s / 1.1)  # tunnels are in flight too
-    has_varied = per_s >= 1.5 * calm.requests / calm.replicas
-    cpu_s = busy.cpu / busy.requests
+    # Little's law gives the mean latency. It is bounded by the quantiles, because tunnels such as WebSockets are in flight too.
+    mean_s = max(min(calm.in_flight / calm.requests, calm.p99_s), calm.p50_s / BUCKET_ERROR)
+    has_varied = per_s >= VARIED * calm.requests / calm.replicas
+    if peak := _peak_by_cpu(spec, busy, calm, mean_s, has_varied=has_varied):
+        return peak
+    slower = busy.p50_s / calm.p50_s
+    busy_workers = per_s * mean_s
+    if has_varied and slower >= KNEE * busy.doubt * calm.doubt and busy_workers >= KNEE_WORKERS_MIN:
+        evidence = f"At {rate(per_s)} for each replica, requests take {figure(slower)} times as long as at a low load."
+        return _Peak(per_s / _load_at(slower, busy_workers, _variability(calm)), "", evidence)
+    in_flight = f"{figure(busy.in_flight / busy.replicas)} in flight for each replica"
+    is_as_fast_as_calm = calm.in_flight / calm.replicas <= busy.in_flight / busy.replicas / 2 and slower < KNEE
+    if busy_workers <= 1:
+        evidence = (
+            f"Its load has shown no limit. One worker could serve this much at {figure(1000 * mean_s)} ms for each request."
+        )
+    elif is_as_fast_as_calm:
+        evidence = f"Its load has shown no limit, at up to {in_flight}."
+    else:
+        evidence = f"With {in_flight}, it may be saturated. To tell slow requests from a queue, {_measure_again(spec)}."
+    return _Peak(1 / mean_s, "", evidence, is_lower_bound=True)
+
+
+def _peak_by_cpu(spec: WorkloadSpec, busy: Step, calm: Step, mean_s: float, *, has_varied: bool) -> _Peak | None:
+    """Return the peak at which a replica runs out of CPU, or None if that is not its limit. `mean_s` is the mean latency."""
+    per_s = busy.requests / busy.replicas
+    cpu_s = busy.cpu / busy.requests  # of one request
     if has_varied:  # what a replica uses when it is idle is no cost of a request
-        added = (busy.cpu / busy.replicas - calm.cpu / calm.replicas) / (per_s - calm.requests / calm.replicas)
-        cpu_s = min(cpu_s, added) if added > 0 else cpu_s
+        marginal_s = (busy.cpu / busy.replicas - calm.cpu / calm.replicas) / (per_s - calm.requests / calm.replicas)
+        if marginal_s > 0:
+            cpu_s = min(cpu_s, marginal_s)
     cpu_s = min(cpu_s, mean_s)
     cpu_limit = spec.resources.cpu_limit_milli / 1000
     cores = min(cpu_limit or 1, 1)
-    if cpu_s and busy.cpu / busy.replicas <= 1.1 and (cpu_s >= cores * mean_s / 2 or cpu_s * per_s >= cores / 2):
-        limit = "cpu_limit" if 0 < cpu_limit <= 1 else "cpu"
-        has = f"its `cpu_limit` is {cores:g}" if limit == "cpu_limit" else "one process can use one core"
-        by_cpu = cores / cpu_s if cpu_s * per_s >= cores / 2 else min(cores / cpu_s, max(1 / mean_s, per_s))
-        return _Peak(by_cpu, limit, f"A request takes {figure(1000 * cpu_s)} ms of CPU, and {has}.")
-    slower = busy.p50_s / calm.p50_s
-    if has_varied and slower >= KNEE * busy.doubt * calm.doubt and per_s * mean_s >= 0.25:
-        evidence = f"At {rate(per_s)} for each replica, requests take {figure(slower)} times as long as at a low load."
-        return _Peak(per_s / _load_at(slower, per_s * mean_s, _variability(calm)), "", evidence)
-    evidence = f"Its load has shown no limit. One worker could serve this much at {figure(1000 * mean_s)} ms for each request."
-    in_flight = f"{figure(busy.in_flight / busy.replicas)} in flight for each replica"
-    is_compared = calm.in_flight / calm.replicas <= busy.in_flight / busy.replicas / 2 and slower < KNEE
-    if per_s * mean_s > 1 and is_compared:
-        evidence = f"Its load has shown no limit, at up to {in_flight}."
-    elif per_s * mean_s > 1:
-        evidence = f"With {in_flight}, it may be saturated. To tell slow requests from a queue, {_measure_again(spec)}."
-    return _Peak(1 / mean_s, "", evidence, is_lower_bound=True)
+    is_one_process = busy.cpu / busy.replicas <= ONE_PROCESS_CORES
+    mostly_computes = cpu_s >= cores * mean_s / 2
+    has_used_half = cpu_s * per_s >= cores / 2
+    if not (cpu_s and is_one_process and (mostly_computes or has_used_half)):
+        return None
+    peak_per_s = cores / cpu_s
+    if not has_used_half:  # The replica may have only one worker, which also waits.
+        peak_per_s = min(peak_per_s, max(1 / mean_s, per_s))
+    cost = f"A request takes {figure(1000 * cpu_s)} ms of CPU"
+    if 0 < cpu_limit <= 1:
+        return _Peak(peak_per_s, "cpu_limit", f"{cost}, and its `cpu_limit` is {cores:g}.")
+    return _Peak(peak_per_s, "cpu", f"{cost}, and one process can use one core.")
 
 
 def _load_at(slower: float, busy_workers: float, variability: float) -> float:
     """Return the utilisation at which a queue makes requests `slower`, by Sakasegawa's approximation (1977)."""
 
     def waiting(percent: int) -> float:
+        """Return the time in the queue over the time in service, at a utilisation of `percent`."""
         share = percent / 100
         workers = max(busy_workers / share, 1)
         return float(variability * share ** (sqrt(2 * workers + 2) - 1) / (workers * (1 - share)))
@@ -259,25 +353,27 @@ def _load_at(slower: float, busy_workers: float, variability: float) -> float:
 
 def _variability(calm: Step) -> float:
     """Return Kingman's factor for random arrivals: 0.5 if all requests take equally long, and 1 for exponential times."""
-    return (1 + min(calm.spread / 0.81, 2) ** 2) / 2
+    return (1 + min(calm.spread / EXPONENTIAL_SPREAD, 2) ** 2) / 2
 
 
 def _utilisation(peak_per_s: float, calm: Step, goal: Goal) -> float:
     """Return the share of its peak up to which a replica holds the objective."""
     allowed_s = goal.latency_s or max(goal.planning_latency_s, 3 / (peak_per_s or 1))
     waiting_s = max(allowed_s - calm.p50_s, allowed_s / 2)
-    reserve_per_s = -log(max(1 - goal.availability, 1e-6)) * _variability(calm) / waiting_s
-    return min(max(1 - reserve_per_s / (peak_per_s or 1), UTILISATION[0]), UTILISATION[1])
+    bad_share_allowed = max(1 - goal.availability, 1e-6)
+    reserve_per_s = -log(bad_share_allowed) * _variability(calm) / waiting_s
+    utilisation = 1 - reserve_per_s / (peak_per_s or 1)
+    return min(max(utilisation, UTILISATION_MIN), UTILISATION_MAX)
 
 
 def _within_objective(windows: Sequence[Step], goal: Goal) -> list[Step]:
-    allowed_s = goal.latency_s or max(goal.planning_latency_s, KNEE * quantile((one.p99_s for one in windows), 0.25))
-    return [one for one in windows if one.served >= goal.availability * one.requests and one.p99_s <= allowed_s]
+    allowed_s = goal.latency_s or max(goal.planning_latency_s, KNEE * quantile((window.p99_s for window in windows), 0.25))
+    return [window for window in windows if window.served >= goal.availability * window.requests and window.p99_s <= allowed_s]
 
 
 def _held_per_s(windows: Sequence[Step], goal: Goal) -> float:
     """Return a high rate that each replica served within the objective, or 0."""
-    return _busy([one.requests / one.replicas for one in _within_objective(windows, goal)])
+    return _busy([window.requests / window.replicas for window in _within_objective(windows, goal)])
 
 
 def _held_in_total_per_s(windows: Sequence[Step], goal: Goal) -> float:
@@ -285,19 +381,20 @@ def _held_in_total_per_s(windows: Sequence[Step], goal: Goal) -> float:
     highest = 0.0
     for run in runs_of(_within_objective(windows, goal)):
         for start, first in enumerate(run):
-            last = bisect_left(run, first.time_s + HELD_S, lo=start, key=lambda one: one.time_s + one.seconds)
+            last = bisect_left(run, first.time_s + HELD_S, lo=start, key=lambda window: window.time_s + window.seconds)
             if last < len(run):
                 stretch = run[start : last + 1]
-                highest = max(highest, sum(one.finished for one in stretch) / sum(one.seconds for one in stretch))
+                highest = max(highest, sum(window.finished for window in stretch) / sum(window.seconds for window in stretch))
     return highest
 
 
 def _busy(rates: Sequence[float]) -> float:
+    """Return the busy rate among `rates`: a high quantile of all of them, or of the latest if that is higher."""
     return max(quantile(rates, BUSY_QUANTILE), quantile(rates[-LATEST_WINDOWS:], BUSY_QUANTILE))
 
 
 def _busiest_hour(steps: Sequence[Step]) -> float:
     """Return the mean rate of the busiest hour. A daily peak of an hour or two is too rare for BUSY_QUANTILE."""
-    sums = [0, *accumulate(one.finished for one in steps)]
-    ends = (bisect_left(steps, first.time_s + HOUR_S, key=lambda one: one.time_s) for first in steps)
+    sums = [0, *accumulate(step.finished for step in steps)]
+    ends = (bisect_left(steps, first.time_s + HOUR_S, key=lambda step: step.time_s) for first in steps)
     return max((sums[end] - sums[start] for start, end in enumerate(ends)), default=0) / HOUR_S

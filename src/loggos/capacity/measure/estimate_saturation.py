@@ -9,7 +9,8 @@ poll is slow at any load. Further signs cover what never reaches that queue:
 - Requests are in flight, and none is answered.
 - A fixed number of visitors wait at a pool or a lock inside the service (estimate_inner_queue.py).
 
-docs/decisions/capacity.md says how many simulated histories each of them decides.
+A *step* is one row of the history, a *window* joins steps until it has enough requests, and a *run* is a stretch of consecutive
+windows (estimate_steps.py). docs/decisions/capacity.md says how many simulated histories each sign decides.
 """
 
 from __future__ import annotations
@@ -29,7 +30,8 @@ NEARLY_ALL: Final = 0.9
 NEAR_TOP: Final = 0.7  # of the highest rate
 UNEVEN: Final = 1.5  # the highest rate of arrivals over their mean, from which a long step had both overloads and idle times
 
-ONE_CORE: Final = (0.92, 1.08)  # what a process seems to use that has one core, and cannot use more
+ONE_CORE_MIN: Final = 0.92  # A process that has one core, and cannot use more, seems to use between these many.
+ONE_CORE_MAX: Final = 1.08
 WAITING_FOR_CPU: Final = 2.5  # requests in flight for each busy core
 
 QUEUED_MIN: Final = 0.75  # connections; with one visitor more than workers, the listen queue is empty now and then
@@ -54,26 +56,29 @@ def saturated_runs(steps: Sequence[Step], windows: Sequence[Step], earlier: Sequ
 
     `earlier` has the windows of earlier revisions.
     """
-    found = _with_signs(steps, windows, cpu_limit)
-    found.update(evenly_paced(windows))
+    saturated = _with_signs(steps, windows, cpu_limit)
+    saturated.update(evenly_paced(windows))
+    # The latest windows count too if they look like the last known saturation, which may be that of an earlier revision.
     latest = windows[-ALIKE_WINDOWS:]
-    known = runs_of(sorted(found or _with_signs(steps, earlier, 0)))
-    if known and len(latest) == ALIKE_WINDOWS and are_alike(latest, joined(known[-1])):
-        found.update(latest)
-    return runs_of(sorted(found))
+    known_runs = runs_of(sorted(saturated or _with_signs(steps, earlier, cpu_limit=0)))
+    if known_runs and len(latest) == ALIKE_WINDOWS and are_alike(latest, joined(known_runs[-1])):
+        saturated.update(latest)
+    return runs_of(sorted(saturated))
 
 
 def _with_signs(steps: Sequence[Step], windows: Sequence[Step], cpu_limit: float) -> set[Step]:
+    """Return the windows that show any sign of saturation, as long as the signs last for LASTING_S."""
     # A sample has the replicas that were ready at its end, so those that were added have served for only a part of it.
     grown = {later for earlier, later in pairwise(windows) if round(later.replicas - earlier.replicas) > 0}
-    found = {one for one in windows if one not in grown and _has_standing_queue(one)}
-    found.update(one for one in windows if cpu_bound(one, cpu_limit))
-    found.update(_with_listen_queue(windows))
-    found.update(slower_than_at_first(steps, windows))
-    unshed = [one for one in windows if not one.refused]
-    found.update(_rejecting_above_usual(unshed))
-    found.update(_rejecting_at_ceiling(unshed))
-    return {one for run in runs_of(sorted(found)) if sum(one.seconds for one in run) >= LASTING_S for one in run}
+    signs = {window for window in windows if window not in grown and _has_standing_queue(window)}
+    signs.update(window for window in windows if cpu_bound(window, cpu_limit))
+    signs.update(_with_listen_queue(windows))
+    signs.update(slower_than_at_first(steps, windows))
+    unshed = [window for window in windows if not window.refused]
+    signs.update(_rejecting_above_usual(unshed))
+    signs.update(_rejecting_at_ceiling(unshed))
+    lasting = (run for run in runs_of(sorted(signs)) if sum(window.seconds for window in run) >= LASTING_S)
+    return {window for run in lasting for window in run}
 
 
 def _has_standing_queue(window: Step) -> bool:
@@ -92,14 +97,14 @@ def cpu_bound(step: Step, cpu_limit: float) -> str:
     cores = step.cpu / step.replicas
     if cpu_limit and cores >= NEARLY_ALL * cpu_limit and step.in_flight >= NEARLY_ALL * step.replicas:
         return "cpu_limit"
-    uses_one_core = ONE_CORE[0] <= cores <= ONE_CORE[1] and cpu_limit <= ONE_CORE[1]
+    uses_one_core = ONE_CORE_MIN <= cores <= ONE_CORE_MAX and cpu_limit <= ONE_CORE_MAX
     requests_wait = step.in_flight >= WAITING_FOR_CPU * step.cpu
     return "cpu" if uses_one_core and requests_wait else ""
 
 
 def _with_listen_queue(windows: Sequence[Step]) -> Iterator[Step]:
     """Yield the windows of a listen queue that was too long or too steady for a burst. The mean of a long step hides bursts."""
-    for run in runs_of(one for one in windows if one.queued >= QUEUED_MIN and one.seconds <= QUIET_S):
+    for run in runs_of(window for window in windows if window.queued >= QUEUED_MIN and window.seconds <= QUIET_S):
         whole = joined(run)
         is_standing = whole.queued >= BURST_MAX or are_alike(run[1:], whole)
         if is_standing and len(run) >= ALIKE_WINDOWS:
@@ -108,14 +113,14 @@ def _with_listen_queue(windows: Sequence[Step]) -> Iterator[Step]:
 
 def _rejecting_above_usual(windows: Sequence[Step]) -> Iterator[Step]:
     """Yield the windows whose errors came with a load that it never served without them, while it served as much as ever."""
-    coping = [one for one in windows if one.error_share < FAILING and one.p50_s]
+    coping = [window for window in windows if window.error_share < FAILING and window.p50_s]
     if not coping:  # a short queue also rejects some bursts
-        few = COPING * quantile((one.error_share for one in windows), BAD_QUANTILE)
-        coping = [one for one in windows if one.error_share < max(few, FAILING)]
-    replica_per_s = quantile((one.requests / one.replicas for one in coping), NEARLY_ALL)
+        few = COPING * quantile((window.error_share for window in windows), BAD_QUANTILE)
+        coping = [window for window in windows if window.error_share < max(few, FAILING)]
+    replica_per_s = quantile((window.requests / window.replicas for window in coping), NEARLY_ALL)
     if not replica_per_s:
         return
-    usual_s = median(one.p50_s for one in coping)
+    usual_s = median(window.p50_s for window in coping)
     for window in windows:
         if window.error_share < FAILING or window.errors * window.seconds < REJECTED_MIN:
             continue
@@ -128,36 +133,39 @@ def _rejecting_above_usual(windows: Sequence[Step]) -> Iterator[Step]:
 
 def _rejecting_at_ceiling(windows: Sequence[Step]) -> Iterator[Step]:
     """Yield the windows whose errors varied with the load, while the successes did not. A fault in the code makes both vary."""
-    for run in runs_of(one for one in windows if FAILING <= one.error_share < BROKEN):
-        whole = run[1:]  # the load may have begun within the first
-        if len(whole) < CEILING_WINDOWS or joined(whole).in_flight < 2 * BUSY_WORKERS_MIN:
+    for run in runs_of(window for window in windows if FAILING <= window.error_share < BROKEN):
+        full = run[1:]  # the load may have begun within the first window
+        if len(full) < CEILING_WINDOWS or joined(full).in_flight < 2 * BUSY_WORKERS_MIN:
             continue
-        if CEILING_VARIANCE * pvariance([one.served for one in whole]) < pvariance([one.errors for one in whole]):
+        served_variance = pvariance([window.served for window in full])
+        if CEILING_VARIANCE * served_variance < pvariance([window.errors for window in full]):
             yield from run
 
 
 def is_hanging(steps: Sequence[Step]) -> bool:
     """Return whether the latest requests get no response, although earlier ones did."""
-    last = max((at for at, one in enumerate(steps) if _is_answering(one)), default=-1)
-    if last == len(steps) - 1:
+    last_answering = max((index for index, step in enumerate(steps) if _is_answering(step)), default=-1)
+    if last_answering == len(steps) - 1:
         return False
-    silent = joined(steps[last + 1 :])
+    silent = joined(steps[last_answering + 1 :])
     if silent.seconds < LASTING_S or steps[-1].in_flight < WAITING_MIN:
         return False
     if silent.shed > silent.requests / 2:  # the replicas are full of requests that do not end
         return True
     if silent.errors > silent.requests / 2:
         return silent.p50_s >= UNANSWERED_S  # timeouts
-    before = [one for one in steps[: last + 1] if one.time_s >= steps[last].time_s - QUIET_S]
+    before = [step for step in steps[: last_answering + 1] if step.time_s >= steps[last_answering].time_s - QUIET_S]
     if not before:
         return False
-    slowest_s = max(one.p99_s for one in before)
-    tunnels = median(max(one.in_flight - one.requests * slowest_s, 0) for one in before)
+    slowest_s = max(step.p99_s for step in before)
+    # What was in flight beyond what the latencies explain are *tunnels*, such as WebSockets, which stay open without hanging.
+    tunnels = median(max(step.in_flight - step.requests * slowest_s, 0) for step in before)
     waited_s = silent.p50_s if silent.abandoned else silent.seconds
     may_be_tunnels = not silent.abandoned and silent.seconds > SILENCE_S_MAX
     is_overdue = waited_s > OVERDUE * slowest_s and not may_be_tunnels
-    is_missed = joined(before).requests * silent.seconds >= WINDOW_REQUESTS
-    return is_overdue and is_missed and steps[-1].in_flight >= TUNNELS_GROWTH * tunnels + WAITING_MIN
+    were_responses_expected = joined(before).requests * silent.seconds >= WINDOW_REQUESTS
+    exceeds_tunnels = steps[-1].in_flight >= TUNNELS_GROWTH * tunnels + WAITING_MIN
+    return is_overdue and were_responses_expected and exceeds_tunnels
 
 
 def _is_answering(step: Step) -> bool:

@@ -1,4 +1,8 @@
-"""A routed service's history as rows, which are joined until each has enough requests to mean something."""
+"""Turns the history of a routed service into rows, from which its capacity is estimated.
+
+A *step* has the service's metrics for one interval of the history. A *window* is a Step too, which joins consecutive steps until
+it has enough requests to mean something. A *run* is a list of consecutive windows with the same number of replicas.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +19,14 @@ METRICS: Final = (
     "requests", "errors", "in_flight", "latency_p50", "latency_p99", "latency_min", "replicas", "cpu", "abandoned", "queued",
     "arrived", "delayed", "refused", "waiting",
 )  # fmt: skip
-WINDOW_S: Final = 5  # at least
-WINDOW_REQUESTS: Final = 20  # at least, unless it takes longer than QUIET_S to get them
+WINDOW_S: Final = 5  # the shortest window
+WINDOW_REQUESTS: Final = 20  # the fewest in a window, unless it takes longer than QUIET_S to get them
 QUIET_S: Final = 60
 FAILING: Final = 0.05  # the share of failed or shed requests from which a window counts as failing
 WAITING_MIN: Final = 1.5  # requests in flight, with fewer of which hardly any can be waiting
 Z_P99: Final = 2.33  # standard deviations from the median to the 99th percentile
+MEDIAN_ERROR: Final = 1.25  # the standard error of a median over that of a mean, for a normal distribution
+HALF_REPLICA: Final = 0.5  # The number of replicas is a mean over time, so it is compared with this tolerance.
 
 
 class Step(NamedTuple):
@@ -75,11 +81,12 @@ class Step(NamedTuple):
     @property
     def doubt(self) -> float:
         """The factor by which chance may have moved the median: three standard errors."""
-        return exp(3 * 1.25 * self.spread / sqrt(max(self.finished, 1)))
+        return exp(3 * MEDIAN_ERROR * self.spread / sqrt(max(self.finished, 1)))
 
     def is_followed_by(self, later: Step) -> bool:
         """Return whether `later` comes right after this step, with as many replicas."""
-        return later.time_s <= self.time_s + 1.5 * self.seconds and abs(later.replicas - self.replicas) < 0.5
+        is_adjacent = later.time_s <= self.time_s + 1.5 * self.seconds  # with half a step of tolerance
+        return is_adjacent and abs(later.replicas - self.replicas) < HALF_REPLICA
 
 
 def steps_of(series: Mapping[str, Sequence[Point]], step_s: int) -> list[Step]:
@@ -87,32 +94,44 @@ def steps_of(series: Mapping[str, Sequence[Point]], step_s: int) -> list[Step]:
     means = [{point.time_s: point.mean for point in series.get(metric, ())} for metric in METRICS]
     points = [point for point in series.get("requests", ()) if point.covered_s >= step_s / 2]
     highest = {point.time_s: point.max for point in series.get("arrived", ())}
-    steps = [Step(point.time_s, step_s, *(one.get(point.time_s, 0.0) for one in (*means, highest))) for point in points]
+    columns = [*means, highest]  # in the order of the fields of Step
+    steps = [Step(point.time_s, step_s, *(column.get(point.time_s, 0.0) for column in columns)) for point in points]
     if series.get("latency_p50"):
         return steps
-    return [one._replace(p50_s=(mean := one.in_flight / one.requests), p99_s=mean) if one.requests else one for one in steps]
+    return list(map(_with_mean_latency, steps))
+
+
+def _with_mean_latency(step: Step) -> Step:
+    if not step.requests:
+        return step
+    mean_s = step.in_flight / step.requests
+    return step._replace(p50_s=mean_s, p99_s=mean_s)
 
 
 def joined(steps: Sequence[Step]) -> Step:
     """Return one step for several. Its quantiles are approximated by quantiles of theirs."""
-    seconds = sum(one.seconds for one in steps)
-    tail = max(0.99 ** (sum(one.finished for one in steps) / len(steps)), 0.5)  # the p99 of few requests is their maximum
+    seconds = sum(step.seconds for step in steps)
+    # The p99 of a step with few requests is their maximum. The fewer they are, the higher a quantile of those maxima is needed.
+    requests_per_step = sum(step.finished for step in steps) / len(steps)
+    tail = max(0.99**requests_per_step, 0.5)
     over_time = ("requests", "errors", "in_flight", "replicas", "cpu", "abandoned", "queued", *QUEUE_METRICS)
     return Step(
         steps[0].time_s,
         seconds,
-        p50_s=_weighted([(one.p50_s, one.finished) for one in steps], 0.5),
-        p99_s=_weighted([(one.p99_s, one.finished) for one in steps], tail),
-        fastest_s=min((one.fastest_s for one in steps if one.fastest_s), default=0.0),
-        arrived_max=max(one.arrived_max for one in steps),
-        **{name: sum(getattr(one, name) * one.seconds for one in steps) / seconds for name in over_time},
+        p50_s=_weighted([(step.p50_s, step.finished) for step in steps], 0.5),
+        p99_s=_weighted([(step.p99_s, step.finished) for step in steps], tail),
+        fastest_s=min((step.fastest_s for step in steps if step.fastest_s), default=0.0),
+        arrived_max=max(step.arrived_max for step in steps),
+        **{name: sum(getattr(step, name) * step.seconds for step in steps) / seconds for name in over_time},
     )
 
 
 def _weighted(values: Sequence[tuple[float, float]], share: float) -> float:
+    """Return the quantile `share` of pairs of a value and its weight."""
     ordered = sorted(values)
     reached = list(accumulate(weight for _, weight in ordered))
-    return ordered[bisect_left(reached, share * reached[-1])][0]
+    value, _ = ordered[bisect_left(reached, share * reached[-1])]
+    return value
 
 
 def windows_of(steps: Iterable[Step]) -> list[Step]:
@@ -121,14 +140,15 @@ def windows_of(steps: Iterable[Step]) -> list[Step]:
     group: list[Step] = []
     for sampled in steps:
         # An overloaded replica may fail its readiness check, and still has its requests.
-        step = sampled._replace(replicas=1) if sampled.replicas < 0.5 and sampled.in_flight >= 1 else sampled
+        is_unready_but_busy = sampled.replicas < HALF_REPLICA and sampled.in_flight >= 1
+        step = sampled._replace(replicas=1) if is_unready_but_busy else sampled
         if group and not group[-1].is_followed_by(step):
             group = []
-        if step.replicas < 0.5 or not (group or step.requests):
+        if step.replicas < HALF_REPLICA or not (group or step.requests):
             continue
         group.append(step)
-        seconds = sum(one.seconds for one in group)
-        if seconds >= QUIET_S or (seconds >= WINDOW_S and sum(one.finished for one in group) >= WINDOW_REQUESTS):
+        seconds = sum(member.seconds for member in group)
+        if seconds >= QUIET_S or (seconds >= WINDOW_S and sum(member.finished for member in group) >= WINDOW_REQUESTS):
             windows.append(joined(group))
             group = []
     return windows

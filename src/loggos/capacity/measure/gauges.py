@@ -1,4 +1,8 @@
-"""Reads, through all agents, how a service's visitors fare and how much CPU the tasks use."""
+"""Reads, through all agents, how a service's visitors fare and how much CPU the tasks use.
+
+A *look* is one request to every agent for its proxies' counts. It can carry a *shift*, which tells the proxies to send a share of
+the visitors' requests to the replica that is being measured (live.py). A request is *bad* if it failed or was too slow.
+"""
 
 from __future__ import annotations
 
@@ -28,18 +32,25 @@ class MeasurementError(LoggosError):
 
 
 class _Look(msgspec.Struct, frozen=True):
+    """The request of a look."""
+
     service: str
     shift: Shift | None
 
 
 class _Seen(msgspec.Struct, frozen=True):
+    """An agent's reply to a look."""
+
     traffic: Traffic
-    ended: list[tuple[int, int, bool]]
-    has_shift: list[bool]  # of each proxy
+    ended: list[tuple[int, int, bool]]  # for each shifted request: microseconds since it ended, its duration, and its success
+    has_shift: list[bool]  # for each proxy, whether it is able to shift requests
 
 
 class Visits(NamedTuple):
-    """The visitors' requests that have ended until `at_s`, or within that long. `delayed` ones waited in a proxy's queue."""
+    """Counts of the visitors' requests that have ended until the time `at_s`. `delayed` ones waited in a proxy's queue.
+
+    In the result of `since`, `at_s` is the length of the interval instead.
+    """
 
     at_s: float
     requests: int = 0
@@ -63,9 +74,13 @@ class Visits(NamedTuple):
         return self.bad / self.requests if self.requests else 0.0
 
     def exceeds(self, usual: Visits, share: float) -> bool:
-        """Return whether the bad requests are over `share` more than in `usual`. One, or as many as chance explains, are not."""
+        """Return whether the share of bad requests is over `share` higher than in `usual`, beyond what chance explains.
+
+        A single bad request never suffices.
+        """
         expected = usual.bad_share * self.requests
-        return self.bad > max(expected + 2 * sqrt(expected) + share * self.requests, 1)
+        chance = 2 * sqrt(expected)  # two standard deviations
+        return self.bad > max(expected + chance + share * self.requests, 1)
 
 
 def answer_gauges(context: Agent, endpoints: Endpoints, host: Host) -> None:
@@ -75,7 +90,7 @@ def answer_gauges(context: Agent, endpoints: Endpoints, host: Host) -> None:
         if request.shift is not None:
             endpoints.shifts.put(request.service, request.shift)
         traffic = (await endpoints.collect_traffic()).get(request.service, Traffic())
-        has_shift = [each.shifted is not None for each in endpoints.reports(request.service)]
+        has_shift = [report.shifted is not None for report in endpoints.reports(request.service)]
         return _Seen(traffic, endpoints.shifts.take_ended(request.service), has_shift)
 
     async def cpu(_: bool) -> NodeCpu:
@@ -91,12 +106,12 @@ class Gauges:
     def __init__(self, context: Agent, service: str, latency_s: float) -> None:
         self.visits = Visits(context.env.clock.monotonic())
         self.by_node: dict[int, int] = {}  # the requests of each node's proxies
-        self.shifted: list[Request] = []  # those at the replica of a shift; the reader removes them
-        self.has_shift: dict[int, list[bool]] = {}  # of each proxy, by the node whose agent it follows
+        self.shifted: list[Request] = []  # the requests that have ended at the replica of a shift; the reader removes them
+        self.has_shift: dict[int, list[bool]] = {}  # whether each proxy can shift, by the node whose agent it follows
         self._context = context
         self._service = service
-        self._late_bucket = BUCKETS_PER_DOUBLING * log2(latency_s * 1e6) + 0.5
-        self._traffic: dict[int, Traffic] = {}
+        self._late_bucket = BUCKETS_PER_DOUBLING * log2(latency_s * 1e6) + 0.5  # Higher buckets of a histogram are too slow.
+        self._traffic: dict[int, Traffic] = {}  # each node's counts at the last look
 
     async def look(self, shifts: Mapping[int, Shift] | None = None) -> Visits:
         """Give each node its shift, if any, and return `visits`. Raises MeasurementError if a live node does not answer."""
@@ -112,27 +127,40 @@ class Gauges:
                 raise MeasurementError(f"the visitors of node {node} cannot be watched ({why}): measure again when it is back")
         _, requests, bad, delayed = self.visits
         for node, (seen, at_s) in replies.items():
-            added = seen.traffic.since(self._traffic.get(node, seen.traffic))
-            self._traffic[node] = seen.traffic if seen.traffic.requests else self._traffic.get(node, seen.traffic)
-            late = sum(count for bucket, count in added.latency.items() if bucket > self._late_bucket)
+            previous = self._traffic.get(node, seen.traffic)
+            added = seen.traffic.since(previous)
+            self._traffic[node] = seen.traffic if seen.traffic.requests else previous
             requests += added.requests
             delayed += added.delayed
-            bad += min(added.errors + (added.slow + added.abandoned if added.is_timed else late), added.requests)
+            bad += self._bad_requests(added)
             self.by_node[node] = self.by_node.get(node, 0) + added.requests
-            self.shifted += [Request(at_s - (age_us + took_us) / 1e6, took_us / 1e6, ok) for age_us, took_us, ok in seen.ended]
+            for age_us, took_us, is_ok in seen.ended:
+                self.shifted.append(Request(sent_s=at_s - (age_us + took_us) / 1e6, latency_s=took_us / 1e6, is_ok=is_ok))
         self.has_shift = {node: seen.has_shift for node, (seen, _) in replies.items()}
         self.visits = Visits(context.env.clock.monotonic(), requests, bad, delayed)
         return self.visits
 
+    def _bad_requests(self, traffic: Traffic) -> int:
+        if traffic.is_timed:  # The proxy has compared each request with the objective.
+            late = traffic.slow + traffic.abandoned
+        else:
+            late = sum(count for bucket, count in traffic.latency.items() if bucket > self._late_bucket)
+        return min(traffic.errors + late, traffic.requests)
+
     async def cpu(self) -> dict[int, NodeCpu]:
         """Return the counters of the nodes that answer."""
-        return (await ask_all(self._context, lambda node: self._context.ask(node, CPU, True, NodeCpu)))[0]
+        replies, _ = await ask_all(self._context, lambda node: self._context.ask(node, CPU, True, NodeCpu))
+        return replies
 
     async def cpu_since(self, earlier: Mapping[int, NodeCpu]) -> CpuUse:
         """Return the use of CPU since a result of `cpu`."""
         use = CpuUse({}, {})
         for node, now in (await self.cpu()).items():
-            if (then := earlier.get(node)) is not None and (span_s := now.at_s - then.at_s) > 0:
+            then = earlier.get(node)
+            if then is None:
+                continue
+            span_s = now.at_s - then.at_s
+            if span_s > 0:
                 for task in now.tasks_ms.keys() & then.tasks_ms.keys():
                     use.cores[task] = (now.tasks_ms[task] - then.tasks_ms[task]) / 1000 / span_s
                 use.busy[node] = (now.busy_s - then.busy_s) / span_s / now.cores if now.cores else 0.0

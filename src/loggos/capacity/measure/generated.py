@@ -1,7 +1,12 @@
-"""Measures a spare (spare.py) with generated requests.
+"""Measures the capacity of a service with generated requests to a *spare*, an extra replica without visitors (spare.py).
 
-After the search the spare is saturated, to see what it and the services that it uses run out of. If it only waits, and uses a
-service, a second spare is saturated beside it: one that adds no throughput shows that they wait for the same thing.
+1. The spare is started and warmed up.
+2. A search (search.py) sends it requests at several rates, in *steps*, until it knows the highest rate within the objective.
+3. The spare is saturated, to see what it and the services that it uses run out of.
+4. If it only waits, and uses a service, a second spare (the *twin*) is saturated beside it. A twin that adds no throughput shows
+   that both wait for the same thing.
+
+The real visitors are watched throughout, since they may share a backend with the spare. If they suffer, the load *backs off*.
 """
 
 from __future__ import annotations
@@ -41,10 +46,18 @@ RATE_MAX: Final = 1_000.0  # requests a second, which leave the agent over half 
 LATENESS_S_MAX: Final = 0.02  # of the median request; a later generator cannot keep up
 WARM_UP_S: Final = 4.0
 WARM_UP_IN_FLIGHT: Final = 4  # so that several workers and connections get warm
+WARM_UP_PER_S: Final = RATE_MAX / 10
 LIGHT_IN_FLIGHT: Final = 0.3  # on average, in the first step
-FIRST_S: Final = (4.0, 12.0)  # the shortest and the longest step under a light load
-SATURATION_S: Final = (5.0, 12.0)
-SATURATION_REQUESTS: Final = 200
+FIRST_PER_S_MAX: Final = RATE_MAX / 20
+FIRST_IN_FLIGHT_MAX: Final = 16
+FIRST_REQUESTS: Final = 20  # The first step is long enough for these, within the following bounds.
+FIRST_S_MIN: Final = 4.0
+FIRST_S_MAX: Final = 12.0
+SATURATION_REQUESTS: Final = 200  # A saturation is long enough for these, within the following bounds.
+SATURATION_S_MIN: Final = 5.0
+SATURATION_S_MAX: Final = 12.0
+GENERATOR_MARGIN: Final = 1.2  # times the spares' throughput, which the generator must be able to send to saturate them
+BACK_OFF_SHARE: Final = 0.8  # of a rate at which the load had to back off, which the search then does not exceed
 SUFFERING_SHARE: Final = 0.01  # of the visitors' requests within a step, beyond the usual
 BACK_OFFS_MAX: Final = 3
 TWIN_GAIN_MIN: Final = 1.5  # two spares that serve less than this multiple of one share a bottleneck
@@ -57,12 +70,14 @@ class _Target(NamedTuple):
 
 
 class _Saturation(NamedTuple):
+    """The rate that was served, and the CPU that was used meanwhile."""
+
     per_s: float
     use: CpuUse
 
 
 class GeneratedMeasurement:
-    """Sends GETs of `paths`."""
+    """One measurement, which sends GETs of `paths`."""
 
     def __init__(self, procedure: Procedure, host: Host, paths: tuple[str, ...]) -> None:
         self._procedure = procedure
@@ -71,8 +86,8 @@ class GeneratedMeasurement:
         self._paths = paths
         self._getters: list[Getter] = []
         self._closing = ExitStack()
-        self._keepers: list[asyncio.Task[None]] = []
-        self._why_capped = f"the generator sends at most {rate(RATE_MAX)}"
+        self._keepers: list[asyncio.Task[None]] = []  # Each keeps one spare running.
+        self._why_capped = f"the generator sends at most {rate(RATE_MAX)}"  # why the search could not try a higher rate
         self._back_offs = 0
 
     async def run(self) -> Measurement:
@@ -85,39 +100,49 @@ class GeneratedMeasurement:
         return replace(result, paths=self._paths)
 
     async def _measure(self, keeping: asyncio.TaskGroup) -> Measurement:
-        procedure, gauges = self._procedure, self._procedure.gauges
-        began_s = procedure.left_s
+        procedure = self._procedure
+        gauges = procedure.gauges
+        left_at_start_s = procedure.left_s
         target = await self._start(keeping)
-        reserved_s = SATURATION_S[0] + 4 * LOOK_S
-        if procedure.spec.uses:
-            reserved_s += began_s - procedure.left_s + 2 * SATURATION_S[0]
+        reserved_s = SATURATION_S_MIN + 4 * LOOK_S  # for the saturation after the search
+        if procedure.spec.uses:  # A twin may have to start and be saturated too.
+            reserved_s += left_at_start_s - procedure.left_s + 2 * SATURATION_S_MIN
+
         procedure.lines.append(f"Sending it GET {', '.join(self._paths)} at random times:")
-        cpu, began_s = await gauges.cpu(), procedure.left_s
+        cpu = await gauges.cpu()
+        left_at_search_s = procedure.left_s
         search = await self._search(target, min(reserved_s, procedure.left_s / 2))
         use = await gauges.cpu_since(cpu)
-        seen = _Saturation(sum(step.served_per_s * step.span_s for step in search.steps) / (began_s - procedure.left_s), use)
+        served = sum(step.served_per_s * step.span_s for step in search.steps)
+        during_search = _Saturation(served / (left_at_search_s - procedure.left_s), use)
+
         may_saturate = search.capacity.per_s and not search.capacity.is_lower_bound and not self._back_offs
         alone = await self._saturate([target], search) if may_saturate else None
-        seen = alone or seen
+        seen = alone or during_search
         saturated_per_s = alone.per_s if alone else search.capacity.saturated_per_s
-        cores = seen.use.cores.get(target.task.id, 0.0) / seen.per_s
+        cores_per_request = seen.use.cores.get(target.task.id, 0.0) / seen.per_s
         limit_cores = procedure.spec.resources.cpu_limit_milli / 1000
-        own = own_limit(cores * saturated_per_s, limit_cores, seen.use.busy.get(target.task.node, 0.0))
-        found = list(shared_by_cpu(self._context.machine, procedure.row.service, procedure.usual_cpu, seen.use, seen.per_s))
-        if alone and procedure.spec.uses and limit_with(min(found, default=None), saturated_per_s, own) == "waiting":
-            found += await self._try_twin(keeping, target, search, alone, found)
-        shared = min(found, default=None)
-        limit = limit_with(shared, saturated_per_s, own if target.task.id in seen.use.cores else "")
+        replica_limit = own_limit(cores_per_request * saturated_per_s, limit_cores, seen.use.busy.get(target.task.node, 0.0))
+
+        backends = list(shared_by_cpu(self._context.machine, procedure.row.service, procedure.usual_cpu, seen.use, seen.per_s))
+        only_waits = limit_with(min(backends, default=None), saturated_per_s, replica_limit) == "waiting"
+        if alone and procedure.spec.uses and only_waits:
+            backends += await self._try_twin(keeping, target, search, alone, backends)
+        shared = min(backends, default=None)  # the one that saturates first
+        limit = limit_with(shared, saturated_per_s, replica_limit if target.task.id in seen.use.cores else "")
+
         if search.capacity.is_lower_bound:
             is_capped = search.is_done or self._back_offs or search.ceiling < RATE_MAX
             why = self._why_capped if is_capped else "the time was up, so use a longer --duration"
             procedure.notes.append(f"The replica's limit was not reached: {why}.")
         procedure.note_machine(target.task.node, limit, use)
-        self._compare_with_visitors(cores)
-        return procedure.result(search, cores, limit, shared and shared._replace(per_s=shared.per_s + procedure.usual.per_s))
+        self._compare_with_visitors(cores_per_request)
+        if shared:  # It has also served the visitors meanwhile.
+            shared = shared._replace(per_s=shared.per_s + procedure.usual.per_s)
+        return procedure.result(search, cores_per_request, limit, shared)
 
     def _compare_with_visitors(self, cores_per_request: float) -> None:
-        """Say so if the visitors' requests take much more or less CPU than the paths, whose result is then not theirs."""
+        """Add a note if the visitors' requests take much more or less CPU than the generated ones."""
         procedure = self._procedure
         replicas = self._context.machine.open_tasks_of(procedure.row.service)
         cores = sum(procedure.usual_cpu.cores.get(task.id, 0.0) for task in replicas)
@@ -131,8 +156,11 @@ class GeneratedMeasurement:
 
     async def _start(self, keeping: asyncio.TaskGroup) -> _Target:
         """Start a spare, which a task of `keeping` keeps running, and return it once it is warm."""
-        procedure, context, row = self._procedure, self._context, self._procedure.row
-        spec = spare_spec(context.machine, procedure.spec, f"-measure-{row.id}" + "-2" * bool(self._keepers))
+        procedure = self._procedure
+        context = self._context
+        row = procedure.row
+        suffix = f"-measure-{row.id}-2" if self._keepers else f"-measure-{row.id}"
+        spec = spare_spec(context.machine, procedure.spec, suffix)
         procedure.lines.append(f"Starting {spec.name}, a replica without visitors.")
         if spec.resources != procedure.spec.resources and not self._keepers:
             procedure.notes.append("No node could reserve its `cpu`, so the measured replica had less weight than the others.")
@@ -146,9 +174,14 @@ class GeneratedMeasurement:
             await self._await_ready(self._getter(checks.ready.target, checks.ready), target.address)
         if not self._getters:
             self._getters = [await self._checked(path, checks.front_page, target.address) for path in self._paths]
-        in_flight = 1 if procedure.usual.requests and procedure.spec.uses else WARM_UP_IN_FLIGHT
-        await self._send(target, Trial(RATE_MAX / 10, WARM_UP_S, in_flight))
+        in_flight = 1 if self._may_disturb_visitors else WARM_UP_IN_FLIGHT
+        await self._send(target, Trial(WARM_UP_PER_S, WARM_UP_S, in_flight))
         return target
+
+    @property
+    def _may_disturb_visitors(self) -> bool:
+        """Whether there are visitors, whose replicas share a backend with the spare."""
+        return bool(self._procedure.usual.requests and self._procedure.spec.uses)
 
     def _getter(self, path: str, check: Check) -> Getter:
         headers = {"x-forwarded-proto": check.scheme} | ({"x-forwarded-host": check.host} if check.host else {})
@@ -178,22 +211,29 @@ class GeneratedMeasurement:
 
     # --- steps ------------------------------------------------------------------------------------------------------------------
 
-    async def _search(self, target: _Target, reserved_s: float) -> Search:
-        procedure = self._procedure
+    async def _light_step(self, target: _Target) -> Step:
+        """Return a first step, at a rate at which requests hardly ever wait. Raises MeasurementError if the visitors suffer."""
         clock = self._context.env.clock
         began_s = clock.monotonic()
         for getter, path in zip(self._getters, self._paths, strict=True):
             await first_response(getter, target.address, path)
-        light_per_s = min(LIGHT_IN_FLIGHT * len(self._paths) / max(clock.monotonic() - began_s, 1e-3), RATE_MAX / 20)
+        took_s = max(clock.monotonic() - began_s, 1e-3)
+        light_per_s = min(LIGHT_IN_FLIGHT * len(self._paths) / took_s, FIRST_PER_S_MAX)  # by Little's law
         first = None
         while first is None or not first.served_per_s:
-            first = await self._step([target], Trial(light_per_s, min(max(20 / light_per_s, FIRST_S[0]), FIRST_S[1]), 16))
-            light_per_s *= 0.5 if first is None else 2
+            span_s = min(max(FIRST_REQUESTS / light_per_s, FIRST_S_MIN), FIRST_S_MAX)
+            first = await self._step([target], Trial(light_per_s, span_s, FIRST_IN_FLIGHT_MAX))
+            light_per_s *= 0.5 if first is None else 2  # The step had to back off, or no request ended in it.
             if self._back_offs >= BACK_OFFS_MAX:
                 raise MeasurementError("the visitors suffer even from a light load: measure again when they are fewer")
+        return first
+
+    async def _search(self, target: _Target, reserved_s: float) -> Search:
+        """Try rates until the search is done, or only `reserved_s` is left."""
+        procedure = self._procedure
+        first = await self._light_step(target)
         procedure.tell_step(first)
-        is_gentle = bool(procedure.usual.requests and procedure.spec.uses)
-        search = Search(procedure.goal, first, RATE_MAX, is_gentle=is_gentle, is_cold=True)
+        search = Search(procedure.goal, first, RATE_MAX, is_gentle=self._may_disturb_visitors, is_cold=True)
         while not search.is_done and self._back_offs < BACK_OFFS_MAX:
             trial = search.next_trial()
             kept_s = 2 * LOOK_S if search.capacity.is_lower_bound else reserved_s  # only a known limit is saturated afterwards
@@ -203,17 +243,19 @@ class GeneratedMeasurement:
                 search.add(step)
                 procedure.tell_step(step)
             else:
-                search.ceiling = 0.8 * trial.rate
+                search.ceiling = BACK_OFF_SHARE * trial.rate
         return search
 
     async def _saturate(self, targets: list[_Target], search: Search) -> _Saturation | None:
         """Keep each spare just busy. Return what they serve together, or None if that is not possible."""
         procedure = self._procedure
         per_s = search.capacity.saturated_per_s
-        span_s = min(max(SATURATION_REQUESTS / per_s, SATURATION_S[0]), SATURATION_S[1], procedure.left_s - 4 * LOOK_S)
-        if span_s < SATURATION_S[0] / 2:
+        wanted_s = max(SATURATION_REQUESTS / per_s, SATURATION_S_MIN)
+        span_s = min(wanted_s, SATURATION_S_MAX, procedure.left_s - 4 * LOOK_S)
+        if span_s < SATURATION_S_MIN / 2:
             return None
-        in_flight = ceil(1.5 * per_s * min(search.steps[0].quantile_s(0.5), procedure.latency_s)) + 2
+        unqueued_s = min(search.steps[0].quantile_s(0.5), procedure.latency_s)
+        in_flight = ceil(1.5 * per_s * unqueued_s) + 2  # somewhat more than the workers that Little's law gives
 
         async def use_meanwhile() -> CpuUse:
             await asyncio.sleep(SETTLE_S)
@@ -225,7 +267,7 @@ class GeneratedMeasurement:
             use = group.create_task(use_meanwhile())
             step = await self._step(targets, Trial(min(2 * per_s, RATE_MAX / len(targets)), span_s, in_flight))
         served_per_s = (len(step.latencies_s) - step.latencies_s.count(inf)) / step.span_s if step else 0.0
-        if not served_per_s or 1.2 * per_s * len(targets) > RATE_MAX:
+        if not served_per_s or GENERATOR_MARGIN * per_s * len(targets) > RATE_MAX:
             return None
         who = "One replica serves" if len(targets) == 1 else "Two replicas together serve"
         procedure.lines.append(f"{who} {rate(served_per_s)} when saturated.")
@@ -238,10 +280,10 @@ class GeneratedMeasurement:
         procedure = self._procedure
         both = None
         try:
-            async with asyncio.timeout(procedure.left_s - SATURATION_S[0]):
+            async with asyncio.timeout(procedure.left_s - SATURATION_S_MIN):
                 twin = await self._start(keeping)
             served = await self._saturate([target, twin], search)
-            both = served if twin.spare.task else None  # which raises if it has ended
+            both = served if twin.spare.task else None  # Reading `task` raises MeasurementError if the twin has ended.
         except (MeasurementError, TimeoutError) as error:
             procedure.lines.append(f"A second replica cannot be tried: {str(error) or 'the time is up'}.")
         if both is not None and both.per_s >= TWIN_GAIN_MIN * alone.per_s:
@@ -260,19 +302,22 @@ class GeneratedMeasurement:
         before = await procedure.gauges.look()
         async with asyncio.TaskGroup() as group:
             sending = [group.create_task(self._send(target, trial)) for target in targets]
-            while (await asyncio.wait(sending, timeout=LOOK_S))[1]:
-                if (await procedure.gauges.look()).since(before).exceeds(procedure.usual, SUFFERING_SHARE):
-                    for each in sending:
-                        each.cancel()
+            while True:
+                _, pending = await asyncio.wait(sending, timeout=LOOK_S)
+                if not pending:
                     break
-        if any(each.cancelled() for each in sending):
+                if (await procedure.gauges.look()).since(before).exceeds(procedure.usual, SUFFERING_SHARE):
+                    for sender in sending:
+                        sender.cancel()
+                    break
+        if any(sender.cancelled() for sender in sending):
             self._back_offs += 1
             self._why_capped = "the visitors on the other replicas began to suffer"
-        elif max(each.result().lateness_s for each in sending) > LATENESS_S_MAX:
+        elif max(sender.result().lateness_s for sender in sending) > LATENESS_S_MAX:
             self._why_capped = f"the generator on node {self._context.config.id} could not keep up"
         else:
             from_s = sending[0].result().from_s
-            requests = [request for each in sending for request in each.result().requests]
+            requests = [request for sender in sending for request in sender.result().requests]
             return Step(trial.rate, requests, from_s + SETTLE_S, from_s + trial.span_s, trial.in_flight_max)
         procedure.lines.append(f"Backing off from {rate(trial.rate * len(targets))}: {self._why_capped}.")
         await asyncio.sleep(min(2 * procedure.latency_s, 2 * LOOK_S))  # for the queues to empty

@@ -1,4 +1,7 @@
-"""What a measurement needs from its node besides the agent's context. The simulator replaces it."""
+"""The interfaces through which a measurement of a service's capacity reaches its node: CPU counters, sessions and HTTP.
+
+The simulator has its own implementations.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class Getter(Protocol):
 
 
 class Host(Protocol):
-    """The node's counters, its shims and its network."""
+    """A node's CPU counters, its network, and the *shims*: the processes that run the command of a session's task."""
 
     async def cpu(self) -> NodeCpu:
         """Return the counters. Raises RunnerUnavailableError."""

@@ -35,7 +35,7 @@ class Shared(NamedTuple):
 def used_services(tables: FleetTables, service: str) -> list[str]:
     """Return the services that a service uses, directly or through others, the nearest first."""
     names = [service]
-    for name in names:
+    for name in names:  # The list grows while it is read, until no further service is found.
         row = tables.workloads.get(name)
         names += [used for used in (tables.spec_of(row).uses if row else ()) if used not in names]
     return names[1:]
@@ -60,6 +60,7 @@ def shared_by_cpu(tables: FleetTables, service: str, idle: CpuUse | None, loaded
 
 
 def _cores_max(tables: FleetTables, task: Task) -> float:
+    """Return the cores that a task can use: its `cpu_limit`, or all that its node offers."""
     offered = tables.nodes[task.node].offer.cpu_milli
     return min(tables.spec_of(task).resources.cpu_limit_milli or offered, offered) / 1000
 
@@ -70,10 +71,12 @@ def has_filled_machine(idle: CpuUse, loaded: CpuUse, node: int) -> bool:
 
 
 def unlike_cost_s(cpu_s: float, requests: int, measured_s: float) -> float:
-    """Return the CPU per request of the visitors if it is far from that of the measured requests, and otherwise 0."""
+    """Return the CPU seconds of one of the visitors' `requests` if that is far from `measured_s`, and otherwise 0."""
     if requests < COMPARED_REQUESTS_MIN or not measured_s:
         return 0.0
-    return 0.0 if 1 / COST_RATIO < cpu_s / requests / measured_s < COST_RATIO else cpu_s / requests
+    per_request_s = cpu_s / requests
+    is_alike = 1 / COST_RATIO < per_request_s / measured_s < COST_RATIO
+    return 0.0 if is_alike else per_request_s
 
 
 def own_limit(cores: float, limit_cores: float, busy_share: float) -> str:

@@ -1,6 +1,9 @@
 """Measures a replica by shifting the visitors' requests to it in steps, as Kraken does (Veeraraghavan et al., OSDI 2016).
 
-Each look at the visitors renews the proxies' leases. proxy/shift.py has what they do by themselves.
+In each *step*, the proxies send a *share* of all requests to the replica, with a *cap* on how many may be in flight there. A
+search (search.py) chooses the steps. If too many requests miss the objective, shifting pauses until good ones make up for them.
+
+A shift is a lease. Each *look*, which reads the proxies' counts, renews it. proxy/shift.py has what the proxies do by themselves.
 """
 
 from __future__ import annotations
@@ -29,12 +32,14 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
 RATE_MIN: Final = 5.0  # requests a second to the service; fewer are too little evidence
-FIRST_REQUESTS_MIN: Final = 5
-LEASE_MS: Final = 3_000
+FIRST_REQUESTS_MIN: Final = 5  # that the replica must get in the first step, which shifts nothing
+LEASE_MS: Final = 3_000  # for which a proxy keeps shifting after the last look
 PROXY_MISSES_SHARE: Final = 0.004  # of the requests, beyond the usual, from which a proxy stops shifting
 MISSES_SHARE: Final = 0.006  # the same for all proxies; the requests that are still in flight may add to it
-SUFFERING_SHARE: Final = 0.02  # of bad requests before the measurement
-DELAYED_SHARE: Final = 0.5  # the same for waiting ones; the replicas are then full, and none has room for a shift
+SUFFERING_SHARE: Final = 0.02  # of bad requests, above which a measurement does not start
+DELAYED_SHARE: Final = 0.5  # the same for waiting ones; the replicas are then full, and none can take a shift
+CHANCE_BAD_MAX: Final = 2  # So few bad requests say nothing about their share.
+BACKED_OFF_SHARE: Final = 0.8  # of a step's rate; if the replica got less, a proxy has backed off by itself
 
 
 class NotLiveError(Exception):
@@ -49,9 +54,11 @@ def serving_replicas(tables: FleetTables, service: str) -> list[Task]:
 def why_not_live(tables: FleetTables, service: str) -> str:
     """Return why a service's requests cannot be shifted, however many there are, or ""."""
     policies = [tables.spec_of(row).policy for row in map(tables.workloads.get, (service, PROXY)) if row]
-    if (policy := next(filter(None, policies), "")) in STICKY_POLICIES:
+    policy = next(filter(None, policies), "")  # the service's own, or else the proxy's
+    if policy in STICKY_POLICIES:
         return f"its policy {policy} keeps each visitor on one replica"
-    if (row := tables.workloads.get(service)) and tables.spec_of(row).is_sticky:
+    workload = tables.workloads.get(service)
+    if workload and tables.spec_of(workload).is_sticky:
         return "its sticky sessions keep each visitor on one replica"
     return "it has fewer than 2 ready replicas" if len(serving_replicas(tables, service)) < 2 else ""
 
@@ -60,7 +67,7 @@ def why_unfit(usual: Visits, goal: Goal) -> str:
     """Return why the visitors' usual requests cannot show a replica's capacity, or ""."""
     if usual.per_s < RATE_MIN:
         return f"it gets {rate(usual.per_s)}, and {RATE_MIN:g} are needed"
-    if usual.bad > 2 and usual.bad_share > max(SUFFERING_SHARE, 1 - goal.availability):
+    if usual.bad > CHANCE_BAD_MAX and usual.bad_share > max(SUFFERING_SHARE, 1 - goal.availability):
         return f"{100 * usual.bad_share:.0f} % of its requests already miss the objective"
     if usual.delayed > DELAYED_SHARE * usual.requests:
         return f"{min(100 * usual.delayed / usual.requests, 100):.0f} % of its requests already wait in the proxy's queue"
@@ -68,7 +75,7 @@ def why_unfit(usual: Visits, goal: Goal) -> str:
 
 
 class LiveMeasurement:
-    """Raises NotLiveError before it has changed anything."""
+    """One measurement with the visitors' requests. It raises NotLiveError only before it has shifted any."""
 
     def __init__(self, procedure: Procedure) -> None:
         self._procedure = procedure
@@ -95,9 +102,11 @@ class LiveMeasurement:
 
     async def run(self) -> Measurement:
         """Return the result. Raises NotLiveError or MeasurementError."""
-        procedure, gauges, task = self._procedure, self._gauges, self._task
-        first = await self._step(0.0, STEP_S, BANDS[-1])
-        if not all(map(all, gauges.has_shift.values())):
+        procedure = self._procedure
+        gauges = self._gauges
+        task = self._task
+        first = await self._step(share=0.0, span_s=STEP_S, cap=BANDS[-1])
+        if not all(all(of_node) for of_node in gauges.has_shift.values()):
             raise NotLiveError("a proxy is older, and cannot shift them (`loggos fleet restart proxy` replaces it)")
         if first is None or len(first.latencies_s) < FIRST_REQUESTS_MIN:
             raise NotLiveError("hardly any request reaches its replicas")
@@ -106,18 +115,11 @@ class LiveMeasurement:
         )
         procedure.tell_step(first)
         search = Search(procedure.goal, first, self._total_per_s, is_gentle=True)
-        cpu, before, served = await gauges.cpu(), gauges.visits, self._served
-        while not search.is_done and self._total_per_s >= RATE_MIN / 2:
-            search.ceiling = self._total_per_s
-            wanted, span_s, cap = search.next_trial()
-            if procedure.left_s < 1.5 * span_s + 2 * LOOK_S:
-                break
-            if step := await self._step(min(max(wanted / self._total_per_s, self._fair_share), 1.0), span_s, cap):
-                search.add(step)
-                procedure.tell_step(step)
-            if self._is_over_budget():
-                await self._back_off()
-        visits = (await self._look(0.0, 0)).since(before)
+        cpu = await gauges.cpu()
+        before = gauges.visits
+        served = self._served
+        await self._search(search)
+        visits = (await self._look(share=0.0, cap=0)).since(before)
         use = await gauges.cpu_since(cpu)
         whole = gauges.visits.since(self._began)
         procedure.lines.append(
@@ -128,19 +130,38 @@ class LiveMeasurement:
         if search.is_done:
             procedure.notes.append("All of the traffic is too little to reach the limit. With --path, requests are generated.")
         served_per_s = max(self._served - served, 1) / visits.at_s
-        cores = use.cores.get(task.id, 0.0) / served_per_s
+        cores_per_request = use.cores.get(task.id, 0.0) / served_per_s
         saturated_per_s = search.capacity.saturated_per_s
-        own = own_limit(cores * saturated_per_s, procedure.spec.resources.cpu_limit_milli / 1000, use.busy.get(task.node, 0.0))
+        replica_limit = own_limit(
+            cores_per_request * saturated_per_s, procedure.spec.resources.cpu_limit_milli / 1000, use.busy.get(task.node, 0.0)
+        )
         shared = min(shared_by_cpu(self._machine, task.workload, None, use, visits.per_s), default=None)
-        limit = limit_with(shared, saturated_per_s, own if task.id in use.cores else "")
+        limit = limit_with(shared, saturated_per_s, replica_limit if task.id in use.cores else "")
         procedure.note_machine(task.node, limit, use)
-        return replace(procedure.result(search, cores, limit, shared), is_live=True)
+        return replace(procedure.result(search, cores_per_request, limit, shared), is_live=True)
+
+    async def _search(self, search: Search) -> None:
+        """Run the steps that the search asks for, until it is done, the time is up, or the visitors have become too few."""
+        procedure = self._procedure
+        while not search.is_done and self._total_per_s >= RATE_MIN / 2:
+            search.ceiling = self._total_per_s
+            wanted_per_s, span_s, cap = search.next_trial()
+            longest_s = 1.5 * span_s  # A step waits up to half of its time again for its last requests.
+            if procedure.left_s < longest_s + 2 * LOOK_S:
+                break
+            share = max(wanted_per_s / self._total_per_s, self._fair_share)
+            if step := await self._step(min(share, 1.0), span_s, cap):
+                search.add(step)
+                procedure.tell_step(step)
+            if self._is_over_budget():
+                await self._back_off()
 
     async def _step(self, share: float, span_s: float, cap: int) -> Step | None:
         """Shift for a while, or until the visitors suffer. Return the step, or None if the replica had no request."""
-        procedure, gauges = self._procedure, self._gauges
+        procedure = self._procedure
+        gauges = self._gauges
         before = visits = await self._look(share, cap)
-        gauges.shifted[:] = [each for each in gauges.shifted if each.sent_s + each.latency_s > before.at_s]
+        gauges.shifted[:] = [request for request in gauges.shifted if request.sent_s + request.latency_s > before.at_s]
         lag_s = min(procedure.latency_s, span_s / 2)  # requests that are younger may not have been reported
         while visits.at_s < before.at_s + span_s + lag_s:
             await asyncio.sleep(min(LOOK_S, before.at_s + span_s + lag_s - visits.at_s))
@@ -152,33 +173,38 @@ class LiveMeasurement:
         step = Step(share * self._total_per_s, gauges.shifted, before.at_s + SETTLE_S, visits.at_s - lag_s, cap)
         if not step.served_per_s or not step.latencies_s:
             return None
-        if not share or step.offered_per_s < 0.8 * step.rate:  # a proxy has backed off by itself
+        if not share or step.offered_per_s < BACKED_OFF_SHARE * step.rate:
             step.rate = step.offered_per_s
         return step
 
     def _is_over_budget(self) -> bool:
+        """Return whether more requests have missed the objective since the start than a measurement may cost."""
         return self._gauges.visits.since(self._began).exceeds(self._procedure.usual, MISSES_SHARE)
 
     async def _back_off(self) -> None:
         """Shift nothing until enough good requests have made up for the bad ones."""
         procedure = self._procedure
         procedure.lines.append("Requests have missed the objective. Backing off until good ones have made up for them.")
-        await self._look(0.0, 0)
+        await self._look(share=0.0, cap=0)
         while self._is_over_budget() and procedure.left_s > STEP_S:
             await asyncio.sleep(LOOK_S)
-            await self._look(0.0, 0)
+            await self._look(share=0.0, cap=0)
 
     async def _look(self, share: float, cap: int) -> Visits:
-        """Renew the shift. Each proxy gets its part of the cap."""
-        procedure, gauges = self._procedure, self._gauges
+        """Renew the shift, and return the visitors' counts. Each proxy gets a part of the cap, by its share of the requests."""
+        procedure = self._procedure
+        gauges = self._gauges
         serving = serving_replicas(self._machine, self._task.workload)
-        if len(serving) < 2 or all((task.id, task.restarts) != (self._task.id, self._task.restarts) for task in serving):
+        still_serves = any(task.id == self._task.id and task.restarts == self._task.restarts for task in serving)
+        if len(serving) < 2 or not still_serves:
             raise MeasurementError("a replica has stopped being ready: measure again when all are")
         misses_share = PROXY_MISSES_SHARE + procedure.usual.bad_share
         shift = Shift(procedure.row.id, next(self._serials), self._task.id, LEASE_MS, share, 0, procedure.latency_s, misses_share)
         total = sum(gauges.by_node.values())
-        shares = {node: own / total / (len(gauges.has_shift.get(node, ())) or 1) for node, own in gauges.by_node.items()}
-        parts = {node: part_of_cap(cap, part) for node, part in shares.items()}
+        parts = {}
+        for node, requests in gauges.by_node.items():
+            proxies = len(gauges.has_shift.get(node, ())) or 1
+            parts[node] = part_of_cap(cap, requests / total / proxies)
         known = len(gauges.shifted)
         visits = await gauges.look({node: replace(shift, in_flight_max=part) for node, part in parts.items()})
         self._served += len(gauges.shifted) - known

@@ -1,4 +1,8 @@
-"""What the two ways to measure share: the time, the gauges, the progress, and how findings become a result."""
+"""What the two ways to measure a replica's capacity (live.py and generated.py) share.
+
+That is the time that is left, the readings of the visitors' requests and of the CPU, the lines of progress for the user, and how
+the findings of a search become a result.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +25,9 @@ if TYPE_CHECKING:
     from loggos.capacity.measure.search import Search
     from loggos.fleet.agent.agent import Agent
 
-LOOK_S: Final = 1.0  # between two looks at the visitors
-REQUESTS_MIN: Final = 50
-NOTED_DRIFT: Final = 0.08  # which lowers a result by about a tenth
+LOOK_S: Final = 1.0  # between two readings of the visitors' requests
+REQUESTS_MIN: Final = 50  # in all steps together, without which there is no result
+NOTED_DRIFT: Final = 0.08  # of the replica's speed, from which a note mentions it; this much lowers a result by about a tenth
 NOTED_RATIO: Final = 1.1  # of the rate of a step without bad requests to the result, from which a note explains the difference
 USUAL_S: Final = 5.0  # for which the service is watched before anything changes
 
@@ -39,7 +43,7 @@ class Procedure:
         self.goal = goal_of(self.spec)
         self.latency_s = self.goal.planning_latency_s
         self.gauges = Gauges(context, row.service, self.latency_s)
-        self.usual = Visits(0.0)
+        self.usual = Visits(0.0)  # how the visitors fared before the measurement; `watch_usual` sets it, and `usual_cpu`
         self.usual_cpu = CpuUse({}, {})
         self.lines: list[str] = []
         self.notes: list[str] = []
@@ -69,10 +73,11 @@ class Procedure:
         self.lines.append(f"{figure(step.rate):>7} requests/s: {latencies}, {bad}")
 
     def note_machine(self, node: int, limit: str, use: CpuUse) -> None:
-        """Say so if the result may be that of the replica's machine. `use` is that during the search."""
+        """Add a note if the replica's machine may have limited the result. `use` is the use of CPU during the search."""
+        busy = use.busy.get(node, 0.0)
         if limit == "node":
             self.notes.append(f"The machine of node {node} ran out of CPU, so a replica may take more on another machine.")
-        elif (busy := use.busy.get(node, 0.0)) >= FULL_SHARE and limit != "cpu":
+        elif busy >= FULL_SHARE and limit != "cpu":
             self.notes.append(
                 f"The machine of node {node} was {min(100 * busy, 100):.0f} % busy, which may have lowered the result."
             )
@@ -103,7 +108,7 @@ class Procedure:
 
 
 def limit_with(shared: Shared | None, total_per_s: float, own: str) -> str:
-    """Return the limit of a replica that saturates when the service has the load `total_per_s`."""
+    """Return "shared" if a used service saturates at about the replica's `total_per_s`, and otherwise its `own` limit."""
     return "shared" if shared is not None and shared.per_s <= SHARED_RATIO * total_per_s else own
 
 

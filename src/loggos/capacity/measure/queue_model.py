@@ -35,6 +35,7 @@ ARRIVALS_MIN: Final = 20  # a band with fewer borrows the latencies of those bel
 CHANCE: Final = 2.0  # over the requests of a step, the variance of its speed by chance; twice Poisson's, as they end in bursts
 FITS: Final = 2  # of the steps' speeds and the levels' rates in turn, after which neither changes much
 DEVIATIONS: Final = tuple(half / 2 for half in range(-6, 7))  # the speeds for which it predicts, in standard deviations
+NEGLIGIBLE_SHARE: Final = 1e-7  # of the time; a band with less is left out of a prediction
 
 
 class Request(NamedTuple):
@@ -47,6 +48,8 @@ class Request(NamedTuple):
 
 @dataclass(slots=True)
 class _Band:
+    """What happened at some neighbouring levels: the time spent there, and the requests that ended and arrived there."""
+
     time_s: float = 0.0
     ended: int = 0
     latencies_s: list[float] = field(default_factory=list)  # sorted, of the requests that arrived; infinite for a failure
@@ -63,30 +66,40 @@ class Step:
         self.span_s = until_s - from_s
         self.is_warm_up = False  # then it counts as little as a distant step
         self.bands: defaultdict[int, _Band] = defaultdict(_Band)
-        events = []
+        ended = self._fill_bands(requests, from_s, until_s, cap)
+        self.latencies_s = sorted(latency_s for band in self.bands.values() for latency_s in band.latencies_s)
+        self.served_per_s = ended / self.span_s
+        self.offered_per_s = len(self.latencies_s) / (sum(band.time_s for band in self.bands.values()) or self.span_s)
+
+    def _fill_bands(self, requests: Iterable[Request], from_s: float, until_s: float, cap: float) -> int:
+        """Replay the arrivals and the ends of the requests in the order of time. Return how many ended within the step."""
+        events = []  # the time, the change of the level, and for an arrival the latency
         for sent_s, latency_s, is_ok in requests:
-            events += [(sent_s, 1, latency_s if is_ok else inf), (sent_s + max(latency_s, 1e-6), -1, 0.0)]
-        level = ended = 0
+            events.append((sent_s, 1, latency_s if is_ok else inf))
+            events.append((sent_s + max(latency_s, 1e-6), -1, 0.0))
+        level = 0
+        ended = 0
         last_s = from_s
         for at_s, change, latency_s in sorted(events):
             if at_s >= from_s:
                 band = self.bands[bisect_right(BANDS, level) - 1]
-                is_free = level < max(cap, CAP_MIN)
-                band.time_s += is_free * (min(at_s, until_s) - last_s)
+                is_below_cap = level < max(cap, CAP_MIN)
+                if is_below_cap:
+                    band.time_s += min(at_s, until_s) - last_s
                 last_s = at_s
                 if at_s >= until_s:
                     break
-                ended += change < 0
-                band.ended += is_free and change < 0
                 if change > 0:
                     band.latencies_s.append(latency_s)
+                else:
+                    ended += 1
+                    if is_below_cap:
+                        band.ended += 1
             level += change
         self.bands[0].time_s += max(until_s - last_s, 0.0)
         for band in self.bands.values():
             band.latencies_s.sort()
-        self.latencies_s = sorted(each for band in self.bands.values() for each in band.latencies_s)
-        self.served_per_s = ended / self.span_s
-        self.offered_per_s = len(self.latencies_s) / (sum(band.time_s for band in self.bands.values()) or self.span_s)
+        return ended
 
     def quantile_s(self, share: float) -> float:
         """Return a quantile of the latencies, or 0 if there was no request. A failure counts as infinite."""
@@ -103,6 +116,7 @@ class QueueModel:
     def __init__(self, steps: Sequence[Step], rate: float) -> None:
         self._rate = rate
         distances = [inf if step.is_warm_up else (log(step.rate / rate) / NEARNESS) ** 2 / 2 for step in steps]
+        # Each step with its weight, which falls with the distance of its rate, and for each band the steps' data for it.
         self._steps = [
             (max(exp(min(distances) - distance), WEIGHT_MIN), step) for distance, step in zip(distances, steps, strict=True)
         ]
@@ -111,9 +125,9 @@ class QueueModel:
         ]
         self._ending_per_s = self._ending_rates([1.0] * len(steps))
         self.top_per_s = self._ending_per_s[-1]  # at which requests end when it is busiest
-        self._turn_s = 1 / max(self.top_per_s, *(step.served_per_s for step in steps))
+        self._turn_s = 1 / max(self.top_per_s, *(step.served_per_s for step in steps))  # the wait for each request ahead
         for _ in range(FITS):
-            speeds, self.drift = self._speeds()  # the second is the standard deviation of their logarithms
+            speeds, self.drift = self._speeds()
             self._ending_per_s = self._ending_rates(speeds)
 
     def _ending_rates(self, speeds: Sequence[float]) -> list[float]:
@@ -123,7 +137,7 @@ class QueueModel:
         for (weight, step), speed in zip(self._steps, speeds, strict=True):
             for number, band in step.bands.items():
                 times_s[number] += weight * speed * band.time_s
-        top = len(BANDS) - 1
+        top = len(BANDS) - 1  # The bands from `top` on share one rate, because each alone has too few requests.
         while top > 1 and sum(ended[top:]) < max(TOP_SHARE * sum(ended), TOP_REQUESTS_MIN):
             top -= 1
         rates = [(sum(ended[top:]) or 1) / (sum(times_s[top:]) or 1)] * len(BANDS)
@@ -132,17 +146,26 @@ class QueueModel:
         return rates
 
     def _speeds(self) -> tuple[list[float], float]:
-        """Return the speed of each step, and their drift. Neither includes what chance explains in so few requests."""
-        counts, logs = [], []
+        """Return the speed of each step, and the *drift*: the standard deviation of the speeds' logarithms.
+
+        Neither includes what chance explains in so few requests.
+        """
+        counts = []
+        logs = []  # of each step's ended requests over those that the usual speed would give
         for _, step in self._steps:
-            counts.append(1 + sum(band.ended for band in step.bands.values()))
+            count = 1 + sum(band.ended for band in step.bands.values())
             expected = 1 + sum(band.time_s * self._ending_per_s[number] for number, band in step.bands.items() if number)
-            logs.append(log(counts[-1] / expected))
+            counts.append(count)
+            logs.append(log(count / expected))
         weights = [weight * count for (weight, _), count in zip(self._steps, counts, strict=True)]
         mean = fmean(logs, weights)
         chance = fmean([CHANCE / count for count in counts], weights)
-        variance = max(fmean([(each - mean) ** 2 for each in logs], weights) - chance, 0.0)
-        speeds = [exp((each - mean) * variance / (variance + CHANCE / count)) for each, count in zip(logs, counts, strict=True)]
+        variance = max(fmean([(log_speed - mean) ** 2 for log_speed in logs], weights) - chance, 0.0)
+        # A step with few requests is pulled towards the usual speed.
+        speeds = [
+            exp((log_speed - mean) * variance / (variance + CHANCE / count))
+            for log_speed, count in zip(logs, counts, strict=True)
+        ]
         return speeds, sqrt(variance)
 
     def bad_share(self, latency_s: float) -> float:
@@ -152,7 +175,7 @@ class QueueModel:
         return fmean(shares, [exp(-(deviation**2) / 2) for deviation in DEVIATIONS])
 
     def _bad_share_at(self, rate: float, bad_at: Callable[[int], float]) -> float:
-        """Return the same at the usual speed, for which a slower stretch is a higher rate."""
+        """Return the share of bad requests at `rate` and the usual speed. `bad_at` gives that share for each band."""
         if rate >= self._ending_per_s[-1]:
             return 1.0
         shares = [1.0]  # of the time in each band, but for a constant factor
@@ -160,13 +183,15 @@ class QueueModel:
         for number in range(1, len(BANDS)):
             ratio = min(rate / self._ending_per_s[number], RATIO_MAX)
             levels = BANDS[number + 1] - BANDS[number] if number + 1 < len(BANDS) else inf
-            shares.append(last * (levels if ratio == 1 else ratio * (1 - ratio**levels) / (1 - ratio)))
+            # Each level has `ratio` times the share of the level below, so a band's share is the sum of a geometric series.
+            series = levels if ratio == 1 else ratio * (1 - ratio**levels) / (1 - ratio)
+            shares.append(last * series)
             last *= ratio**levels
             if last > 1:  # so that nothing overflows
                 shares = [share / last for share in shares]
                 last = 1.0
         total = sum(shares)
-        return sum(share * bad_at(number) for number, share in enumerate(shares) if share > 1e-7 * total) / total
+        return sum(share * bad_at(number) for number, share in enumerate(shares) if share > NEGLIGIBLE_SHARE * total) / total
 
     def level_max(self, latency_s: float, share: float) -> int:
         """Return how many requests may be in flight, so that at most `share` of the last to arrive exceed `latency_s`."""
@@ -176,7 +201,8 @@ class QueueModel:
     def _bad_at(self, number: int, latency_s: float, *, is_cautious: bool = False) -> float:
         """Return the share of bad requests among those that arrive in a band.
 
-        Each request ahead adds its turn to a latency that is borrowed. At worst, the latency is in proportion to the level.
+        A band with too few arrivals borrows the latencies of lower bands, and adds the turns of the further requests ahead. With
+        `is_cautious`, a borrowed latency grows in proportion to the level instead, which is the worst case.
         """
         arrivals = bad = 0.0
         for lower in range(number, -1, -1):
