@@ -29,10 +29,12 @@ def _ms(seconds: float) -> str:
 def cells(view: DatabaseView) -> list[str]:
     """Return a database's row for COLUMNS."""
     primary = f"node {view.primary.node}" if view.primary else "none"
-    backup = _moment(view.archive.base_backup_ms) + " (the archive is failing)" * bool(view.archive.failure)
+    backup = _moment(view.archive.base_backup_ms) if view.has_archive else ""
+    if view.has_archive and view.archive.failure:
+        backup += " (the archive is failing)"
     size = _size(view.activity.data_bytes if view.activity else None)
     instances = f"{view.working}/{len(view.instances)}"
-    return [view.name, view.state, instances, primary, _size(view.lag_bytes), backup * view.has_archive, size]
+    return [view.name, view.state, instances, primary, _size(view.lag_bytes), backup, size]
 
 
 def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
@@ -40,43 +42,51 @@ def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
     yield f"{text.styled(view.name, bold=True)}: {text.coloured(view.state)}"
     yield from (text.wrapped(value, label.ljust(18)) for label, value in _facts(view) if value)
     rows = [
-        (str(each.replica), str(each.node or ""), each.role, each.state, str(each.timeline or ""), _size(each.lag_bytes))
-        for each in view.instances
+        (
+            str(instance.replica),
+            str(instance.node or ""),
+            instance.role,
+            instance.state,
+            str(instance.timeline or ""),
+            _size(instance.lag_bytes),
+        )
+        for instance in view.instances
     ]
     if rows:
         yield from ("", *text.table(("replica", "node", "role", "state", "timeline", "lag"), rows))
-    queues = [(each.name, f"{each.jobs:,}", f"{each.stalled_s:,} s" if each.stalled_s else "") for each in view.queues or ()]
+    queues = [(queue.name, f"{queue.jobs:,}", f"{queue.stalled_s:,} s" if queue.stalled_s else "") for queue in view.queues or ()]
     if queues:
         yield from ("", *text.table(("queue", "backlog", "none taken for"), queues))
     if slowest.locks:
         yield from ("", *text.table(_LOCK_COLUMNS, list(map(_lock_cells, slowest.locks))))
-    statements = [(_ms(each.mean_s), _ms(each.max_s), f"{each.calls:,}", each.text) for each in slowest.statements]
+    statements = [(_ms(query.mean_s), _ms(query.max_s), f"{query.calls:,}", query.text) for query in slowest.statements]
     if statements:
         yield from ("", *text.table(("mean", "longest", "calls", "slowest statements"), statements))
     elif slowest.unavailable:
         yield from ("", text.wrapped(slowest.unavailable))
-    problems = (f"{each.what}. {each.cause}. {each.remedy}." for each in view.problems)
+    problems = (f"{problem.what}. {problem.cause}. {problem.remedy}." for problem in view.problems)
     for notice in filter(None, (*problems, *view.notices, view.failover_obstacle, view.archive.failure)):
         yield from ("", text.wrapped(notice, "! "))
 
 
-def _lock_cells(each: LockSession) -> tuple[str, ...]:
-    if not each.pid:
-        return "0", "", each.state, "", "", "", ""
-    blockers = [str(pid) for pid in each.blocked_by[:_BLOCKERS_SHOWN]]
-    if len(each.blocked_by) > _BLOCKERS_SHOWN:
+def _lock_cells(session: LockSession) -> tuple[str, ...]:
+    if not session.pid:
+        return "0", "", session.state, "", "", "", ""
+    blockers = [str(pid) for pid in session.blocked_by[:_BLOCKERS_SHOWN]]
+    if len(session.blocked_by) > _BLOCKERS_SHOWN:
         blockers.append("…")
-    waited = f"{each.waited_s:.0f} s" if blockers else ""
-    return str(each.pid), each.client, each.state, f"{each.open_s:.0f} s", waited, ", ".join(blockers), each.text
+    waited = f"{session.waited_s:.0f} s" if blockers else ""
+    return str(session.pid), session.client, session.state, f"{session.open_s:.0f} s", waited, ", ".join(blockers), session.text
 
 
 def _facts(view: DatabaseView) -> Iterator[tuple[str, str]]:
+    """Yield the label and the value of each line in a database's description. A value that is not known is empty."""
     activity = view.activity or Activity()
     yield "used by", ", ".join(view.used_by) or "nothing"
     yield "last test commit", _moment(view.wrote_ms) if view.wrote_ms else ""
     yield "size", _size(activity.data_bytes)
     yield "connections", activity.connections_text
-    yield "held by", ", ".join(f"{each.service}: {each.count}" for each in view.connections if each.count)
+    yield "held by", ", ".join(f"{user.service}: {user.count}" for user in view.connections if user.count)
     yield "commits", "" if activity.commits_per_s is None else f"{activity.commits_per_s:,.1f}/s"
     if view.has_archive:
         yield "earliest restore", _moment(view.archive.earliest_ms)

@@ -19,7 +19,7 @@ from loggos.cli.fleet.session import exec_command, run_database_session
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.fleet.managed.views import DatabaseView
 
-FAILOVER_S: Final = 35.0
+FAILOVER_S: Final = 35.0  # for which a command waits for a database to get a primary
 PROMOTION_S: Final = 5.0  # Patroni promotes an only instance one or two loops after `apply` has called it ready
 
 DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
@@ -51,8 +51,11 @@ def psql(
     """
     if admin and role:
         raise InputError("--admin and --role name different users: leave out one")
-    command = ["psql", *([] if os.isatty(0) else ["--set=ON_ERROR_STOP=1"]), *(options or ())]
-    if admin or role:
+    command = ["psql"]
+    if not os.isatty(0):
+        command.append("--set=ON_ERROR_STOP=1")
+    command += options or ()
+    if admin or role:  # Either of the following calls ends this command, with psql's exit code.
         run_database_session(cluster, running_database(cluster, name), command, is_admin=admin, role=role)
     exec_command(running_database(cluster, name), command, cluster=cluster)
 
@@ -99,7 +102,9 @@ def import_dump(
         raise InputError(f"cannot read {file}: {error.strerror}") from None
     with opened as source:
         names = ",".join(without or ()).replace(",", " ").split()
-        command = ["import", *(f"--without={each}" for each in names), *(["--json"] if as_json else [])]
+        command = ["import", *(f"--without={left_out}" for left_out in names)]
+        if as_json:
+            command.append("--json")
         run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
 
 
@@ -119,9 +124,9 @@ def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = F
 
 def await_primary(read_view: Callable[[], DatabaseView], quiet_s: float = PROMOTION_S) -> None:
     """Wait until a database has a primary, and say so only after `quiet_s`. Raises CommandError."""
-    view = poll(read_view, quiet_s, 0.25, until=lambda each: each.primary is not None)
+    view = poll(read_view, quiet_s, pause_s=0.25, until=lambda latest: latest.primary is not None)
     if view.primary is not None:
         return
     warn(f"{view.name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
-    if not poll(lambda: read_view().primary, FAILOVER_S, 1):
+    if not poll(lambda: read_view().primary, FAILOVER_S, pause_s=1):
         raise CommandError(Situation.REJECTED, f"{view.name} has no primary: see `loggos fleet why {view.name}`")

@@ -46,11 +46,13 @@ def tunnel(
         running_database(cluster, name, is_any_kind=True)
         entrance = Entrance(listener, Path(folder, "ca.pem"), partial(_print_url, name, LOOPBACK, as_json))
         failures = 0
-        while failures < (ATTEMPTS if entrance.url else 1):
+        while failures < (ATTEMPTS if entrance.url else 1):  # A tunnel that has never opened has no URL, and is not retried.
             reason = entrance.serve(api, name, role, warn)
-            failures = 0 if entrance.was_open else failures + 1
             if entrance.was_open:
+                failures = 0
                 warn(f"the tunnel has lost its connections, and opens again: {reason}")
+            else:
+                failures += 1
             time.sleep(PAUSE_S)
         raise CommandError(Situation.NEGATIVE_RESULT, f"the tunnel cannot be opened: {reason}. See `loggos db show {name}`")
 

@@ -9,7 +9,7 @@ import textwrap
 from collections import Counter
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 from typer import Argument, Exit, Option
 
@@ -22,6 +22,8 @@ from loggos.local.doctor.examination import examine
 from loggos.local.doctor.finding import Finding
 from loggos.local.doctor.subject import find_subject
 from loggos.node.config import is_host
+
+_WIDTH_MIN: Final = 40  # columns for a finding's text, however narrow the terminal is
 
 
 def doctor(
@@ -58,8 +60,10 @@ def doctor(
 
 
 def _show(finding: Finding) -> None:
-    label = f"{'FAILED' if finding.verdict == 'failed' else finding.verdict:<9}{finding.check:<12}"
-    width = max(shutil.get_terminal_size().columns - len(label), 40) if sys.stdout.isatty() else sys.maxsize
+    """Print a finding: its verdict and its check, and beside them its evidence and its remedy, wrapped on a terminal."""
+    verdict = "FAILED" if finding.verdict == "failed" else finding.verdict
+    label = f"{verdict:<9}{finding.check:<12}"
+    width = max(shutil.get_terminal_size().columns - len(label), _WIDTH_MIN) if sys.stdout.isatty() else sys.maxsize
     wrapper = textwrap.TextWrapper(width, break_long_words=False, break_on_hyphens=False)
     lines = [line for text in (finding.evidence, finding.remedy) if text for line in wrapper.wrap(f"{escape_controls(text)}.")]
     print(label + f"\n{' ' * len(label)}".join(lines), flush=True)

@@ -29,10 +29,10 @@ def exported(variables: Mapping[str, str]) -> Iterator[None]:
 
 
 def export_job_cluster(hosts: str) -> None:
-    """Lead a submitted job's URLs, which name no address, to its cluster. This lasts until the enclosing `exported` ends."""
+    """Make `hosts` the cluster for a submitted job's URLs, which name no address, until the enclosing `exported` ends."""
     os.environ[CLUSTER_VARIABLE] = hosts
 
 
 def export_jobs_directory(directory: Path) -> None:
-    """Keep a job's code and its workers on this absolute directory of jobs, although the working directory changes."""
+    """Set the absolute directory of jobs, so that a job's code and its workers find it after the working directory changes."""
     os.environ["LOGGOS_JOBS"] = str(directory)

@@ -38,6 +38,7 @@ def status(as_json: JsonOption = False) -> None:
 
 
 def _show(as_json: bool) -> str:
+    """Print the state of the firewall, and return its name, such as "protected"."""
     state = firewall_state()
     rows = {"Closed ports": state.closed_ports, "Admitted": state.admitted, "Tasks' ports open to all": state.open_ports}
     lines = [describe_firewall(state), *(f"{name}: {', '.join(map(str, row))}" for name, row in rows.items() if row)]
@@ -52,11 +53,13 @@ def on(as_json: JsonOption = False) -> None:
     Example: loggos firewall on
     """
     files, settings = _current()
-    if not read_node(files.config)[1].exists():
+    _, members_file = read_node(files.config)
+    if not members_file.exists():
         raise ConfigError(
             "the node has not yet run this release, so its members would be shut out: run `sudo loggos restart` first"
         )
-    runner = require_installed("firewall")[0] / RUNNER
+    units, _ = require_installed("firewall")
+    runner = units / RUNNER
     if runner.exists() and "--node-user" not in runner.read_text("utf-8"):
         raise ConfigError("the tasks have no users of their own, by which the rules recognise them: repeat --install with sudo")
     _apply(files, replace(settings, is_on=True), as_json)
@@ -80,10 +83,14 @@ def allow(what: Exemption, as_json: JsonOption = False) -> None:
     """
     files, settings = _current()
     added = _parse(what)
-    if added.ports and added.ports[0] in read_node(files.config)[0]:
-        raise ConfigError(f"{what} is a port between nodes, which cannot be opened to all: allow an address or a network instead")
+    if added.ports:
+        closed_ports, _ = read_node(files.config)
+        if added.ports[0] in closed_ports:
+            advice = "allow an address or a network instead"
+            raise ConfigError(f"{what} is a port between nodes, which cannot be opened to all: {advice}")
     networks = tuple(sorted({*settings.networks, *added.networks}))
-    _apply(files, Settings(settings.is_on, networks, tuple(sorted({*settings.ports, *added.ports}))), as_json)
+    ports = tuple(sorted({*settings.ports, *added.ports}))
+    _apply(files, Settings(settings.is_on, networks, ports), as_json)
 
 
 @firewall_app.command()
@@ -94,8 +101,9 @@ def revoke(what: Exemption, as_json: JsonOption = False) -> None:
     """
     files, settings = _current()
     removed = _parse(what)
-    networks = tuple(each for each in settings.networks if each not in removed.networks)
-    changed = Settings(settings.is_on, networks, tuple(each for each in settings.ports if each not in removed.ports))
+    networks = tuple(network for network in settings.networks if network not in removed.networks)
+    ports = tuple(port for port in settings.ports if port not in removed.ports)
+    changed = Settings(settings.is_on, networks, ports)
     if changed == settings:
         allowed = ", ".join(map(str, (*settings.networks, *settings.ports))) or "none"
         raise ConfigError(f"{what} was not allowed on this machine: name one of its exceptions ({allowed})")
@@ -114,6 +122,7 @@ def _current() -> tuple[NodeFiles, Settings]:
 
 
 def _parse(what: str) -> Settings:
+    """Return settings that have only the port or the network in this text. Raises ConfigError."""
     if what.isdecimal() and 0 < int(what) < 1 << 16:
         return Settings(ports=(int(what),))
     try:

@@ -66,7 +66,7 @@ class ClusterOptions(OptionGroup):
 
     def request(self, environment: Mapping[str, str]) -> SetupRequest:
         """Return the options with the secrets that a restore needs from this computer. Raises ConfigError."""
-        extras = {name.strip().lower() for each in self.extra or () for name in each.split(",")}
+        extras = {name.strip().lower() for listed in self.extra or () for name in listed.split(",")}
         if unknown := sorted(extras - {*EXTRAS, "all"}):
             raise ConfigError(f"{unknown[0]!r} is not an extra: choose from {', '.join(sorted(EXTRAS))} and all")
         if "all" in extras:
@@ -79,7 +79,8 @@ class ClusterOptions(OptionGroup):
         if prefixes:
             extras.add("backup")
         secrets = {name: value for name, value in environment.items() if name.startswith(prefixes) and name.isidentifier()}
-        if self.restore and (passphrase := read_passphrase(self.passphrase_file)):
+        passphrase = read_passphrase(self.passphrase_file) if self.restore else None
+        if passphrase:
             secrets[PASSPHRASE_VARIABLE] = passphrase
         return SetupRequest(
             self.name, self.advertise, frozenset(extras), self.restore, self.replace or 0, self.accept_loss, secrets
@@ -104,11 +105,12 @@ def setup(
     with connected(destinations, _show) as machines:
         facts = inspect(machines)
         plans = dict(zip(machines, setup_plan.plan_setup(facts, request, wheel.version), strict=True))
-        if not any(each.node for each in facts) and not request.restore:
+        if not any(inspected.node for inspected in facts) and not request.restore:
             laptop.check_name_is_free(request.name or "loggos")
         lines = setup_plan.describe(list(plans.values()), request, wheel)
         if request.accepts_loss:
-            lines += _describe_loss(next(each for each in machines if plans[each].facts.node), request.replaces)
+            member = next(machine for machine in machines if plans[machine].facts.node)
+            lines += _describe_loss(member, request.replaces)
         is_done = all(plan.role is Role.KEEP and not plan.extras for plan in plans.values())
         _confirm([*lines, "This computer gets a profile of the cluster, which becomes its current context."], yes or is_done)
         with _repeatable():
@@ -118,14 +120,16 @@ def setup(
 
 
 def _describe_loss(machine: RemoteMachine, node: int) -> list[str]:
+    """Ask a machine that is a member, and return a sentence on the data of which `node` has the last copy, if there is any."""
     data = find_member(list_members(machine), node).data
     loss = describe_loss(data) if data else ""
     return [f"Node {node} has the last copy of {loss}, which will be lost permanently."] if loss else []
 
 
 def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, as_json: bool) -> None:
+    """Wait for all members, give this computer its profile, run `doctor` on each machine, and print the result."""
     machines[0].note("checking the cluster")
-    nodes = {machine: each.node for machine, each in zip(machines, inspect(machines), strict=True) if each.node}
+    nodes = {machine: facts.node for machine, facts in zip(machines, inspect(machines), strict=True) if facts.node}
     members = await_members(nodes)
     first = nodes[machines[0]]
     context, profile = laptop.connect_laptop(machines, first, members, is_restored=bool(request.restore))
@@ -139,16 +143,21 @@ def _finish_setup(machines: Sequence[RemoteMachine], request: SetupRequest, *, a
         warn(warning)
     if as_json:
         described = [
-            {"machine": each.destination, "node": nodes[each].id, "findings": [asdict(found) for found in findings[each]]}
-            for each in machines
+            {
+                "machine": machine.destination,
+                "node": nodes[machine].id,
+                "findings": [asdict(finding) for finding in findings[machine]],
+            }
+            for machine in machines
         ]
         result = {"cluster": first.cluster, "context": context, "profile": str(profile), "machines": described}
         print(json.dumps({**result, "warnings": warnings}))
     else:
-        up = sum(each.is_connected for each in members)
+        up = sum(member.is_connected for member in members)
         print(f"Cluster {first.cluster!r} has {counted(len(members), 'node')}, of which {up} {'is' if up == 1 else 'are'} up.")
         print(f"Commands on this computer use it, as the context {context}. Keep a copy of its profile: {_short(profile)}")
-    if unfit := [each.destination for each in machines if any(found.verdict == "failed" for found in findings[each])]:
+    unfit = [machine.destination for machine in machines if any(finding.verdict == "failed" for finding in findings[machine])]
+    if unfit:
         warn(f"`loggos doctor` has failed on {', '.join(unfit)}: correct what it reports above, and run this command again")
         raise Exit(Situation.NEGATIVE_RESULT.exit_code)
 
@@ -175,14 +184,18 @@ def upgrade(
         if outdated:
             _confirm(upgrading.describe(outdated, wheel), yes)
             with _repeatable():
-                upgrading.upgrade({by_destination[each.destination]: each for each in outdated}, wheel)
-        nodes = {by_destination[each.destination]: each.node for each in facts if each.node}
+                upgrading.upgrade({by_destination[inspected.destination]: inspected for inspected in outdated}, wheel)
+        nodes = {by_destination[inspected.destination]: inspected.node for inspected in facts if inspected.node}
         named = {node.id for node in nodes.values()}
-        others = [each.node for each in await_members(nodes) if each.node not in named]
+        others = [member.node for member in await_members(nodes) if member.node not in named]
     for node in others:
         warn(f"the machine of node {node} was not named. The feature level rises only once that node is upgraded too")
     if as_json:
-        print(json.dumps({"version": wheel.version, "upgraded": [each.destination for each in outdated], "other_nodes": others}))
+        print(
+            json.dumps(
+                {"version": wheel.version, "upgraded": [inspected.destination for inspected in outdated], "other_nodes": others}
+            )
+        )
     elif outdated:
         print(f"Upgraded {counted(len(outdated), 'machine')} to Loggos {wheel.version}.")
     else:
@@ -212,7 +225,7 @@ def _show(line: str) -> None:
 
 
 def _confirm(lines: Sequence[str], yes: bool) -> None:
-    """Show a plan, also if nobody is asked."""
+    """Show a plan, and ask whether to carry it out. With `yes`, the plan is still shown."""
     for line in lines:
         _show(line)
     confirm(yes=yes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import isnan
 from typing import TYPE_CHECKING, Final
 
 from loggos.cli.plan_data import report_findings
@@ -38,18 +39,25 @@ def forecast_peak(
     from loggos.planner.report.figures import Outlook
     from loggos.planner.report.growth import peaks_from_paths
 
-    found = forecast(series, horizon.ahead_s, seed=SEED, lead_s=horizon.lead_s, force=force, maximum=maximum)
+    result = forecast(series, horizon.ahead_s, seed=SEED, lead_s=horizon.lead_s, force=force, maximum=maximum)
     explained = FindingKind.HORIZON if horizon.reason else None  # the plan itself says that the history is short
-    report_findings([finding for finding in found.findings if finding.kind is not explained], quiet)
-    peak = estimate_peak(found.paths, found.median.times_s, 0.95).range
-    low, high = found.intervals[max(found.intervals)]
-    times = found.median.times_s.tolist()
-    ahead = zip(times, found.median.values.tolist(), low.values.tolist(), high.values.tolist(), strict=True)
-    history = [(at, value) for at, value in zip(series.times_s.tolist(), series.values.tolist(), strict=True) if value == value]
-    source = f"forecast of {series.name} from {len(series.values):,} points of {series.source or 'the data'} by {found.model}"
-    tested = next((score for score in found.scores if score.model == found.model), None)
+    report_findings([finding for finding in result.findings if finding.kind is not explained], quiet)
+    peak = estimate_peak(result.paths, result.median.times_s, 0.95).range
+
+    low, high = result.intervals[max(result.intervals)]  # the widest interval
+    times = result.median.times_s.tolist()
+    ahead = zip(times, result.median.values.tolist(), low.values.tolist(), high.values.tolist(), strict=True)
+    measured = zip(series.times_s.tolist(), series.values.tolist(), strict=True)
+    history = [(time_s, value) for time_s, value in measured if not isnan(value)]
+
+    source = f"forecast of {series.name} from {len(series.values):,} points of {series.source or 'the data'} by {result.model}"
+    tested = next((score for score in result.scores if score.model == result.model), None)
     if tested is not None:
         source += f", whose error was {tested.mase:.2f} of the seasonal naive one's in training, over {tested.origins} origins"
-    messages = [str(finding) for finding in found.findings]
-    later = peaks_from_paths(found.median.times_s, found.paths)
-    return peak, source, Outlook(history, list(ahead), lambda at: format_time(at)[:10], messages, later)
+    messages = [str(finding) for finding in result.findings]
+    later_peaks = peaks_from_paths(result.median.times_s, result.paths)
+
+    def format_day(time_s: float) -> str:
+        return format_time(time_s)[: len("YYYY-MM-DD")]
+
+    return peak, source, Outlook(history, list(ahead), format_day, messages, later_peaks)

@@ -36,7 +36,7 @@ def answer_for_machines(
             raise InputError(f"--machines {count}: add their CPU use, as a history with --data FILE, or as in --peak-cpu 60%")
         return MachinesAnswer(machines, plan_machines(machines, MONTHS))
     machines, load = _from_cpu(machines, source) if peak_cpu is None else _from_requests(machines, source)
-    horizon = chosen_horizon(load, months, 0.0, force)
+    horizon = chosen_horizon(load, months, lead_s=0.0, force=force)
     peak, description, outlook = forecast_peak(load, horizon, force, quiet=True, maximum=inf)  # demand does not end at 100 %
     machines = replace(machines, peak=outlook.today)
     plan = plan_machines(machines, horizon.ahead_s / MONTH_S, peak, description)
@@ -44,6 +44,7 @@ def answer_for_machines(
 
 
 def _from_cpu(machines: Machines, source: DataSource) -> tuple[Machines, Series]:
+    """Return the machines with any sign that they are saturated, and the series of their CPU use."""
     use = cpu_use(load_observation(source.data, source.reading, source.quiet), source.series, machines.count)
     report_findings(use.findings, source.quiet)
     return replace(machines, saturation=use.saturation), resampled(use.series, source.every, source.quiet)
@@ -51,8 +52,8 @@ def _from_cpu(machines: Machines, source: DataSource) -> tuple[Machines, Series]
 
 def _from_requests(machines: Machines, source: DataSource) -> tuple[Machines, Series]:
     """Scale the requests so that their recent peak is the machines' CPU use at the peak."""
-    found = load_observation(source.data, source.reading, source.quiet)
-    rate = request_rate(found, source.series, source.every, source.quiet)
+    observation = load_observation(source.data, source.reading, source.quiet)
+    rate = request_rate(observation, source.series, source.every, source.quiet)
     is_recent = rate.times_s > rate.times_s.max(initial=0) - RECENT_S
     peak_per_s = float(rate.values[is_recent].max(initial=0))
     if peak_per_s <= 0:

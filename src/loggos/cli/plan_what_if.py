@@ -19,8 +19,9 @@ class WhatIfCommand(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Parse the command line. Typer has no options with an optional value."""
-        pairs = zip(args, [*args[1:], "--"], strict=False)
-        words = ["--add-node=1" if word == "--add-node" and value.startswith("--") else word for word, value in pairs]
+        following = [*args[1:], "--"]  # The last word is treated as if an option followed it.
+        pairs = zip(args, following, strict=False)
+        words = ["--add-node=1" if word == "--add-node" and next_word.startswith("--") else word for word, next_word in pairs]
         return super().parse_args(ctx, words)
 
 
@@ -66,10 +67,10 @@ def what_if(
             state = with_peaks(state, changes)
             specs = with_proxy(state.tables, with_kept_counts(specs, submission.workloads))
             scenario = replace(scenario, specs=specs, queues=tuple(queues), changed=renewed(submission.workloads))
-    found = answer(state, scenario)
+    result = answer(state, scenario)
     if as_json:
-        print_json({**impact.as_object(found, scenario), "changes": changes})
+        print_json({**impact.as_object(result, scenario), "changes": changes})
     else:
-        print(*impact.answer_lines(found, scenario, len(state.members) + len(added)), sep="\n")
+        print(*impact.answer_lines(result, scenario, len(state.members) + len(added)), sep="\n")
         show_changes(changes)
-    raise typer.Exit(0 if found.impact.fits else 1)
+    raise typer.Exit(0 if result.impact.fits else 1)

@@ -42,7 +42,8 @@ def show_status(nodes: Sequence[dict[str, Any]], *, in_full: bool = False) -> No
     for line in _zone_lines(nodes):
         print(escape_controls(line))
     for node in nodes:
-        for problem in [node["error"]] if "error" in node else _process_problems(node):
+        problems = [node["error"]] if "error" in node else _process_problems(node)
+        for problem in problems:
             print(escape_controls(f"{node['address']}: {problem}"))
     for reason in dict.fromkeys([node["writes_refused"] for node in nodes if "writes_refused" in node]):
         print(f"the cluster is read-only: {reason}")
@@ -53,6 +54,7 @@ def _version(node: dict[str, Any]) -> str:
 
 
 def _serving(nodes: Sequence[dict[str, Any]]) -> str:
+    """Return one line that names all nodes, which must all serve."""
     places = []
     for node in nodes:
         place = f"{node['node']} at {node['address']}" if "node" in node else node["address"]
@@ -61,6 +63,7 @@ def _serving(nodes: Sequence[dict[str, Any]]) -> str:
 
 
 def _facts(nodes: Sequence[dict[str, Any]], *, with_version: bool) -> list[str]:
+    """Return clauses on what the nodes run: their version, their consensus engine, and how they enforce the tasks' limits."""
     facts = [f"version {_version(nodes[0])}"] if with_version else []
     if engines := sorted({str(node["consensus"]) for node in nodes if "consensus" in node}):
         facts.append(f"consensus engine: {', '.join(engines)}")
@@ -104,7 +107,8 @@ def _zone_lines(nodes: Sequence[dict[str, Any]]) -> list[str]:
     zones: dict[str, list[str]] = {}
     for node in nodes:
         if "zone" in node:
-            zones.setdefault(node["zone"], []).append(f"node {node['node']}{' (leader)' * (node['mode'] == 'leader')}")
+            mark = " (leader)" if node["mode"] == "leader" else ""
+            zones.setdefault(node["zone"], []).append(f"node {node['node']}{mark}")
     lines = [f"zone {zone}: {', '.join(names)}" for zone, names in sorted(zones.items())]
     if preferred := next((node["preferred_zone"] for node in nodes if "preferred_zone" in node), ""):
         doubt = "" if preferred in zones else ", but none of these nodes serves there: see `loggos members ls`"

@@ -1,7 +1,8 @@
 """A *spare*: a copy of a replica that gets no visitors, and the requests that a measurement sends it.
 
 A spare is a temporary task under another name, so no proxy, pool or address leads to it. Like a command of `fleet exec` it is a
-session, which has the service's identity, and which its shim ends when nobody reads its output. That needs no leader.
+*session*: it has the service's identity, and its shim, the process that supervises it, ends it when nobody reads its output. So a
+spare ends with its measurement, even while the cluster has no leader.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ READ_PAUSE_S: Final = 0.1
 FIRST_TIMEOUT_S: Final = 30.0  # for a path's first response, which may load the application
 _LOGIN: Final = re.compile(r"(?i)log[-_]?in|sign[-_]?in|authorize|sso\b")
 _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+_DRAWS: Final = 1 << 32  # the resolution of a random fraction
 
 
 def why_no_spare(spec: WorkloadSpec) -> str:
@@ -74,16 +76,17 @@ def answer_reads(context: Agent, host: Host) -> None:
     """Answer the requests that keep this node's spares running."""
 
     async def read(request: tuple[int, int, int]) -> tuple[int, int]:
-        task, *offsets = request
-        answer = await host.exchange(task, {"read": offsets}) or {}
-        sizes = [len(b64decode(data)) for data in answer.get("output", ("", ""))]
-        return offsets[0] + sizes[0], offsets[1] + sizes[1]
+        """Discard a task's output from two offsets on, and return the next offsets."""
+        task, stdout_at, stderr_at = request
+        answer = await host.exchange(task, {"read": [stdout_at, stderr_at]}) or {}
+        stdout, stderr = answer.get("output", ("", ""))
+        return stdout_at + len(b64decode(stdout)), stderr_at + len(b64decode(stderr))
 
     context.answer(READ, tuple[int, int, int], read)
 
 
 class Spare:
-    """The temporary task `name`, from when it was committed."""
+    """A spare that has been committed as the temporary workload `name`."""
 
     def __init__(self, context: Agent, name: str) -> None:
         self._context = context
@@ -91,34 +94,43 @@ class Spare:
 
     @property
     def task(self) -> Task | None:
-        """Its row, if it has one yet. Raises MeasurementError if it has ended."""
+        """The spare's task, or None if it has none yet. Raises MeasurementError if the spare has ended."""
         machine = self._context.machine
         task = next(iter(machine.tasks_of(self.name)), None)
         if task is not None and task.state is TaskState.ENDED and not task.stop_reason:
             raise MeasurementError(f"the replica without visitors {describe_exit(task)}")
-        if self.name not in machine.workloads or machine.workloads[self.name].is_stopped or (task and not task.is_active):
-            raise MeasurementError(f"the replica without visitors was stopped: {(task and task.stop_reason) or 'by a user'}")
+        is_stopped = self.name not in machine.workloads or machine.workloads[self.name].is_stopped
+        if is_stopped or (task and not task.is_active):
+            reason = task.stop_reason if task else ""
+            raise MeasurementError(f"the replica without visitors was stopped: {reason or 'by a user'}")
         return task
 
     async def keep(self, *, is_needed: bool) -> None:
-        """Read its output until cancelled, or until it has ended. That raises MeasurementError if it `is_needed`."""
+        """Keep the spare running by reading its output, until cancelled. Raises MeasurementError if it ends, and `is_needed`."""
         offsets = (0, 0)
-        with suppress(*[] if is_needed else [MeasurementError]):
+        try:
             while True:
-                if (task := self.task) is not None and task.epoch:
+                task = self.task
+                if task is not None and task.epoch:
                     with suppress(AgentUnreachableError):
                         offsets = await self._context.ask(task.node, READ, (task.id, *offsets), tuple[int, int])
                 await asyncio.sleep(READ_PAUSE_S)
+        except MeasurementError:
+            if is_needed:
+                raise
 
     async def started(self) -> tuple[Task, str]:
-        """Wait until it accepts connections, and return its row and its address. Raises MeasurementError."""
+        """Wait until the spare accepts connections, and return its task and its address. Raises MeasurementError."""
         context = self._context
-        while (task := self.task) is None or not task.is_published or task.node not in context.machine.nodes:
+        task = self.task
+        while task is None or not task.is_published or task.node not in context.machine.nodes:
             await context.changed(1.0)
-        own = _LOOPBACK_OF.get(context.config.host, context.config.host)
-        return task, join_address(
-            own if task.node == context.config.id else context.machine.nodes[task.node].offer.host, task.port
-        )
+            task = self.task
+        if task.node == context.config.id:
+            host = _LOOPBACK_OF.get(context.config.host, context.config.host)
+        else:
+            host = context.machine.nodes[task.node].offer.host
+        return task, join_address(host, task.port)
 
 
 async def first_response(getter: Getter, address: str, path: str) -> str:
@@ -159,17 +171,23 @@ async def generate(context: Agent, getters: Sequence[Getter], address: str, tria
         is_ok = False
         with suppress(OSError):
             async with asyncio.timeout(timeout_s):
-                is_ok = (await getter.get(address))[0] < 400
+                status, _ = await getter.get(address)
+                is_ok = status < 400
         requests.append(Request(due_s, clock.monotonic() - due_s, is_ok))
         in_flight -= 1
 
     from_s = due_s = clock.monotonic()
     async with asyncio.TaskGroup() as sending:
-        while (due_s := due_s - log((1 + context.env.entropy.below(1 << 32)) / (1 << 32)) / trial.rate) < from_s + trial.span_s:
+        while True:
+            fraction = (1 + context.env.entropy.below(_DRAWS)) / _DRAWS
+            due_s -= log(fraction) / trial.rate  # Exponential gaps make a Poisson process.
+            if due_s >= from_s + trial.span_s:
+                break
             await asyncio.sleep(due_s - clock.monotonic())
             lateness_s.append(clock.monotonic() - due_s)
             if in_flight < trial.in_flight_max:
                 in_flight += 1
-                sending.create_task(send(getters[len(lateness_s) % len(getters)], min(due_s, clock.monotonic())))
+                getter = getters[len(lateness_s) % len(getters)]
+                sending.create_task(send(getter, min(due_s, clock.monotonic())))
         await asyncio.sleep(from_s + trial.span_s - clock.monotonic())
     return Sent(requests, from_s, median(lateness_s))

@@ -1,4 +1,7 @@
-"""Resolves the hosts of a cluster's routes, to find out at which machines new visitors arrive."""
+"""Resolves the hosts of a cluster's routes, to find out at which machines new visitors arrive.
+
+The result is an `Entrance` for each host. The what-if engine uses it to predict how many visitors a lost machine would cost.
+"""
 
 from __future__ import annotations
 
@@ -33,17 +36,18 @@ class Resolved(NamedTuple):
 
 def resolve(host: str) -> Resolved:
     """Return what this machine's resolver knows of a host. Raises OSError."""
-    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
-    return Resolved(found[0][3].lower().removesuffix(".") or host, [str(each[4][0]) for each in found])
+    records = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+    _, _, _, canonical_name, _ = records[0]
+    return Resolved(canonical_name.lower().removesuffix(".") or host, [str(endpoint[0]) for *_, endpoint in records])
 
 
 def read_entrances(tables: Tables, resolver: Callable[[str], Resolved] = resolve) -> tuple[Entrance, ...]:
     """Return where each routed host leads. A cluster on loopback has no visitors from elsewhere, so nothing is resolved."""
-    proxies = [each for each in tables.revisions if built_in(each.workload).serves_routes]
+    proxies = [revision for revision in tables.revisions if built_in(revision.workload).serves_routes]
     if not proxies or all(is_loopback(node.offer.host) for node in tables.nodes):
         return ()
-    proxy = max(proxies, key=lambda each: each.number).spec
-    routed = {split_route(route).host for each in tables.revisions for route in each.spec.proxied}
+    proxy = max(proxies, key=lambda revision: revision.number).spec
+    routed = {split_route(route).host for revision in tables.revisions for route in revision.spec.proxied}
     if ANY_HOST in routed and proxy.dns is not None:
         routed.remove(ANY_HOST)
         routed.update(proxy.dns.names)
@@ -84,6 +88,7 @@ def _resolve_all(hosts: Sequence[str], resolver: Callable[[str], Resolved]) -> d
 
 
 def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved | str) -> Entrance:
+    """Return where a host leads, given its addresses or why it has none. Node 0 stands for an address that is no node's."""
     if isinstance(answer, str):
         return Entrance(host, error=answer)
     owners = _owners(tables, proxy)
@@ -92,12 +97,12 @@ def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved |
     ready = {task.node for task in tables.tasks if built_in(task.workload).serves_routes and task.is_published}
     entrance = Entrance(
         host,
-        nodes=tuple(owners.get(each, 0) for each in addresses if ":" not in each),
-        ipv6_nodes=tuple(owners.get(each, 0) for each in addresses if ":" in each),
-        foreign_addresses=tuple(each for each in addresses if each not in owners),
+        nodes=tuple(owners.get(address, 0) for address in addresses if ":" not in address),
+        ipv6_nodes=tuple(owners.get(address, 0) for address in addresses if ":" in address),
+        foreign_addresses=tuple(address for address in addresses if address not in owners),
         unserved_nodes=tuple(row.node for row in tables.nodes if row.node not in live & ready),
     )
-    if proxy.dns is None or not proxy.dns.covers(answer.name):
+    if proxy.dns is None or not proxy.dns.covers(answer.name):  # Loggos does not manage this host's records.
         return entrance
     return replace(
         entrance,
@@ -113,4 +118,4 @@ def _owners(tables: Tables, proxy: WorkloadSpec) -> dict[str, int]:
     for row in tables.nodes:
         for address in (row.offer.host, *visitor_addresses(proxy, row.offer)):
             nodes[address].add(row.node)
-    return {address: min(found) for address, found in nodes.items() if len(found) == 1}
+    return {address: min(claimants) for address, claimants in nodes.items() if len(claimants) == 1}

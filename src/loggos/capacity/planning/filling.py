@@ -1,4 +1,8 @@
-"""The time until each disk, volume and node's memory is full, and what grows in it. This is pure, and needs no numpy."""
+"""Forecasts when each disk, volume and node's memory is full, and finds what grows in it. This is pure, and needs no numpy.
+
+trend.py finds steady growth in a series. Besides its totals, a node records its *parts*: the size of each thing that takes up
+disk or memory there. A part's series is named NODE/KIND/NAME, such as 2/topic/orders or 2/service/web.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ FULL: Final[dict[Kind, float]] = {"disk": DISK_FULL, "memory": 0.9, "volume": 1.
 NODE_METRICS: Final = ("disk", "disk_total", "memory", "memory_total", "task_memory", "reserved_memory", "task_cpu")
 EXPLAINED: Final = 0.5  # the share of the growth that the known parts must have, to be named as its cause
 NAMED: Final = 0.2  # the share of the growth from which a further part is named
-ENLARGED: Final = 1.05  # times its size within the last hour; a warning then needs its evidence again
+ENLARGED: Final = 1.05  # times an earlier size in the last hour, above which a present warning needs its evidence again
 HISTORY_MIN_S: Final = 10 * MINUTE_S  # from the first to the last block of the shortest window
 REACH_FACTOR: Final = 12  # times the history, beyond which no time is given; 20 minutes give a disk's warning of 4 hours
 REMEDIES: Final[dict[Kind, str]] = {
@@ -79,7 +83,8 @@ class Filling(msgspec.Struct, frozen=True):
             return "unknown: too little history" if self.history_s < HISTORY_MIN_S else "not in sight"
         if self.trend.until_s and FULL[self.kind] < 1:
             return f"over {FULL[self.kind]:.0%} full in {span(self.trend.until_s)}"
-        return f"full in {span(self.trend.until_s or max(self.size_bytes - self.used_bytes, 0) / self.trend.per_s)}"
+        free_bytes = max(self.size_bytes - self.used_bytes, 0)
+        return f"full in {span(self.trend.until_s or free_bytes / self.trend.per_s)}"
 
     @property
     def growth(self) -> str:
@@ -93,26 +98,30 @@ class Filling(msgspec.Struct, frozen=True):
 
 def span(seconds: float) -> str:
     """Return a length of time in whole minutes, hours or days."""
-    units = ((DAY_S, "day"), (HOUR_S, "hour"))
-    unit_s, unit = next((each for each in units if seconds >= 2 * each[0]), (MINUTE_S, "minute"))
-    return counted(max(round(seconds / unit_s), 1), unit)
+    for unit_s, unit in ((DAY_S, "day"), (HOUR_S, "hour")):
+        if seconds >= 2 * unit_s:
+            return counted(round(seconds / unit_s), unit)
+    return counted(max(round(seconds / MINUTE_S), 1), "minute")
 
 
 def node_fillings(usage: Usage, known: Container[str] = ()) -> list[Filling]:
     """Return the disk and the memory of each node that has a history. `known` has the subjects of the present problems."""
-    nodes = sorted({each.node for each in usage.inputs.tables.nodes} - usage.missing.keys())
-    found = (_node_filling(usage, kind, node, f"{kind}/{node}" in known) for kind in ("disk", "memory") for node in nodes)
-    return [each for each in found if each is not None]
+    nodes = sorted({row.node for row in usage.inputs.tables.nodes} - usage.missing.keys())
+    fillings = (_node_filling(usage, kind, node, f"{kind}/{node}" in known) for kind in ("disk", "memory") for node in nodes)
+    return [filling for filling in fillings if filling is not None]
 
 
 def _node_filling(usage: Usage, kind: Kind, node: int, is_known: bool) -> Filling | None:
-    used, sizes = (_samples(usage, Key("node", str(node), metric)) for metric in (kind, f"{kind}_total"))
+    """Return the forecast for a node's disk or memory, or None without a history. `is_known` means it is a problem already."""
+    used = _samples(usage, Key("node", str(node), kind))
+    sizes = _samples(usage, Key("node", str(node), f"{kind}_total"))
     times = sorted(time_s for time_s in used if sizes.get(time_s))
     if not times:
         return None
     size = sizes[times[-1]]
     limit = FULL[kind] * size
-    levels = {time_s: used[time_s] - max(sizes[time_s] - size, 0) for time_s in times}  # a disk in a pool fills by shrinking
+    # A disk that shares a pool with others fills by shrinking, so its earlier use counts less what it has shrunk by since.
+    levels = {time_s: used[time_s] - max(sizes[time_s] - size, 0) for time_s in times}
     is_enlarged = any(size > ENLARGED * sizes[time_s] for time_s in times if time_s > times[-1] - HOUR_S)
     windows = MEMORY_WINDOWS if kind == "memory" else WINDOWS
     trend = earliest_trend(levels, limit, is_known=is_known and not is_enlarged, windows=windows)
@@ -131,12 +140,17 @@ def _within_reach(trend: Trend | None, history_s: int) -> Trend | None:
 
 def _is_capped(usage: Usage, node: int, used: dict[int, float], limit: float) -> bool:
     """Return whether only tasks grow, whose own limits stop them before the node's memory is full."""
-    tasks, reserved = (_samples(usage, Key("node", str(node), metric)) for metric in ("task_memory", "reserved_memory"))
-    rest = {time_s: value - tasks[time_s] for time_s, value in used.items() if time_s in tasks}
-    if not rest or not reserved:
+    of_tasks = _samples(usage, Key("node", str(node), "task_memory"))
+    reserved = _samples(usage, Key("node", str(node), "reserved_memory"))
+    outside_tasks = {time_s: value - of_tasks[time_s] for time_s, value in used.items() if time_s in of_tasks}
+    if not outside_tasks or not reserved:
         return False
-    limits_fit = rest[max(rest)] + reserved[max(reserved)] < limit
-    return limits_fit and earliest_trend(rest, limit - tasks[max(tasks)], windows=MEMORY_WINDOWS) is None
+    limits_fit = _latest(outside_tasks) + _latest(reserved) < limit
+    return limits_fit and earliest_trend(outside_tasks, limit - _latest(of_tasks), windows=MEMORY_WINDOWS) is None
+
+
+def _latest(samples: dict[int, float]) -> float:
+    return samples[max(samples)]
 
 
 def volume_keys(volume: VolumeView) -> list[Key]:
@@ -146,15 +160,15 @@ def volume_keys(volume: VolumeView) -> list[Key]:
 
 def volume_fillings(usage: Usage, volumes: Iterable[VolumeView], known: Container[str] = ()) -> list[Filling]:
     """Return each wanted volume that is measured. It is full at its `size`, or when its disk is."""
-    found = []
+    fillings = []
     for volume in volumes:
         if volume.is_wanted and volume.used_bytes is not None and volume.free_bytes is not None:
             size = min(filter(None, (volume.size_bytes, volume.used_bytes + volume.free_bytes)), default=0)
             samples = {time_s: value for key in volume_keys(volume) for time_s, value in _samples(usage, key).items()}
             history_s = max(samples, default=0) - min(samples, default=0)
             trend = _within_reach(earliest_trend(samples, size, is_known=volume.workload in known), history_s)
-            found.append(Filling("volume", volume.node, volume.label, volume.used_bytes, size, history_s, trend))
-    return found
+            fillings.append(Filling("volume", volume.node, volume.label, volume.used_bytes, size, history_s, trend))
+    return fillings
 
 
 def _samples(usage: Usage, key: Key) -> dict[int, float]:
@@ -167,6 +181,7 @@ def _samples(usage: Usage, key: Key) -> dict[int, float]:
 def what_grows(filling: Filling, history: Points) -> str:
     """Name what has grown in a node's disk or memory, from the series and its parts over the trend's window. "" is unknown."""
     node = str(filling.node)
+    # Every node has this part, so its series shows when the parts were recorded.
     times = [point.time_s for point in history.get(Key("node", f"{node}/{NODE_LOGS}", PART), ())]
 
     def gain(points: Iterable[Point]) -> float:
@@ -176,14 +191,16 @@ def what_grows(filling: Filling, history: Points) -> str:
     total = gain(history.get(Key("node", node, filling.kind), ())) if times else 0
     if total <= 0:
         return ""
-    own = {key.name.partition("/")[2]: points for key, points in history.items() if key.name.startswith(f"{node}/")}
-    gains = {name: gain(points) for name, points in own.items() if _resource_of(name) == filling.kind}
-    buckets = {name: gain(points) for name, points in own.items() if name.startswith("bucket/")}
+    parts = {key.name.partition("/")[2]: points for key, points in history.items() if key.name.startswith(f"{node}/")}
+    gains = {name: gain(points) for name, points in parts.items() if _resource_of(name) == filling.kind}
+    bucket_gains = {name: max(gain(points), 0) for name, points in parts.items() if name.startswith("bucket/")}
     files = gains.get(f"files/{ALL_FILES}", 0)
-    if files > 0 and (in_buckets := sum(max(each, 0) for each in buckets.values())) >= EXPLAINED * files:
-        del gains[f"files/{ALL_FILES}"]  # a bucket's size is that of the whole cluster, so this node's files are divided by it
-        gains.update({name: files * max(each, 0) / in_buckets for name, each in buckets.items()})
-    if sum(max(each, 0) for each in gains.values()) < EXPLAINED * total:
+    in_buckets = sum(bucket_gains.values())
+    if files > 0 and in_buckets >= EXPLAINED * files:
+        # A bucket's size is that of the whole cluster. So the growth of this node's files is shared out among the buckets.
+        del gains[f"files/{ALL_FILES}"]
+        gains.update({name: files * gained / in_buckets for name, gained in bucket_gains.items()})
+    if sum(max(gained, 0) for gained in gains.values()) < EXPLAINED * total:
         return OUTSIDE[filling.kind]
     first, *others = sorted(gains, key=lambda name: -gains[name])
     named = [first, *(name for name in others[:2] if gains[name] >= NAMED * total)]
@@ -191,10 +208,12 @@ def what_grows(filling: Filling, history: Points) -> str:
 
 
 def _resource_of(part: str) -> str:
+    """Return whether a part takes up the node's "memory" or its "disk", or "" if it is counted in neither."""
     return {"service": "memory", "bucket": "", SEPARATE_VOLUME: ""}.get(part.partition("/")[0], "disk")
 
 
 def _name(part: str) -> str:
+    """Return a part's name for people."""
     kind, _, name = part.partition("/")
     if kind == "output":
         return f"the log of {name or 'other tasks'}"

@@ -1,4 +1,7 @@
-"""Each routed service's headroom, by its measurement or else by its history."""
+"""Finds each routed service's *headroom*: the rate of requests that its replicas can take, compared with what they get.
+
+An agent's own answer is preferred. Without one, measure/estimate.py works it out from the history and the stored measurement.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +38,9 @@ def _from_history(usage: Usage, name: str) -> Headroom:
     inputs = usage.inputs
     recent = steps(usage.recent, usage.sample_s)
     end_s = recent[0].time_s if recent else inputs.now_s
-    earlier = [one for one in steps(usage.hourly, HOUR_S) if inputs.now_s - WEEK_S <= one.time_s <= end_s - HOUR_S]
-    revisions = {one.number: one for one in inputs.tables.revisions if one.workload == name}
-    measurement = next((one for one in inputs.measurements if one.service == name), None)
+    earlier = [step for step in steps(usage.hourly, HOUR_S) if inputs.now_s - WEEK_S <= step.time_s <= end_s - HOUR_S]
+    revisions = {revision.number: revision for revision in inputs.tables.revisions if revision.workload == name}
+    measurement = next((stored for stored in inputs.measurements if stored.service == name), None)
     measured = revisions.get(measurement.revision) if measurement else None
     replicas = replica_counts(inputs.tables)[name]
     return headroom_of(revisions[max(revisions)], replicas, earlier + recent, measurement, measured.spec if measured else None)

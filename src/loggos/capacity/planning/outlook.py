@@ -1,4 +1,7 @@
-"""Puts the time until full and the costs into words and table rows, for the plan and the console. This needs no numpy."""
+"""Puts two parts of a capacity plan into sentences and table rows, for the plan's report and the console.
+
+They are the forecasts of when disks and memory are full (filling.py), and the costs (prices.py). This needs no numpy.
+"""
 
 from __future__ import annotations
 
@@ -35,21 +38,23 @@ def filling_sentence(filling: Filling) -> str:
 
 def urgent_sentences(fillings: Sequence[Filling]) -> list[str]:
     """Return a sentence on what is full first, if that is a problem."""
-    return [filling_sentence(each) for each in fillings if each.is_urgent][:1]
+    return [filling_sentence(filling) for filling in fillings if filling.is_urgent][:1]
 
 
 def cost_rows(spent: Spending) -> list[tuple[str, ...]]:
     """Return the rows of COST_COLUMNS, of which the last is the sum of the others."""
     rows: list[tuple[str, ...]] = [
-        (each.application, _money(each.cost), "unknown" if each.unused is None else _money(each.unused))
-        for each in spent.applications
+        (charged.application, _money(charged.cost), "unknown" if charged.unused is None else _money(charged.unused))
+        for charged in spent.applications
     ]
     return [*rows, ("(idle)", _money(spent.idle), ""), ("(total)", _money(spent.total), "")]
 
 
 def removal_row(removal: Removal) -> tuple[str, ...]:
     """Return the cells of REMOVAL_COLUMNS."""
-    could_go = _ANSWERS[removal.verdict] + ", with fewer replicas of the data" * removal.reduces_replication
+    could_go = _ANSWERS[removal.verdict]
+    if removal.reduces_replication:
+        could_go += ", with fewer replicas of the data"
     return str(removal.node), _money(removal.price), could_go, _ANSWERS[removal.next_loss]
 
 
@@ -66,9 +71,10 @@ def cost_sentences(spent: Spending) -> list[str]:
     sentences = total_sentences(spent)
     if not spent.removals:
         return [*sentences, "The only machine cannot go."]
-    best = min(spent.removals, key=lambda each: (_rank(each.verdict), _rank(each.next_loss), -each.price, -each.node))
+    best = min(spent.removals, key=_preference)
     if best.verdict == "fails":
-        return [*sentences, f"No machine{' with a price' * bool(spent.unpriced)} could go. Without node {best.node}, {best.why}."]
+        machine = "machine with a price" if spent.unpriced else "machine"
+        return [*sentences, f"No {machine} could go. Without node {best.node}, {best.why}."]
     if best.verdict == "unknown":
         return [*sentences, f"It is unknown whether a machine could go: {best.why}."]
     days = counted(round(spent.history_s / DAY_S), "day")
@@ -78,6 +84,11 @@ def cost_sentences(spent: Spending) -> list[str]:
     if best.next_loss == "survives":
         return [*sentences, "The others would still survive the loss of any one node."]
     return [*sentences, f"The others {'would' if best.next_loss == 'fails' else 'might'} not survive another loss."]
+
+
+def _preference(removal: Removal) -> tuple[int, int, float, int]:
+    """Return the key by which the safest removal sorts first, and among equally safe ones that which saves most."""
+    return _rank(removal.verdict), _rank(removal.next_loss), -removal.price, -removal.node
 
 
 def _rank(verdict: str | None) -> int:

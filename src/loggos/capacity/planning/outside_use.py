@@ -1,6 +1,7 @@
 """Works out how much of each node's offer is taken by programs outside Loggos, and by the host of a virtual machine.
 
-Their usual hour counts, or their last minutes if that is more. So an hour of upgrading packages does not distort a week's plans.
+A node's *offer* is the CPU and the memory that it makes available to tasks. The outside use is that of a usual hour, or that of
+the last minutes if it is higher. So an hour of upgrading packages does not distort a week's plans.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ def taken_from_offers(usage: Usage) -> dict[int, Use]:
 
 
 def _level(usage: Usage, key: Key) -> float:
+    """Return the median of a series over its hours, or over its latest samples if that is higher."""
     usual = [point.mean for point in usage.hourly.get(key, ())]
     latest = [point.mean for point in usage.recent.get(key, ())]
     if len(usual) <= 2:  # the hours of a young node are mostly its last minutes, whose load may have ended
@@ -44,6 +46,10 @@ def _level(usage: Usage, key: Key) -> float:
 
 
 def _taken(outside: float, offered: float, most: float) -> float:
-    """Outside use first fills what the node could offer, at `most`, but does not."""
-    taken = min(outside - max(most - offered, 0), (1 - NEGLIGIBLE_SHARE) * offered)  # the kernel leaves the tasks a little
+    """Return how much of what is `offered` the `outside` use takes, or 0 if that is negligible.
+
+    The node could offer up to `most`. Outside use first fills the part of that which is not offered.
+    """
+    not_offered = max(most - offered, 0)
+    taken = min(outside - not_offered, (1 - NEGLIGIBLE_SHARE) * offered)  # the kernel leaves the tasks a little
     return taken if taken > NEGLIGIBLE_SHARE * offered else 0.0

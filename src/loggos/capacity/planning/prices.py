@@ -26,8 +26,8 @@ from loggos.fleet.history.series import TEMPORARY, Key
 from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.fleet.state.table_rows import FleetNode
 
-LABEL: Final = "price"
-EVERY_NODE: Final = 0
+LABEL: Final = "price"  # the label of a node that holds its monthly price
+EVERY_NODE: Final = 0  # in place of a node's id, for a price that applies to all
 CANDIDATES_MAX: Final = 10  # the most expensive nodes; each takes a what-if for every other node
 _AMOUNT: Final = re.compile(r"[$€£]?\s*(\d{1,9}(?:\.\d*)?|\.\d+)\s*[$€£]?", re.ASCII)
 
@@ -69,8 +69,17 @@ class Spending(msgspec.Struct, frozen=True):
 
 
 class _History(NamedTuple):
+    """How much of a workload's use in the last week was recorded."""
+
     is_whole_day: bool  # it is that long, and has every hour of the day, so that it includes the daily peak
     seen_s: int
+
+
+class _Amounts(NamedTuple):
+    """An amount of both resources."""
+
+    cores: float
+    memory_bytes: float
 
 
 def parse_amount(text: str) -> float | None:
@@ -85,7 +94,8 @@ def parse_prices(texts: Iterable[str]) -> dict[int, float]:
     for text in texts:
         for part in re.split(r",(?=[^,]*=)", text):
             found = re.fullmatch(r"\s*(?:(?:node[ /]?)?([1-9]\d{0,8})\s*=)?(.*)", part, re.ASCII)
-            if found is None or (amount := parse_amount(found[2])) is None:
+            amount = parse_amount(found[2]) if found else None
+            if found is None or amount is None:
                 raise InputError(f"--price {text}: must be the monthly price of every node, as in 39.90, or of one, as in 2=25")
             node = int(found[1] or EVERY_NODE)
             if prices.setdefault(node, amount) != amount:
@@ -97,43 +107,59 @@ def parse_prices(texts: Iterable[str]) -> dict[int, float]:
 def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | None = None) -> Spending | None:
     """Return the costs, or None if no node has a price. `given` goes before the labels. Raises InputError for an unknown node."""
     given = given or {}
-    rows = {each.node: each for each in state.tables.nodes}
-    nodes = sorted({*rows, *(each.node for each in state.members)})
-    for node in given.keys() - {EVERY_NODE, *nodes}:
-        raise InputError(f"--price {node}={given[node]:g}: there is no node {node}: use one of {', '.join(map(str, nodes))}")
-    labels = {node: parse_amount(dict(row.offer.labels).get(LABEL, "")) for node, row in rows.items()}
-    prices = {node: price for node in nodes if (price := given.get(node, given.get(EVERY_NODE, labels.get(node)))) is not None}
+    rows = {row.node: row for row in state.tables.nodes}
+    nodes = sorted({*rows, *(member.node for member in state.members)})
+    prices = _prices(nodes, rows, given)
     if not prices:
         return None
-    charged: dict[str, float] = defaultdict(float)
+
+    charged: dict[str, float] = defaultdict(float)  # by application, like the next
     unused: dict[str, float] = defaultdict(float)
     for node in sorted(prices.keys() & rows.keys()):
-        for name, share, spare in _shares(usage, rows[node]):
+        for name, share, unused_share in _shares(usage, rows[node]):
             charged[name] += prices[node] * share
-            unused[name] += prices[node] * spare
+            unused[name] += prices[node] * unused_share
     total_cents = round(100 * sum(prices.values()))
     cents = _rounded(charged)
-    applications = [
-        ApplicationCost(name, each / 100, None if isnan(unused[name]) else min(round(unused[name], 2), each / 100))
-        for name, each in sorted(cents.items(), key=lambda item: (-item[1], item[0]))
-    ]
-    candidates = sorted(prices, key=lambda node: (-prices[node], -node))[:CANDIDATES_MAX] if len(nodes) > 1 else []
+    applications = []
+    for name in sorted(cents, key=lambda name: (-cents[name], name)):
+        cost = cents[name] / 100
+        applications.append(ApplicationCost(name, cost, None if isnan(unused[name]) else min(round(unused[name], 2), cost)))
+
+    by_price = sorted(prices, key=lambda node: (-prices[node], -node))
+    candidates = by_price[:CANDIDATES_MAX] if len(nodes) > 1 else []
     histories = _histories(usage)
     brief = [name for name, history in histories.items() if not history.is_whole_day]
-    removals = [_removal(state, node, prices[node], len(nodes) - 1, brief) for node in sorted(candidates)]
-    idle = (total_cents - sum(cents.values())) / 100
-    unpriced = [node for node in nodes if node not in prices]
-    history_s = min(history.seen_s for history in histories.values())
-    return Spending(total_cents / 100, applications, idle, removals, unpriced, history_s)
+    return Spending(
+        total=total_cents / 100,
+        applications=applications,
+        idle=(total_cents - sum(cents.values())) / 100,
+        removals=[_removal(state, node, prices[node], len(nodes) - 1, brief) for node in sorted(candidates)],
+        unpriced=[node for node in nodes if node not in prices],
+        history_s=min(history.seen_s for history in histories.values()),
+    )
+
+
+def _prices(nodes: Sequence[int], rows: Mapping[int, FleetNode], given: Mapping[int, float]) -> dict[int, float]:
+    """Return the price of each node that has one: that given for it, that given for every node, or else that in its label."""
+    for node in given.keys() - {EVERY_NODE, *nodes}:
+        raise InputError(f"--price {node}={given[node]:g}: there is no node {node}: use one of {', '.join(map(str, nodes))}")
+    labelled = {node: parse_amount(dict(row.offer.labels).get(LABEL, "")) for node, row in rows.items()}
+    prices = {}
+    for node in nodes:
+        price = given.get(node, given.get(EVERY_NODE, labelled.get(node)))
+        if price is not None:
+            prices[node] = price
+    return prices
 
 
 def _histories(usage: Usage) -> dict[str, _History]:
     """Return how much of the last week's use is recorded, for each service and for the batch tasks of all nodes."""
-    found = {}
+    histories = {}
     for name in services_of(usage.inputs.tables):
-        found[name] = min(_history(usage, [Key("service", name, metric)]) for metric in ("cpu", "memory"))
+        histories[name] = min(_history(usage, [Key("service", name, metric)]) for metric in ("cpu", "memory"))
     of_nodes = [key for key in usage.hourly if (key.scope, key.metric) == ("node", "task_cpu")]
-    return found | {"batch tasks": _history(usage, of_nodes)}
+    return histories | {"batch tasks": _history(usage, of_nodes)}
 
 
 def _history(usage: Usage, keys: Iterable[Key]) -> _History:
@@ -158,34 +184,47 @@ def _rounded(amounts: Mapping[str, float]) -> dict[str, int]:
 
 
 def _shares(usage: Usage, node: FleetNode) -> Iterator[tuple[str, float, float]]:
-    """Return each task's application, its share of the node, and the part of that which it does not use, or NaN if unknown."""
+    """Yield each task's application, its share of the node, and the part of that which it does not use, or NaN if unknown."""
     tables = usage.inputs.tables
-    specs = {(each.workload, each.number): each.spec for each in tables.revisions}
+    specs = {(revision.workload, revision.number): revision.spec for revision in tables.revisions}
     held = [specs[task.workload, task.revision] for task in tables.tasks if task.node == node.node and task.holds_room]
-    claims = [(spec, (spec.resources.cpu_milli / 1000, spec.resources.memory_mib << 20), _mean_use(usage, spec)) for spec in held]
-    charges = [tuple(map(max, reserved, used or reserved)) for _, reserved, used in claims]
-    offered = (node.offer.cpu_milli / 1000, node.offer.memory_mib << 20)
-    wholes = [max(offer, sum(charge[index] for charge in charges)) for index, offer in enumerate(offered)]
+    uses = [_mean_use(usage, spec) for spec in held]
+    charges = [_charge(spec, used) for spec, used in zip(held, uses, strict=True)]
+    # If the tasks are charged more than the node offers, their sum counts as the whole node.
+    whole = _Amounts(
+        max(node.offer.cpu_milli / 1000, sum(charge.cores for charge in charges)),
+        max(node.offer.memory_mib << 20, sum(charge.memory_bytes for charge in charges)),
+    )
 
-    def share(amounts: Iterable[float]) -> float:
-        return sum(amount / whole for amount, whole in zip(amounts, wholes, strict=True) if whole) / len(wholes)
+    def share(amounts: _Amounts) -> float:
+        """Return the mean of the shares of the node's CPU and of its memory."""
+        return sum(amount / total for amount, total in zip(amounts, whole, strict=True) if total) / len(whole)
 
-    for (spec, _, used), charge in zip(claims, charges, strict=True):
+    for spec, used, charge in zip(held, uses, charges, strict=True):
         name = TEMPORARY if spec.is_temporary else spec.application or spec.name
-        yield name, share(charge), share(charge) - share(used) if used else nan
+        unused_share = share(charge) - share(used) if used else nan
+        yield name, share(charge), unused_share
 
 
-def _mean_use(usage: Usage, spec: WorkloadSpec) -> tuple[float, float] | None:
+def _charge(spec: WorkloadSpec, used: _Amounts | None) -> _Amounts:
+    """Return what a task is charged for: of each resource, its reservation or its mean use, whichever is more."""
+    reserved = _Amounts(spec.resources.cpu_milli / 1000, spec.resources.memory_mib << 20)
+    if used is None:
+        return reserved
+    return _Amounts(max(reserved.cores, used.cores), max(reserved.memory_bytes, used.memory_bytes))
+
+
+def _mean_use(usage: Usage, spec: WorkloadSpec) -> _Amounts | None:
     """Return the cores and the bytes that a replica has used on average in the last week, or None if that is unknown.
 
     Only the hours count in which one was mostly ready, because the others have its use but no replica to divide it by.
     """
-    cpu, memory, replicas = (usage.hourly.get(Key("service", spec.name, each), ()) for each in ("cpu", "memory", "replicas"))
+    cpu, memory, replicas = (usage.hourly.get(Key("service", spec.name, metric), ()) for metric in ("cpu", "memory", "replicas"))
     hours = {point.time_s for point in replicas if point.mean >= 0.5 and point.time_s >= usage.inputs.now_s - RECENT_S}
     core_s, byte_s, replica_s = (
         sum(point.mean * point.covered_s for point in points if point.time_s in hours) for points in (cpu, memory, replicas)
     )
-    return (core_s / replica_s, byte_s / replica_s) if cpu and byte_s and replica_s else None
+    return _Amounts(core_s / replica_s, byte_s / replica_s) if cpu and byte_s and replica_s else None
 
 
 def _removal(state: ClusterState, node: int, price: float, remaining: int, brief: Sequence[str]) -> Removal:
@@ -194,8 +233,8 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int, brief
     impact = what_if(state, scenario)
     if impact.verdict != "survives":
         return Removal(node, price, impact.verdict, None, outcome(impact))
-    if impact.lost or any(each.fate == "degraded" for each in impact.effects):
-        why = "; ".join(f"{each.what} would be lost" for each in impact.lost) or outcome(impact)
+    if impact.lost or any(effect.fate == "degraded" for effect in impact.effects):
+        why = "; ".join(f"{loss.what} would be lost" for loss in impact.lost) or outcome(impact)
         return Removal(node, price, "fails", None, why)
     if impact.unknown:  # The engine has counted reservations where it lacks the use, which may be higher.
         return Removal(node, price, "unknown", None, "; ".join(impact.unknown))
@@ -203,8 +242,13 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int, brief
         which = " and ".join(brief) if len(brief) <= 2 else f"{brief[0]} and {len(brief) - 1} other workloads"
         return Removal(node, price, "unknown", None, f"the use of {which} has not been recorded for a whole day")
     losses = each_loss(state, scenario)
-    verdicts = {each.verdict for each in losses} if remaining > 1 else {"fails"}
-    next_loss: Verdict = "fails" if "fails" in verdicts else "survives" if verdicts == {"survives"} else "unknown"
+    verdicts = {loss.verdict for loss in losses}
+    next_loss: Verdict = "unknown"
+    if remaining <= 1 or "fails" in verdicts:
+        next_loss = "fails"
+    elif verdicts == {"survives"}:
+        next_loss = "survives"
     why = "" if next_loss == "survives" else losses_sentence(losses, remaining)
-    copies = [each for each in state.holdings.copies if not each.holds_logs] if state.holdings else []
-    return Removal(node, price, "survives", next_loss, why, any(len(each.holders) + each.missing > remaining for each in copies))
+    data = [copies for copies in state.holdings.copies if not copies.holds_logs] if state.holdings else []
+    reduces_replication = any(len(copies.holders) + copies.missing > remaining for copies in data)
+    return Removal(node, price, "survives", next_loss, why, reduces_replication)

@@ -10,6 +10,7 @@ from loggos.capacity.impact.inputs import ADDED_MAX, NodeSize
 from loggos.fleet.fleet_file.values import parse_cpu, parse_memory
 
 LOAD_MAX: Final = 1000
+DIGITS_MAX: Final = 9  # of a node's id, or of a number of nodes
 
 
 def parse_load(text: str) -> float:
@@ -27,20 +28,21 @@ def parse_nodes(texts: Iterable[str]) -> tuple[int, ...]:
     """Return the nodes in texts such as "2" or "1,2", each once. Raises InputError."""
     parts = [part.strip() for text in texts for part in text.split(",")]
     for part in parts:
-        if not part.isdecimal() or len(part) >= 10:
+        if not part.isdecimal() or len(part) > DIGITS_MAX:
             raise InputError(f"--without-node {part}: must be a node's number, such as 2; `loggos status` lists them")
     return tuple(dict.fromkeys(map(int, parts)))
 
 
 def parse_added(text: str) -> tuple[NodeSize, ...]:
     """Return the nodes in "2", which are like the largest node, or the node in "cpu=4,memory=8GiB". Raises InputError."""
-    if text.strip().isdecimal() and len(text) < 10 and 0 < int(text) <= ADDED_MAX:
+    if text.strip().isdecimal() and len(text) <= DIGITS_MAX and 0 < int(text) <= ADDED_MAX:
         return (NodeSize(),) * int(text)
     pairs = {key.strip(): value.strip() for key, _, value in (part.partition("=") for part in text.split(","))}
     if not pairs.keys() <= {"cpu", "memory"}:
         raise InputError(f"--add-node {text}: must be a number from 1 to {ADDED_MAX}, or a size such as cpu=4,memory=8GiB")
     try:
         cpu_milli = parse_cpu(pairs["cpu"]) if "cpu" in pairs else 0
-        return (NodeSize(cpu_milli, parse_memory(pairs["memory"]) if "memory" in pairs else 0),)
+        memory_mib = parse_memory(pairs["memory"]) if "memory" in pairs else 0
+        return (NodeSize(cpu_milli, memory_mib),)
     except InputError as error:
         raise InputError(f"--add-node {text}: {error}") from None

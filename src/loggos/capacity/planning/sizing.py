@@ -1,8 +1,11 @@
 """Compares what a workload reserves with what its busiest replica used, and recommends `cpu` and `memory`.
 
 Too little CPU only slows a replica down, so CPU follows a percentile. Too little memory kills it, so memory follows the peak.
-Raising needs only use that is certain, whereas lowering needs a whole day and the most that may have been used.
-The reasons are in docs/decisions/capacity.md.
+Raising a reservation needs only use that is certain. Lowering one needs a whole day of history, and allows for the most that may
+have been used. The reasons are in docs/decisions/capacity.md.
+
+The history has two series of memory. `replica_memory` is what the replica certainly used. `replica_peak` is the kernel's peak,
+which may include page cache, and so is only a *ceiling* on the use.
 """
 
 from __future__ import annotations
@@ -29,15 +32,16 @@ from loggos.fleet.state.table_rows import FleetNode
 
 PERCENTILE: Final = 95
 MARGIN: Final = 1.3  # leaves a replica at its peak below the share of its limit that raises a warning
-TOLERATED: Final = (0.92, 2.0)  # a reservation within these multiples of the need stays, so that the advice settles
+TOLERATED_MIN: Final = 0.92  # A reservation between these multiples of the need stays, so that the advice settles.
+TOLERATED_MAX: Final = 2.0
 CPU_STEP_MILLI: Final = 50
 MEMORY_STEP_MIB: Final = 32
 MEMORY_MIB_MIN: Final = 64
 SERVICE_SAMPLES_MIN: Final = 6
 BRIEF_SAMPLES: Final = 3  # a service's busiest samples, which the advice ignores because they may be the end of its start
 RUNS_MIN: Final = 3  # of a batch task, before anything is lowered
-HIDDEN_SHARE: Final = 0.98  # a ceiling at the limit only says that the peak is not known
-THROTTLED_MAX: Final = 0.1
+HIDDEN_SHARE: Final = 0.98  # of the limit; a ceiling that is this high only says that the peak is not known
+THROTTLED_MAX: Final = 0.1  # the share of the time at the `cpu_limit`, above which the advice is to raise that
 THROTTLED_STEPS: Final = 12  # only the last ones count, because `cpu_limit` may have been raised
 METHOD: Final = (
     f"Use is that of the busiest replica within a week, without the page cache. The advice adds {MARGIN - 1:.0%} to the"
@@ -48,6 +52,13 @@ _MIB: Final = 1 << 20
 _OWN_LIMIT: Final = re.compile("maxmemory|-Xmx|max.old.space.size|GOMEMLIMIT")  # of Redis, Java, Node.js and Go
 
 ByMetric = Mapping[str, Sequence[Point]]
+
+
+class _Size(NamedTuple):
+    """A reservation. Memory comes first when two are compared, because a lack of it kills."""
+
+    memory_mib: int
+    cpu_milli: int
 
 
 class Setting(NamedTuple):
@@ -117,16 +128,24 @@ class Sizing(msgspec.Struct, kw_only=True):
     def advice(self) -> str:
         """The recommendation, in the keys of a fleet file."""
         if not self.has_advice:
-            return f"Advice needs {'a run' if self.kind == 'task' else f'{SERVICE_SAMPLES_MIN} samples'}."
+            return "Advice needs a run." if self.kind == "task" else f"Advice needs {SERVICE_SAMPLES_MIN} samples."
         keys = []
         if self.recommended_cpu_milli and self.recommended_cpu_milli != self.cpu_milli:
             keys.append(f"`cpu = {self.recommended_cpu_milli / 1000:g}`")
         if self.recommended_memory_mib and self.recommended_memory_mib != self.memory_mib:
             keys.append(f'`memory = "{self.recommended_memory_mib}MiB"`')
-        limit = " Raise `cpu_limit`, which holds it back." if (self.throttled or 0) > THROTTLED_MAX else ""
-        change = f"Set {' and '.join(keys)}." if keys else "" if self.leak else "Keep its reservation."
-        leak = f"Look for a leak: {self.leak}. More memory only delays that, unless the growth has an end." if self.leak else ""
-        return " ".join(filter(None, (leak, change, self.caveat))) + limit
+        sentences = []
+        if self.leak:
+            sentences.append(f"Look for a leak: {self.leak}. More memory only delays that, unless the growth has an end.")
+        if keys:
+            sentences.append(f"Set {' and '.join(keys)}.")
+        elif not self.leak:
+            sentences.append("Keep its reservation.")
+        if self.caveat:
+            sentences.append(self.caveat)
+        if (self.throttled or 0) > THROTTLED_MAX:
+            sentences.append("Raise `cpu_limit`, which holds it back.")
+        return " ".join(sentences)
 
     @property
     def evidence(self) -> str:
@@ -134,7 +153,12 @@ class Sizing(msgspec.Struct, kw_only=True):
         if not self.samples:
             return ""
         span_s = self.end_s - self.start_s
-        period = f"{span_s} s" if span_s < 120 else f"{span_s // 60} min" if span_s < 7_200 else f"{span_s // 3_600} h"
+        if span_s < 2 * 60:
+            period = f"{span_s} s"
+        elif span_s < 2 * HOUR_S:
+            period = f"{span_s // 60} min"
+        else:
+            period = f"{span_s // HOUR_S} h"
         missing = "".join(f", without node {node}" for node in self.missing_nodes)
         return f"From {counted(self.samples, 'sample')} of {self.step_s} s over {period}{missing}."
 
@@ -146,7 +170,7 @@ def sizing_of(
     setting = setting or Setting()
     cpu, memory, kills = (series.get(metric, ()) for metric in ("replica_cpu", "replica_memory", "oom_kills"))
     times = sorted({point.time_s for point in (*cpu, *memory)})
-    found = Sizing(
+    sizing = Sizing(
         workload=spec.name,
         kind=spec.kind.name.lower(),
         cpu_milli=spec.resources.cpu_milli,
@@ -154,42 +178,46 @@ def sizing_of(
         step_s=step_s,
         samples=len(times),
         missing_nodes=list(missing),
-        oom_kills=sum(max(round(point.mean * point.covered_s / 60), 1) for point in kills),
+        oom_kills=sum(max(round(point.mean * point.covered_s / 60), 1) for point in kills),  # The metric is per minute.
     )
     if times:
-        found.start_s = times[0]
-        found.end_s = times[-1] + step_s
-    if spec.resources.cpu_limit_milli and (throttled := series.get("throttled")):
-        found.throttled = fmean(point.mean for point in throttled[-THROTTLED_STEPS:])
+        sizing.start_s = times[0]
+        sizing.end_s = times[-1] + step_s
+    throttled = series.get("throttled")
+    if spec.resources.cpu_limit_milli and throttled:
+        sizing.throttled = fmean(point.mean for point in throttled[-THROTTLED_STEPS:])
     is_enough = spec.kind is Kind.TASK or len(times) >= SERVICE_SAMPLES_MIN
     unseen = _too_little_seen(spec, series, step_s, missing, setting)
-    found.leak = leak_of(spec, series, setting)
+    sizing.leak = leak_of(spec, series, setting)
     if cpu:
-        found.peak_cpu_milli = round(1000 * max(point.max for point in cpu))
+        sizing.peak_cpu_milli = round(1000 * max(point.max for point in cpu))
         means = sorted(round(1000 * point.mean) for point in cpu)
-        found.percentile_cpu_milli = means[ceil(len(cpu) * PERCENTILE / 100) - 1]
+        sizing.percentile_cpu_milli = means[ceil(len(cpu) * PERCENTILE / 100) - 1]
         lasting_milli = means[-1] if spec.kind is Kind.TASK else max(means[:-BRIEF_SAMPLES], default=0)
         if is_enough:
-            _advise_cpu(found, spec, min(found.percentile_cpu_milli, lasting_milli), unseen)
+            _advise_cpu(sizing, spec, min(sizing.percentile_cpu_milli, lasting_milli), unseen)
     if memory:
         ceiling_mib = _highest_mib(series.get("replica_peak", ()))
-        found.peak_memory_mib = max(_highest_mib(memory), ceiling_mib * (ceiling_mib < HIDDEN_SHARE * found.memory_mib))
+        is_hidden = ceiling_mib >= HIDDEN_SHARE * sizing.memory_mib
+        sizing.peak_memory_mib = max(_highest_mib(memory), 0 if is_hidden else ceiling_mib)
         if is_enough or kills:
-            _advise_memory(found, spec, series, setting, unseen)
-    _fit_to_a_node(found, spec, setting.nodes)
-    return found
+            _advise_memory(sizing, spec, series, setting, unseen)
+    _fit_to_a_node(sizing, spec, setting.nodes)
+    return sizing
 
 
 def leak_of(spec: WorkloadSpec, series: ByMetric, setting: Setting, *, is_known: bool = False) -> Leak | None:
     """Return the leak of a service's present code. A batch task may grow until it ends, and a database fills its buffers."""
-    joined = {}
+    joined = {}  # each series since the code changed, with the latest single samples in place of the steps that they cover
     start_s = min((points[0].time_s for points in setting.recent.values() if points), default=None)
     for metric, points in series.items():
         older = [point for point in points if start_s is None or point.time_s < start_s]
         joined[metric] = [point for point in (*older, *setting.recent.get(metric, ())) if point.time_s >= setting.code_since_s]
     limit = spec.resources.memory_mib * _MIB
     levels = [point.mean for point in joined.get("replica_memory", ())]
-    if spec.kind is Kind.TASK or not levels or max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:
+    if spec.kind is Kind.TASK or not levels:
+        return None
+    if max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:  # A database's buffers may explain so much.
         return None
     return find_leak(joined, limit, is_known=is_known)
 
@@ -209,11 +237,12 @@ def _too_little_seen(spec: WorkloadSpec, series: ByMetric, step_s: int, missing:
         return "the history of every node"
     seen = [point for point in series.get("replica_peak", ()) if point.time_s >= setting.code_since_s]
     seen_s = sum(point.covered_s for point in seen)
-    if seen_s >= DAY_S and len({point.time_s % DAY_S // HOUR_S for point in seen}) == DAY_S // HOUR_S:
+    hours_of_day = {point.time_s % DAY_S // HOUR_S for point in seen}
+    if seen_s >= DAY_S and len(hours_of_day) == DAY_S // HOUR_S:
         return ""
     if spec.kind is Kind.SERVICE:
         return "a whole day of its present code"
-    starts = [point.time_s for point in seen[:1]]
+    starts = [point.time_s for point in seen[:1]]  # of a batch task's runs, between which the history has gaps
     starts += [later.time_s for point, later in pairwise(seen) if later.time_s - point.time_s > step_s]
     if len(starts) >= RUNS_MIN and starts[-1] - starts[0] >= DAY_S and _has_every_due_hour(spec, seen):
         return ""
@@ -222,75 +251,92 @@ def _too_little_seen(spec: WorkloadSpec, series: ByMetric, step_s: int, missing:
 
 def _has_every_due_hour(spec: WorkloadSpec, seen: Sequence[Point]) -> bool:
     """Return whether a run was seen in each hour in which one was due on the last day, or in the hour after."""
+    if not spec.cron:
+        return True
     hours = {(point.time_s // HOUR_S - late) % 24 for point in seen for late in (0, 1)}
     last = seen[-1].time_s // HOUR_S
-    for hour in range(last - 24, last) if spec.cron else ():
+    for hour in range(last - 24, last):
         due_ms = next_due(spec.cron, spec.zone, 1000 * hour * HOUR_S - 1)
         if due_ms is not None and due_ms < 1000 * (hour + 1) * HOUR_S and hour % 24 not in hours:
             return False
     return True
 
 
-def _advise_cpu(found: Sizing, spec: WorkloadSpec, used_milli: int, unseen: str) -> None:
+def _advise_cpu(sizing: Sizing, spec: WorkloadSpec, used_milli: int, unseen: str) -> None:
+    """Set the recommended CPU of `sizing`. `unseen` is what must be seen before it is lowered, or ""."""
     target = spec.autoscale.target if spec.autoscale and spec.autoscale.signal is Signal.CPU else 0
-    milli = _settled(found.cpu_milli, max(MARGIN * used_milli, target, 1), CPU_STEP_MILLI)
+    milli = _settled(sizing.cpu_milli, max(MARGIN * used_milli, target, 1), CPU_STEP_MILLI)
     if _is_release(spec):
-        milli = found.cpu_milli
-    elif milli < found.cpu_milli and (unseen or found.leak):
-        milli = found.cpu_milli
-        found.caveat = "" if found.leak else f"Lowering it needs {unseen}."
-    found.recommended_cpu_milli = min(milli, spec.resources.cpu_limit_milli or CPU_MILLI_MAX)
+        milli = sizing.cpu_milli
+    elif milli < sizing.cpu_milli and (unseen or sizing.leak):
+        milli = sizing.cpu_milli
+        sizing.caveat = "" if sizing.leak else f"Lowering it needs {unseen}."
+    sizing.recommended_cpu_milli = min(milli, spec.resources.cpu_limit_milli or CPU_MILLI_MAX)
 
 
-def _advise_memory(found: Sizing, spec: WorkloadSpec, series: ByMetric, setting: Setting, unseen: str) -> None:
+def _advise_memory(sizing: Sizing, spec: WorkloadSpec, series: ByMetric, setting: Setting, unseen: str) -> None:
+    """Set the recommended memory of `sizing`, or a caveat that says why it is not lowered."""
     memory = series["replica_memory"]
     kills = {point.time_s for point in series.get("oom_kills", ())}
     killed_at_mib = _highest_mib([point for point in memory if point.time_s in kills])
-    need_mib = max(MARGIN * _highest_mib(memory), 2 * killed_at_mib * (killed_at_mib >= found.memory_mib), MEMORY_MIB_MIN)
-    found.recommended_memory_mib = found.memory_mib
-    if found.leak:
+    need_mib = max(MARGIN * _highest_mib(memory), MEMORY_MIB_MIN)
+    if killed_at_mib >= sizing.memory_mib:  # A kill at a lower limit says nothing about the present one.
+        need_mib = max(need_mib, 2 * killed_at_mib)
+    sizing.recommended_memory_mib = sizing.memory_mib
+    if sizing.leak:
         return
-    if (mib := _settled(found.memory_mib, need_mib, MEMORY_STEP_MIB)) > found.memory_mib:
-        if share := managed_of(spec).growing_share(spec):
+    mib = _settled(sizing.memory_mib, need_mib, MEMORY_STEP_MIB)
+    if mib > sizing.memory_mib:
+        if share := managed_of(spec).growing_share(spec):  # A database's buffers take this share of any added memory.
             with_buffers_mib = MARGIN * _highest_mib(memory) / (1 - MARGIN * share)
-            mib = _settled(found.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
-        found.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
+            mib = _settled(sizing.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
+        sizing.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
         return
-    if mib == found.memory_mib or kills or managed_of(spec).memory_variable or _is_release(spec):
+    if mib == sizing.memory_mib or kills or managed_of(spec).memory_variable or _is_release(spec):
         return
+
+    # The certain use would allow less memory. Lowering it must also cover the ceiling.
     ceiling_mib = _highest_mib(series.get("replica_peak", ()))
-    mib = min(_settled(found.memory_mib, max(need_mib, MARGIN * ceiling_mib), MEMORY_STEP_MIB), found.memory_mib)
+    mib = min(_settled(sizing.memory_mib, max(need_mib, MARGIN * ceiling_mib), MEMORY_STEP_MIB), sizing.memory_mib)
+    of_present_code = [point for point in memory if point.time_s >= setting.code_since_s]
     if caveat := managed_of(spec).memory_caveat:
-        found.caveat = caveat
-    elif own := _OWN_LIMIT.search(str((spec.command, spec.environment))):
-        found.caveat = f"It may grow to its own limit ({own[0]}), which `memory` must exceed: lower both, or neither."
+        sizing.caveat = caveat
+    elif own_limit := _OWN_LIMIT.search(str((spec.command, spec.environment))):
+        sizing.caveat = f"It may grow to its own limit ({own_limit[0]}), which `memory` must exceed: lower both, or neither."
     elif unseen:
-        found.caveat = f"Lowering it needs {unseen}."
-    elif ceiling_mib >= HIDDEN_SHARE * found.memory_mib:
-        found.caveat = "Its true peak of memory is not known, because a node cannot read it or the page cache hides it."
-    elif mib < found.memory_mib and is_growing([one for one in memory if one.time_s >= setting.code_since_s], mib * _MIB):
-        found.caveat = "Its memory is still growing."
+        sizing.caveat = f"Lowering it needs {unseen}."
+    elif ceiling_mib >= HIDDEN_SHARE * sizing.memory_mib:
+        sizing.caveat = "Its true peak of memory is not known, because a node cannot read it or the page cache hides it."
+    elif mib < sizing.memory_mib and is_growing(of_present_code, mib * _MIB):
+        sizing.caveat = "Its memory is still growing."
     else:
-        found.recommended_memory_mib = mib
+        sizing.recommended_memory_mib = mib
 
 
-def _fit_to_a_node(found: Sizing, spec: WorkloadSpec, nodes: Sequence[FleetNode]) -> None:
-    """Raise nothing beyond what one node offers that can run the workload. Memory comes first, because a lack of it kills."""
+def _fit_to_a_node(sizing: Sizing, spec: WorkloadSpec, nodes: Sequence[FleetNode]) -> None:
+    """Limit the advice to raise a reservation to what one node offers that can run the workload."""
     if not nodes:
         return
-    wanted = (found.recommended_memory_mib or found.memory_mib, found.recommended_cpu_milli or found.cpu_milli)
-    least = (min(wanted[0], found.memory_mib), min(wanted[1], found.cpu_milli))
+    present = _Size(sizing.memory_mib, sizing.cpu_milli)
+    wanted = _Size(sizing.recommended_memory_mib or present.memory_mib, sizing.recommended_cpu_milli or present.cpu_milli)
+    least = _Size(min(wanted.memory_mib, present.memory_mib), min(wanted.cpu_milli, present.cpu_milli))
     offers = [node.offer for node in nodes if admits(node, spec) and node.offer.gpus >= spec.resources.gpus]
-    capped = [(min(wanted[0], offer.memory_mib), min(wanted[1], offer.cpu_milli)) for offer in offers]
-    fitting = [each for each in capped if each[0] >= least[0] and each[1] >= least[1]]
-    mib, milli = max(fitting, default=(found.memory_mib, found.cpu_milli))
-    if (mib, milli) != wanted:
-        found.caveat = f"It needs {wanted[1] / 1000:g} cores and {wanted[0]:,} MiB, which no node offers it: add a larger node."
-        found.recommended_memory_mib = found.recommended_memory_mib and mib
-        found.recommended_cpu_milli = found.recommended_cpu_milli and milli
+    capped = [_Size(min(wanted.memory_mib, offer.memory_mib), min(wanted.cpu_milli, offer.cpu_milli)) for offer in offers]
+    fitting = [size for size in capped if size.memory_mib >= least.memory_mib and size.cpu_milli >= least.cpu_milli]
+    best = max(fitting, default=present)
+    if best == wanted:
+        return
+    needs = f"{wanted.cpu_milli / 1000:g} cores and {wanted.memory_mib:,} MiB"
+    sizing.caveat = f"It needs {needs}, which no node offers it: add a larger node."
+    if sizing.recommended_memory_mib:
+        sizing.recommended_memory_mib = best.memory_mib
+    if sizing.recommended_cpu_milli:
+        sizing.recommended_cpu_milli = best.cpu_milli
 
 
 def _settled(reserved: int, need: float, step: int) -> int:
+    """Return the need, rounded up to a multiple of `step`, or else the present reservation if that is near enough."""
     rounded = ceil(need / step) * step
-    low, high = TOLERATED
-    return rounded if reserved < low * need or reserved > high * rounded else reserved
+    is_too_small = reserved < TOLERATED_MIN * need
+    is_too_large = reserved > TOLERATED_MAX * rounded
+    return rounded if is_too_small or is_too_large else reserved

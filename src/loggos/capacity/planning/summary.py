@@ -58,20 +58,21 @@ def _present_steps(plan: ClusterPlan) -> list[str]:
 
 def _filling_steps(fillings: Sequence[Filling]) -> list[str]:
     """Return what is full first, if that is a problem, with its remedy."""
-    urgent = [each for each in fillings if each.is_urgent]
+    urgent = [filling for filling in fillings if filling.is_urgent]
     if not urgent:
         return []
     first, *others = urgent
     step = f"{filling_sentence(first)} To avoid that, {REMEDIES[first.kind]}."
     if others:
-        step += f" Also filling: {_named([each.title for each in others])}."
+        step += f" Also filling: {_named([filling.title for filling in others])}."
     return [step]
 
 
 def _next_filling(fillings: Sequence[Filling]) -> list[str]:
-    if any(each.is_urgent for each in fillings):
+    """Return a sentence on what is full first, unless `_filling_steps` has named it as a problem."""
+    if any(filling.is_urgent for filling in fillings):
         return []
-    return [f"The {each.title} is forecast to be {each.when}." for each in fillings if each.trend][:1]
+    return [f"The {filling.title} is forecast to be {filling.when}." for filling in fillings if filling.trend][:1]
 
 
 def _loss_steps(plan: ClusterPlan) -> list[str]:
@@ -83,8 +84,8 @@ def _loss_steps(plan: ClusterPlan) -> list[str]:
     if 0 < plan.members < SAFE_NODES:
         return [f"To survive the loss of a machine, add {counted(SAFE_NODES - plan.members, 'node')}."]
     steps = []
-    databases = [each for each in present.effects if each.kind == "database" and each.fate == "serves"]
-    if single := [each.name for each in databases if each.replicas == 1]:
+    databases = [effect for effect in present.effects if effect.kind == "database" and effect.fate == "serves"]
+    if single := [effect.name for effect in databases if effect.replicas == 1]:
         steps.append(f"Set `replicas = {SAFE_NODES}` for {_named(single)}: a database with one replica stops with its node.")
     return [*steps, f"`loggos plan what-if --without-node {failed[0].node}` lists what would stop, and why."]
 
@@ -107,7 +108,7 @@ def _load_sentences(plan: ClusterPlan, verdict: str) -> list[str]:
     if impact.verdict == "survives":
         return [f"The cluster takes {load}. {binding_sentence(impact, plan.load_factor)}".strip()]
     claim = "The cluster does not take" if impact.verdict == "fails" else "It is not known whether the cluster takes"
-    reasons = [each.why for each in impact.effects if each.why and each.fate != "serves"] or impact.unknown
+    reasons = [effect.why for effect in impact.effects if effect.why and effect.fate != "serves"] or impact.unknown
     is_explained = outcome(impact) in verdict or any(reason in verdict for reason in reasons[:1])
     return [f"{claim} {load}." if is_explained else f"{claim} {load}: {outcome(impact)}."]
 
@@ -122,19 +123,21 @@ def _measurement_steps(plan: ClusterPlan, printed: str) -> list[str]:
 
 def _sizing_steps(sizes: Sequence[Sizing]) -> list[str]:
     """Return the advice on the reservations that should change. Leaks and kills come first, and savings last."""
-    changing = [each for each in sizes if each.needs_change]
-    changing.sort(key=lambda each: (each.leak is None, not each.oom_kills, not each.is_short))
-    return _bounded([f"{each.workload}: {replace(each, caveat='').advice}" for each in changing], "reservation", " to change")
+    changing = [sizing for sizing in sizes if sizing.needs_change]
+    changing.sort(key=lambda sizing: (sizing.leak is None, not sizing.oom_kills, not sizing.is_short))
+    return _bounded(
+        [f"{sizing.workload}: {replace(sizing, caveat='').advice}" for sizing in changing], "reservation", " to change"
+    )
 
 
 def _sizing_caveats(sizes: Sequence[Sizing]) -> list[str]:
     """Return each caveat with its workloads. The rarest comes first, because it says most about them."""
     workloads: dict[str, list[str]] = defaultdict(list)
-    for each in sizes:
-        if each.caveat:
-            workloads[each.caveat].append(each.workload)
-        elif not each.has_advice:
-            workloads["There is too little history for advice."].append(each.workload)
+    for sizing in sizes:
+        if sizing.caveat:
+            workloads[sizing.caveat].append(sizing.workload)
+        elif not sizing.has_advice:
+            workloads["There is too little history for advice."].append(sizing.workload)
     ordered = sorted(workloads.items(), key=lambda item: len(item[1]))
     return _bounded([f"Reservation of {_named(names)}: {caveat}" for caveat, names in ordered], "caveat")
 

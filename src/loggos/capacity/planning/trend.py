@@ -1,11 +1,12 @@
 """Finds steady growth in a series, and the time until it reaches a limit. This is pure, and needs no numpy.
 
-Each window ends at the latest sample, and is divided into blocks. Its rate is the median change from one block's median to the
-next. These rules keep false alarms out:
+The series is examined in several *windows*, from minutes to weeks. Each ends at the latest sample, and is divided into *blocks*.
+Its rate is the median change from one block's median to the next. These rules keep false alarms out:
 
-- A step changes at most two of those differences, and growth must show in more of them, including the last, and in the peaks.
+- A single jump changes at most two of those differences. Growth must show in more of them, including the last, and in the peaks.
 - The rate must be well above the usual falls from block to block, which measure the noise.
-- A rise does not count if similar ones were given back before they reached the limit, as with retention or a nightly backup.
+- A rise does not count if similar ones were given back before they reached the limit, as with retention or a nightly backup. Such
+  a rise and its fall are a *tooth*, as in a sawtooth.
 - A short window is not continued far. Nor is growth that levels off, or a history that is too short to show a daily cycle.
 - A node's memory also grows while processes start and warm up, which ends by itself. MEMORY_WINDOWS therefore reach less far.
 """
@@ -27,6 +28,8 @@ DAY_S: Final = 86_400
 WEEK_S: Final = 7 * DAY_S
 
 Samples = Mapping[int, float]  # by Unix time; the intervals may differ
+BLOCKS_MIN: Final = 3  # with samples in a window; besides, at most a quarter of its blocks may be missing
+STEADY_SHARE: Final = 0.25  # of the median rate, which the other signs of growth must reach
 
 
 class Window(NamedTuple):
@@ -63,10 +66,10 @@ HISTORY_S: Final = 5 * WEEK_S  # older samples are not used
 CLEAR_FACTOR: Final = 4  # times `warning_s`; a warning ends only beyond this, or beyond CLEAR_S
 CLEAR_S: Final = 28 * DAY_S
 YOUNG_S: Final = 2 * DAY_S  # of history; in less, a daily cycle looks like growth
-YOUNG_WARNING_S: Final = 5 * HOUR_S
+YOUNG_WARNING_S: Final = 5 * HOUR_S  # With such a history, only a limit that is reached within this time is urgent.
 RISE_MIN: Final = 0.005  # of the limit, within a window
 NOISE_FACTOR: Final = 4  # times the upper quartile of the falls
-NOISE_BLOCKS: Final = 48
+NOISE_BLOCKS: Final = 48  # the latest blocks, in which those falls are measured
 CELLS: Final = 24  # of a block; each counts once, however often it was sampled
 TOOTH_MARGIN: Final = 1.3  # a rise may be this much higher than the earlier ones that it resembles
 
@@ -81,6 +84,8 @@ class Trend(msgspec.Struct, frozen=True):
 
 
 class _Block(NamedTuple):
+    """The mean time of a block's samples, their median, lowest and highest value, and how many of its CELLS have one."""
+
     time_s: float
     middle: float
     low: float
@@ -89,6 +94,8 @@ class _Block(NamedTuple):
 
 
 class _Tooth(NamedTuple):
+    """A rise by `height` from the level `floor`."""
+
     start_s: float
     peak_s: float
     floor: float
@@ -104,41 +111,67 @@ def earliest_trend(
     `is_known` says that the last result was urgent. It then stays so while the growth slows or pauses.
     """
     end_s = max(samples, default=0)
-    ordered = sorted(each for each in samples.items() if each[0] > end_s - HISTORY_S)
-    found = [trend for window in windows if ordered and (trend := _trend(ordered, limit, window, is_known))]
-    return min(found, key=lambda each: (not each.is_urgent, each.until_s), default=None)
+    ordered = sorted((time_s, value) for time_s, value in samples.items() if time_s > end_s - HISTORY_S)
+    if not ordered:
+        return None
+    trends = [trend for window in windows if (trend := _trend(ordered, limit, window, is_known))]
+    return min(trends, key=lambda trend: (not trend.is_urgent, trend.until_s), default=None)
 
 
 def _trend(samples: Sequence[tuple[int, float]], limit: float, window: Window, is_known: bool) -> Trend | None:
+    """Return the trend in one window of the sorted `samples`, or None if it shows none."""
+    first_s, _ = samples[0]
+    latest_s, latest = samples[-1]
     window_s = window.block_s * window.blocks
     blocks = _blocks(samples, window.block_s, window_s)
-    if 2 * blocks[0].cells < median(each.cells for each in blocks):  # the history begins within it
+    if 2 * blocks[0].cells < median(block.cells for block in blocks):  # the history begins within the first block
         del blocks[0]
-    if len(blocks) < max(3, window.blocks - window.blocks // 4):
+    if len(blocks) < max(BLOCKS_MIN, window.blocks - window.blocks // 4) or _is_freed(blocks, latest, window):
         return None
-    first, last = blocks[0], blocks[-1]
-    kept = 0.5 if window.block_s <= HOUR_S else 0  # of the rise; a longer window may hold a cleanup that does not keep up
-    if window.block_s < DAY_S and samples[-1][1] <= first.middle + kept * (last.middle - first.middle):  # it has been freed
+    per_s = _growth_per_s(blocks, limit, window, is_known)
+    if per_s <= 0:
         return None
-    per_s = median_low(_rates(blocks))
-    is_steady = per_s > 0 and _is_steady(blocks, per_s / 4)
-    if is_known and not is_steady and window.block_s <= HOUR_S:
-        per_s = (last.middle - first.middle) / (last.time_s - first.time_s)
-    if per_s <= 0 or not (is_known or (is_steady and per_s * window_s >= RISE_MIN * limit)):
-        return None
-    until_s = max(limit - _level(blocks, samples[-1][1], window), 0) / per_s
+    until_s = max(limit - _level(blocks, latest, window), 0) / per_s
     warning_s = min(CLEAR_FACTOR * window.warning_s, CLEAR_S) if is_known else window.warning_s
     if until_s > max(window.reach_factor * window.warning_s, warning_s):
         return None
     past = _blocks(samples, window.block_s, HISTORY_S if window.block_s >= DAY_S else WEEK_S + DAY_S)
-    falls = sorted(-rate for rate in _rates(past[-NOISE_BLOCKS:]))
-    if per_s < (1 if is_known else NOISE_FACTOR) * falls[3 * len(falls) // 4] or _recurs(past, per_s, limit, window, is_known):
+    if _is_noise(past, per_s, is_known) or _recurs(past, per_s, limit, window, is_known):
         return None
+    is_urgent = until_s <= warning_s
     if not is_known and window.block_s < DAY_S:
-        is_young = samples[-1][0] - samples[0][0] < YOUNG_S
-        if _levels_off(blocks, until_s * per_s) or (is_young and until_s > YOUNG_WARNING_S):
-            return Trend(window_s, per_s, round(until_s), is_urgent=False)
-    return Trend(window_s, per_s, round(until_s), until_s <= warning_s)
+        may_be_daily_cycle = latest_s - first_s < YOUNG_S and until_s > YOUNG_WARNING_S
+        if _levels_off(blocks, until_s * per_s) or may_be_daily_cycle:
+            is_urgent = False
+    return Trend(window_s, per_s, round(until_s), is_urgent)
+
+
+def _is_freed(blocks: Sequence[_Block], latest: float, window: Window) -> bool:
+    """Return whether the `latest` value shows that a rise has been given back. In a window of days, it never does."""
+    if window.block_s >= DAY_S:
+        return False
+    rise = blocks[-1].middle - blocks[0].middle
+    kept_share = 0.5 if window.block_s <= HOUR_S else 0  # A longer window may hold a cleanup that does not keep up.
+    return latest <= blocks[0].middle + kept_share * rise
+
+
+def _growth_per_s(blocks: Sequence[_Block], limit: float, window: Window, is_known: bool) -> float:
+    """Return the rate of growth, which is at most 0 if there is none. Unless it `is_known`, it must be steady and not slight."""
+    per_s = median_low(_rates(blocks))
+    is_steady = per_s > 0 and _is_steady(blocks, STEADY_SHARE * per_s)
+    if not is_known:
+        is_large = per_s * (window.block_s * window.blocks) >= RISE_MIN * limit
+        return per_s if is_steady and is_large else 0
+    if not is_steady and window.block_s <= HOUR_S:  # The growth has paused, so its mean counts.
+        return (blocks[-1].middle - blocks[0].middle) / (blocks[-1].time_s - blocks[0].time_s)
+    return per_s
+
+
+def _is_noise(past: Sequence[_Block], per_s: float, is_known: bool) -> bool:
+    """Return whether a rate is not clearly above the usual falls from block to block."""
+    falls = sorted(-rate for rate in _rates(past[-NOISE_BLOCKS:]))
+    upper_quartile = falls[3 * len(falls) // 4]
+    return per_s < (1 if is_known else NOISE_FACTOR) * upper_quartile
 
 
 def _levels_off(blocks: Sequence[_Block], room: float) -> bool:
@@ -148,23 +181,27 @@ def _levels_off(blocks: Sequence[_Block], room: float) -> bool:
 
 
 def _is_steady(blocks: Sequence[_Block], per_s_min: float) -> bool:
+    """Return whether the last block, the peaks and nearly all other blocks grow by at least `per_s_min`."""
     first, second, *_, last = blocks
     rates = _rates(blocks)
     signs = [rates[-1], (last.high - first.high) / (last.time_s - first.time_s)]
-    if len(blocks) == 3:  # a step within the second would show in both rates
+    if len(blocks) == 3:  # a jump within the second block would show in both rates
         signs.append(max(second.low - first.low, last.high - second.high) / (last.time_s - second.time_s))
-    return min(signs) >= per_s_min and sum(rate < per_s_min for rate in rates) <= max(len(rates) - 3, 0) // 3
+    pauses = sum(rate < per_s_min for rate in rates)
+    pauses_max = max(len(rates) - 3, 0) // 3
+    return min(signs) >= per_s_min and pauses <= pauses_max
 
 
 def _blocks(samples: Sequence[tuple[int, float]], block_s: int, span_s: int) -> list[_Block]:
-    """Return the blocks of the last `span_s` that have samples, oldest first."""
-    end_s = samples[-1][0]
-    cells: dict[int, list[tuple[int, float]]] = defaultdict(list)
-    for sample in samples[bisect_right(samples, end_s - span_s, key=lambda each: each[0]) :]:
-        cells[(end_s - sample[0]) * CELLS // block_s].append(sample)
+    """Return the blocks of the last `span_s` that have samples, oldest first. Each cell contributes its middle sample."""
+    end_s, _ = samples[-1]
+    start = bisect_right(samples, end_s - span_s, key=lambda sample: sample[0])
+    cells: dict[int, list[tuple[int, float]]] = defaultdict(list)  # numbered backwards from the end
+    for time_s, value in samples[start:]:
+        cells[(end_s - time_s) * CELLS // block_s].append((time_s, value))
     groups: dict[int, list[tuple[int, float]]] = defaultdict(list)
-    for cell, own in cells.items():
-        groups[cell // CELLS].append(own[len(own) // 2])
+    for cell, in_cell in cells.items():
+        groups[cell // CELLS].append(in_cell[len(in_cell) // 2])
     blocks = []
     for group in groups.values():
         times, values = zip(*group, strict=True)
@@ -180,8 +217,8 @@ def _level(blocks: Sequence[_Block], latest: float, window: Window) -> float:
     """Return the level from which a trend continues. Over days that is the usual peak, less what has just been freed."""
     if window.block_s < DAY_S:
         return latest
-    peak = blocks[-1].middle + median(each.high - each.middle for each in blocks)
-    return max(latest, min(peak, latest + median(each.high - each.low for each in blocks)))
+    peak = blocks[-1].middle + median(block.high - block.middle for block in blocks)
+    return max(latest, min(peak, latest + median(block.high - block.low for block in blocks)))
 
 
 def _recurs(past: Sequence[_Block], per_s: float, limit: float, window: Window, is_known: bool) -> bool:

@@ -32,26 +32,32 @@ BATCH_ENTRIES: Final = 500  # in one write
 PATTERN_S_MAX: Final = 2  # of CPU time for one page, which takes a sound pattern some milliseconds
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.IGNORECASE)
 _TIME_OF_DAY: Final = re.compile(r"\s*\d\d?:")
+# A regular expression without groups or unusual escapes, whose alternatives can be found by splitting it at each "|".
 _SIMPLE_PATTERN: Final = re.compile(r"(?:[^\\()\[\]{}]|\\[dDwWsSbB.]|\[[\w-]+\]|\{[\d,]+\})*")
+# The parts of such an expression that are not plain text which every match must contain.
 _NOT_LITERAL: Final = re.compile(r"(?:\\.|\[.*?\]|.)(?:[?*]|\{.*?\})|\\.|\[.*?\]|\{.*?\}|[.^$+?*]")
 
 
 def read_filter(
     since: str, until: str, patterns: Sequence[str], task: int, *, ignores_case: bool, is_regex: bool
 ) -> tuple[Filter, Select]:
-    """Return what the nodes filter by, and what this process does. Raises InputError."""
+    """Return the filter that the nodes apply, and the function with which this process selects among their lines.
+
+    Raises InputError.
+    """
     if (ignores_case or is_regex) and not patterns:
         raise InputError("--ignore-case and --regex apply to --grep: add the text to find")
-    patterns = [each.encode(errors="surrogateescape").decode(errors="backslashreplace") for each in patterns]
-    if len(patterns) > TEXTS_MAX or any(len(each) > TEXT_CHARS_MAX or "\n" in each for each in patterns):
+    patterns = [pattern.encode(errors="surrogateescape").decode(errors="backslashreplace") for pattern in patterns]
+    if len(patterns) > TEXTS_MAX or any(len(pattern) > TEXT_CHARS_MAX or "\n" in pattern for pattern in patterns):
         raise InputError(f"--grep takes up to {TEXTS_MAX} texts, each of one line and {TEXT_CHARS_MAX:,} characters: use fewer")
     since_us, until_us = read_range(since, until, time.time_ns() // 1_000_000)
     texts = required_texts(patterns) if is_regex else tuple(patterns)
     wanted = Filter(since_us=since_us, until_us=until_us, texts=texts if all(texts) else (), ignores_case=ignores_case, task=task)
     if not is_regex:
-        return wanted, list
+        return wanted, list  # which selects every line
+    flags = re.MULTILINE | re.IGNORECASE if ignores_case else re.MULTILINE
     try:
-        return wanted, partial(_matching, [re.compile(each, re.MULTILINE | re.IGNORECASE * ignores_case) for each in patterns])
+        return wanted, partial(_matching, [re.compile(pattern, flags) for pattern in patterns])
     except (re.error, OverflowError, RecursionError) as error:
         raise InputError(f"--grep is not a regular expression: {error}. Leave out --regex to find it as plain text") from None
 
@@ -62,19 +68,23 @@ def read_range(since: str, until: str, now_ms: int) -> tuple[int, int]:
     until_ms = _moment_ms(until, now_ms) if until else NEVER_US // 1000
     if since_ms > now_ms and _TIME_OF_DAY.match(since):
         since_ms = parse_moment(f"yesterday {since}", now_ms)
-        if _TIME_OF_DAY.match(until) and (earlier_ms := parse_moment(f"yesterday {until}", now_ms)) > since_ms:
-            until_ms = earlier_ms
+        if _TIME_OF_DAY.match(until):
+            earlier_ms = parse_moment(f"yesterday {until}", now_ms)
+            if earlier_ms > since_ms:
+                until_ms = earlier_ms
     if until_ms <= since_ms:
         raise InputError(f"--until {until} is not after --since {since}: write a range such as --since 14:03 --until 14:04")
     return since_ms * 1000, until_ms * 1000
 
 
 def _moment_ms(text: str, now_ms: int) -> int:
-    return now_ms if text == "now" else parse_moment(f"{text} 00:00" if _DAY.fullmatch(text) else text, now_ms)
+    if text == "now":
+        return now_ms
+    return parse_moment(f"{text} 00:00" if _DAY.fullmatch(text) else text, now_ms)
 
 
 def required_texts(patterns: Sequence[str]) -> tuple[str, ...]:
-    """Return texts of which every match of the regular expressions has one, or none if that is not obvious."""
+    """Return plain texts such that every match of the regular expressions contains one. Return none if that is not obvious."""
     if not all(map(_SIMPLE_PATTERN.fullmatch, patterns)):
         return ()
     texts = tuple(max(_NOT_LITERAL.split(branch), key=len) for pattern in patterns for branch in pattern.split("|"))
@@ -82,13 +92,15 @@ def required_texts(patterns: Sequence[str]) -> tuple[str, ...]:
 
 
 def _matching(patterns: Sequence[re.Pattern[str]], entries: list[Entry]) -> list[Entry]:
+    """Return the notices, and the entries that match a pattern. Raises InputError if the patterns take too long."""
+
     def give_up(*_: object) -> None:
         raise InputError(f"--grep took over {PATTERN_S_MAX} s for one page of lines: avoid nested repetition, as in (a+)+")
 
     previous = signal.signal(signal.SIGVTALRM, give_up)
     signal.setitimer(signal.ITIMER_VIRTUAL, PATTERN_S_MAX)
     try:
-        return [entry for entry in entries if entry.stream == NOTICES or any(each.search(entry.text) for each in patterns)]
+        return [entry for entry in entries if entry.stream == NOTICES or any(pattern.search(entry.text) for pattern in patterns)]
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, previous)
@@ -96,6 +108,7 @@ def _matching(patterns: Sequence[re.Pattern[str]], entries: list[Entry]) -> list
 
 @lru_cache(maxsize=4)
 def _second(seconds: int, is_utc: bool) -> str:
+    """Format a time to the second. Consecutive lines mostly share their second, so the result is cached."""
     if is_utc:
         return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
@@ -134,11 +147,12 @@ class LinePrinter:
 
     def losses(self) -> list[str]:
         """Return a sentence about the dropped lines since the last call, if there were any."""
-        notices, self._notices = self._notices, []
+        notices = self._notices
+        self._notices = []
         if not notices:
             return []
         period = f"between {moment(notices[0].time_us)} and {moment(notices[-1].time_us + 1_500_000)}"
-        return [f"{sum(each.dropped for each in notices):,} lines were dropped {period}, so they were not searched"]
+        return [f"{sum(notice.dropped for notice in notices):,} lines were dropped {period}, so they were not searched"]
 
     @staticmethod
     def _lines(entry: Entry) -> str:
@@ -160,31 +174,36 @@ class LinePrinter:
 def print_search(
     api: FleetClient, name: str, wanted: Filter, select: Select, printer: LinePrinter, lines: int | None, is_following: bool
 ) -> None:
-    """Print what a search finds, and on standard error what is missing."""
+    """Print the last `lines` that a search finds, or all of them for None. Warn on standard error of what is missing."""
     search = LogSearch(api, name, wanted, select=select, will_follow=is_following)
     is_bounded = lines is None and not wanted.since_us and sys.stdout.isatty()
     count = TERMINAL_LINES if is_bounded else lines
     entries = search.entries() if count is None else iter(search.last(count))
     while batch := list(islice(entries, 1 if printer.sums_losses else BATCH_ENTRIES)):
         printer.write(batch)
-    if not printer.count and not search.is_cut and (wanted.task or not search.facts.is_known) and not name.endswith("."):
+    may_be_misspelled = not search.is_cut and (wanted.task or not search.facts.is_known) and not name.endswith(".")
+    is_filtered = wanted != Filter() or printer.sums_losses
+    if not printer.count and may_be_misspelled:
         if not wanted.since_us and not printer.sums_losses:
             read_logs(api, name, task=wanted.task, tail_bytes=1)  # raises the error that names a similar workload
         elif not search.facts.is_known:
             warn(f"there is no workload {name}, and no line of a removed one matches: see `loggos fleet ls --all`")
-    elif not printer.count and not is_following and count != 0 and (wanted != Filter() or printer.sums_losses):
+    elif not printer.count and is_filtered and not is_following and count != 0:
         is_plain = wanted.texts and select is list and not wanted.ignores_case
-        warn("no line matches" + (": --grep takes plain text, unless you add --regex or --ignore-case" if is_plain else ""))
+        hint = ": --grep takes plain text, unless you add --regex or --ignore-case" if is_plain else ""
+        warn(f"no line matches{hint}")
     if is_bounded and search.is_cut:
         warn(f"these are the last {TERMINAL_LINES:,} lines: see earlier ones with --since or --lines")
     warn_if_stale(search.facts.is_current)
-    reported = _report(search, printer, 0)
-    for batch in search.follow() if is_following else ():
-        printer.write(batch)
-        reported = _report(search, printer, reported)
+    reported = _report(search, printer, reported=0)
+    if is_following:
+        for batch in search.follow():
+            printer.write(batch)
+            reported = _report(search, printer, reported)
 
 
 def _report(search: LogSearch, printer: LinePrinter, reported: int) -> int:
+    """Warn of dropped lines, and of the search's notes after the first `reported`. Return the number of its notes."""
     for note in (*search.notes[reported:], *printer.losses()):
         warn(note)
     return len(search.notes)

@@ -1,4 +1,8 @@
-"""What the commands say about an operator's choices and about maintenance mode, and what `apply` sends about them."""
+"""What the commands print about an operator's choices and about maintenance mode, and what `apply` sends about them.
+
+A *choice* is a stop, or a count of replicas, that an operator has set with a command instead of in the fleet file. A later
+`apply` either keeps it or overrides it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ def release_settings(file: FleetFile) -> ReleaseSettings:
     keeps = [name for name in lasting if "replicas" not in file.sections[name]]
     pages = read_pages(file)
     settings = ReleaseSettings()
-    if file.application:
+    if file.application:  # These workloads keep a count that an operator has chosen, because the file sets none.
         settings["keeps"] = keeps
     if pages:
         settings["pages"] = pages
@@ -43,12 +47,13 @@ def release_settings(file: FleetFile) -> ReleaseSettings:
 
 def with_kept_counts(specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadSpec]:
     """Return the specifications with the counts that they would have once they are applied."""
-    counts = {each.name: choice.replicas for each in applied for choice in each.kept if not choice.is_stop}
+    counts = {workload.name: choice.replicas for workload in applied for choice in workload.kept if not choice.is_stop}
     return [replace(spec, count=counts.get(spec.name, spec.count)) for spec in specs]
 
 
 def _by(user: str, wall_ms: int) -> str:
-    return f"{f'by {user} ' * bool(user)}at {text.moment(wall_ms)}"
+    when = f"at {text.moment(wall_ms)}"
+    return f"by {user} {when}" if user else when
 
 
 def _described(choice: ChoiceView) -> str:
@@ -74,7 +79,7 @@ def chosen_lines(statuses: Sequence[Status]) -> Iterator[str]:
     """Yield a line for each choice that is in effect."""
     for status in statuses:
         for choice in status.choices:
-            advice = f": `loggos fleet start {status.name}` starts it" * choice.is_stop
+            advice = f": `loggos fleet start {status.name}` starts it" if choice.is_stop else ""
             yield text.wrapped(f"{status.name} was {_described(choice)}{advice}.", "- ")
 
 
@@ -90,11 +95,15 @@ def maintenance_lines(name: str, view: MaintenanceView | None) -> Iterator[str]:
     """Yield whether maintenance mode is on, and what the proxies were seen to do."""
     if view is None:
         return
-    what = f"Maintenance mode of {name} " + (f"was turned on {_by(view.user, view.wall_ms)}." if view.is_on else "is off.")
+    state = f"was turned on {_by(view.user, view.wall_ms)}" if view.is_on else "is off"
+    sentences = [f"Maintenance mode of {name} {state}."]
     if view.confirmed:
-        nodes = f"node{'s' * (len(view.confirmed) > 1)} {', '.join(map(str, view.confirmed))}"
-        what += f" Visitors {'get status 503' if view.is_on else 'are passed on'} through {nodes}."
+        noun = "nodes" if len(view.confirmed) > 1 else "node"
+        effect = "get status 503" if view.is_on else "are passed on"
+        sentences.append(f"Visitors {effect} through {noun} {', '.join(map(str, view.confirmed))}.")
     elif not view.unconfirmed:
-        what += " No proxy is running."
-    yield text.wrapped(what + f" `loggos fleet maintenance {name} off` ends it." * view.is_on, "- ")
-    yield from (text.wrapped(each, "! ") for each in view.unconfirmed)
+        sentences.append("No proxy is running.")
+    if view.is_on:
+        sentences.append(f"`loggos fleet maintenance {name} off` ends it.")
+    yield text.wrapped(" ".join(sentences), "- ")
+    yield from (text.wrapped(warning, "! ") for warning in view.unconfirmed)

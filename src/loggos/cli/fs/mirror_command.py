@@ -1,4 +1,8 @@
-"""`loggos fs mirror`. It names each file that is not an exact copy at the end, and then deletes no surplus file."""
+"""`loggos fs mirror`, which takes a `Mirror` (client/files/mirror/choice.py) through its steps.
+
+A *surplus* file is one that only the target has. If any file is not an exact copy at the end, the command names it, and deletes
+no surplus file.
+"""
 
 from __future__ import annotations
 
@@ -87,9 +91,10 @@ def _mirror(
     for name, reason in mirror.refused.items():
         shell.report_error(os_error(errno.EINVAL, name, reason))
     deleted = mirror.remove_conflicts(dry_run) if delete and not shell.exit_code else 0
-    for directory in () if dry_run else mirror.missing_directories():
-        with shell.reporting_errors(directory):
-            mirror.make_directory(directory)
+    if not dry_run:
+        for directory in mirror.missing_directories():
+            with shell.reporting_errors(directory):
+                mirror.make_directory(directory)
     counts = _copy_files(shell, mirror, dry_run, threads)
     if delete and not shell.exit_code:
         _confirm_surplus(shell, mirror, threads)

@@ -24,10 +24,15 @@ def fetch(kafka: Kafka, group: str) -> dict[PartitionKey, Commit]:
 
     def ask() -> dict[PartitionKey, Commit]:
         wanted = {"group_id": group, "topics": None}
+        # Older versions of the request and its response have one group's fields, and later ones a list of groups.
         response = kafka.coordinator(group).ask("OffsetFetch", {**wanted, "groups": [wanted]})
         answer = response.groups[0] if response.groups else response
         offsets = committed_in(answer, group)
-        metadata = {(topic.name, one.partition_index): one.metadata for topic in answer.topics for one in topic.partitions}
+        metadata = {
+            (topic.name, partition.partition_index): partition.metadata
+            for topic in answer.topics
+            for partition in topic.partitions
+        }
         return {key: Commit(offset, metadata[key] or "") for key, offset in offsets.items()}
 
     return kafka.retry(ask, _NO_COORDINATOR)
@@ -43,9 +48,9 @@ def store(kafka: Kafka, group: str, commits: Mapping[PartitionKey, Commit]) -> N
 
     def ask() -> None:
         for answer in kafka.coordinator(group).ask("OffsetCommit", request).topics:
-            for one in answer.partitions:
-                advice = "it has members: stop them first" if one.error_code == Code.UNKNOWN_MEMBER_ID else None
-                what = f"cannot set the offset of group {group} in {answer.name}/{one.partition_index}"
-                raise_for_error(one.error_code, what, advice)
+            for partition in answer.partitions:
+                advice = "it has members: stop them first" if partition.error_code == Code.UNKNOWN_MEMBER_ID else None
+                what = f"cannot set the offset of group {group} in {answer.name}/{partition.partition_index}"
+                raise_for_error(partition.error_code, what, advice)
 
     kafka.retry(ask, _NO_COORDINATOR)

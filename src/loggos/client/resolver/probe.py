@@ -36,6 +36,7 @@ PATIENT_TIMEOUT_S: Final = 5.0
 NOT_SERVING: Final = "not currently serving requests"  # the response of Loggos and Apache ZooKeeper without a leader
 _RESPONSE_BYTES: Final = 4096
 _CORRELATION_ID: Final = b"prob"
+_RECOGNISED_BYTES: Final = 8  # of a response, which suffice to recognise each protocol
 
 
 class Protocol(NamedTuple):
@@ -87,7 +88,10 @@ def _exchange(endpoint: tuple[str, int], profile: Profile | None, protocol: Prot
         try:
             connection.sendall(protocol.request)
             response = connection.recv(_RESPONSE_BYTES)
-            while 0 < len(response) < 8 and (more := connection.recv(_RESPONSE_BYTES)):
+            while 0 < len(response) < _RECOGNISED_BYTES:
+                more = connection.recv(_RESPONSE_BYTES)
+                if not more:
+                    break
                 response += more
         except ConnectionError:
             return b""
@@ -95,6 +99,7 @@ def _exchange(endpoint: tuple[str, int], profile: Profile | None, protocol: Prot
 
 
 def _identify(endpoint: tuple[str, int], profile: Profile | None, expected: Protocol, timeout_s: float) -> Protocol | None:
+    """Return which other protocol than the `expected` one a port speaks, or None."""
     for protocol in (HTTP, KAFKA, ZOOKEEPER):
         try:
             if protocol is not expected and protocol.matches(_exchange(endpoint, profile, protocol, timeout_s)):

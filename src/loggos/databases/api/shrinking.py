@@ -1,8 +1,8 @@
 """Lets a database that has shrunk to one replica commit without a standby.
 
-A change of `replicas` restarts no instance, so an instance cannot know whether its standbys have failed or are not wanted any
-more. The agent of the primary's node knows. Only this module turns Patroni's strict mode off, and a standby that streams turns it
-on (databases/postgres/upkeep.py).
+In Patroni's *strict mode*, a commit waits for a synchronous standby even while there is none. A change of `replicas` restarts no
+instance, so an instance cannot know whether its standbys have failed or are not wanted any more. The agent of the primary's node
+knows. Only this module turns the strict mode off, and a standby that streams turns it on (databases/postgres/upkeep.py).
 """
 
 from __future__ import annotations
@@ -34,15 +34,18 @@ def sole_primaries(fleet: FleetTables, node: int) -> list[Task]:
 
 async def release_sole_primaries(agent: Agent, databases: DatabaseStep) -> None:
     """Let each of this node's sole primaries commit without a standby. This checks them periodically until it is cancelled."""
-    due_s: dict[tuple[int, int], float] = {}  # by the task's id and its workload's term
+    due_s: dict[tuple[int, int], float] = {}  # when each primary is checked next, by the task's id and its workload's term
     while True:
         fleet = agent.machine
-        await (asyncio.sleep(CHECK_S) if sole_primaries(fleet, agent.config.id) else agent.changed(SETTLED_S))
+        if sole_primaries(fleet, agent.config.id):
+            await asyncio.sleep(CHECK_S)
+        else:
+            await agent.changed(SETTLED_S)
         tasks = {(task.id, fleet.workloads[task.workload].term): task for task in sole_primaries(fleet, agent.config.id)}
         due_s = {key: due_s.get(key, 0.0) for key in tasks}
         for key, task in tasks.items():
             if agent.env.loop.time() >= due_s[key]:
-                is_alone = all(each.id == task.id for each in fleet.open_tasks_of(task.workload))
+                is_alone = all(other.id == task.id for other in fleet.open_tasks_of(task.workload))
                 with suppress(LoggosError, OSError):  # the next check tries again, and meanwhile the database is "read-only"
                     if await release_sole_primary(agent, databases, task) and is_alone:
                         due_s[key] = agent.env.loop.time() + SETTLED_S
@@ -51,12 +54,14 @@ async def release_sole_primaries(agent: Agent, databases: DatabaseStep) -> None:
 async def release_sole_primary(agent: Agent, databases: DatabaseStep, task: Task) -> bool:
     """Turn the strict mode off once no standby is connected, and return whether it was off already."""
     server = await databases.server(task)
-    if not (await asyncio.to_thread(server.api, "/config")).get("synchronous_mode_strict"):
+    config = await asyncio.to_thread(server.api, "/config")
+    if not config.get("synchronous_mode_strict"):
         return True
-    senders = (await asyncio.to_thread(server.api, "/primary")).get("replication", ())  # with subscribers and base backups
-    if any(each["application_name"] in _MEMBERS for each in senders):
+    primary = await asyncio.to_thread(server.api, "/primary")
+    senders = primary.get("replication", ())  # These include subscribers and base backups, which are no standbys.
+    if any(sender["application_name"] in _MEMBERS for sender in senders):
         return False
     # An agent that is cut off may not know that the database has grown again.
-    if await agent.catch_up() and task.id in (each.id for each in sole_primaries(agent.machine, task.node)):
+    if await agent.catch_up() and task.id in (sole.id for sole in sole_primaries(agent.machine, task.node)):
         await asyncio.to_thread(server.api, "/config", {"synchronous_mode_strict": False}, method="PATCH")
     return False

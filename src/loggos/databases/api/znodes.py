@@ -24,8 +24,15 @@ async def with_znodes(agent: Agent, work: Callable[[KazooClient], T]) -> T:
 
 
 async def read_znode(agent: Agent, path: str) -> bytes:
-    """Return the data of a znode, or nothing. Raises ApiError."""
-    return await with_znodes(agent, lambda znodes: znodes.exists(path) and znodes.get(path)[0]) or b""
+    """Return the data of a znode, or b"" if it does not exist. Raises ApiError."""
+
+    def read(znodes: KazooClient) -> bytes:
+        if not znodes.exists(path):
+            return b""
+        data, _ = znodes.get(path)
+        return data or b""
+
+    return await with_znodes(agent, read)
 
 
 async def published(agent: Agent, name: str, znode: str) -> bytes:

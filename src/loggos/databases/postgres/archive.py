@@ -1,10 +1,13 @@
-"""A database's archive: a bucket with one Barman server for each generation (generations.py). This runs in the task.
+"""A database's archive: the bucket with its base backups and its WAL. This code runs in the database's task.
+
+The bucket has a folder for each *generation* of the database (generations.py), which is what Barman calls a server:
 
     GENERATION/base/ID/     a base backup; backup.info says DONE only once the WAL that it needs is archived
                             contents.json has the sizes of its tars, which Barman does not record, and the result of its check
-    GENERATION/wals/        written by uploader.py
+    GENERATION/wals/        WAL segments and timeline histories, written by uploader.py
 
-Barman is licensed under the GPL, so it is run and never imported.
+`Contents` judges a listing of the bucket, and `Archive` acts on the bucket. A segment's name is alphanumeric, and a history's
+name has a dot, so `str.isalnum` tells them apart. Barman is licensed under the GPL, so it is run and never imported.
 """
 
 from __future__ import annotations
@@ -30,13 +33,16 @@ from loggos.databases.postgres.wal import SEGMENT_BYTES, reaches, replay_path, w
 from loggos.fleet.managed.postgres.rules import ARCHIVE_TIMEOUT_S
 
 FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
-FETCH_AHEAD: Final = 16
+FETCH_AHEAD: Final = 16  # segments that a recovery downloads at a time
 SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
 _SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")  # a gzip file ends with the length of its content
 _FRAME_BYTES_MAX: Final = 80_000  # of Snappy's framing format
+_FRAME_BYTES_MIN: Final = 9  # a header, a checksum, and one byte of data
+_FRAME_HEADER_BYTES: Final = 4
 _MANIFEST: Final = "contents.json"
 UPLOAD_SOCKET: Final = "upload.sock"  # in the launcher's working directory
-# It changes the directory because a socket's path may have only 107 bytes.
+# The program of `archive_command`, which asks uploader.py to upload a file, and exits with its answer. It changes the directory
+# because a socket's path may have only 107 bytes.
 _ASK_UPLOADER: Final = (
     'import posix, sys, _socket; _, home, generation, path = sys.argv; request = generation + " " + posix.getcwd() + "/" + path; '
     f'posix.chdir(home); s = _socket.socket(_socket.AF_UNIX); s.connect("{UPLOAD_SOCKET}"); '
@@ -63,6 +69,8 @@ class BaseBackup(NamedTuple):
 
 
 class _Manifest(msgspec.Struct, frozen=True):
+    """The content of a base backup's contents.json."""
+
     sizes: dict[str, int] = {}
     damage: str | None = None
 
@@ -122,6 +130,7 @@ class Contents:
         return all(self._is_whole_segment(keys[name]) for name in segments)
 
     def _tail(self, key: str, length: int) -> bytes:
+        """Return the last `length` bytes of an object."""
         return self._read(key, max(self.sizes[key] - length, 0)) if self.sizes[key] else b""
 
     def _is_whole_segment(self, key: str) -> bool:
@@ -131,6 +140,7 @@ class Contents:
         return entry in self._verified
 
     def _backup(self, key: str) -> BaseBackup:
+        """Return the base backup whose backup.info is at `key`, with its first tar that is missing or incomplete as a defect."""
         info = self._tail(key, self.sizes[key])
         backup = parse_backup(key, info)
         if not backup.end_ms:
@@ -139,18 +149,27 @@ class Contents:
         manifest = _Manifest()
         with suppress(KeyError, msgspec.MsgspecError):  # Release 0.15 wrote none.
             manifest = msgspec.json.decode(self._tail(folder + _MANIFEST, self.sizes[folder + _MANIFEST]), type=_Manifest)
-        tablespaces = re.findall(r", (\d+), ", "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace"))))
-        for name in sorted({*(f"{each}.tar.snappy" for each in ("data", *tablespaces)), *manifest.sizes}):
+        tablespaces_line = "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace")))
+        tablespace_ids = re.findall(r", (\d+), ", tablespaces_line)
+        tars = {f"{stem}.tar.snappy" for stem in ("data", *tablespace_ids)}
+        for name in sorted({*tars, *manifest.sizes}):
             size = self.sizes.get(folder + name)
             if size is None or size != manifest.sizes.get(name, size) or not self._ends_with_frame(folder + name):
                 return backup._replace(defect=f"{name} is {'missing' if size is None else 'incomplete'}")
         return backup._replace(damage=manifest.damage)
 
     def _ends_with_frame(self, key: str) -> bool:
-        """A frame has a byte for its type, 0 or 1, and three for the length of the rest, which begins with a checksum."""
+        """Return whether a compressed tar ends with a whole frame of Snappy, which one that was cut short hardly ever does.
+
+        A frame has a byte for its type, 0 or 1, and three for the length of the rest, which begins with a checksum.
+        """
         tail = self._tail(key, _FRAME_BYTES_MAX)
-        starts = range(len(tail) - 9, -1, -1)
-        return any(tail[at] < 2 and at + 4 + int.from_bytes(tail[at + 1 : at + 4], "little") == len(tail) for at in starts)
+        for start in range(len(tail) - _FRAME_BYTES_MIN, -1, -1):
+            if tail[start] in (0, 1):
+                body_at = start + _FRAME_HEADER_BYTES
+                if body_at + int.from_bytes(tail[start + 1 : body_at], "little") == len(tail):
+                    return True
+        return False
 
 
 class Archive:
@@ -198,8 +217,9 @@ class Archive:
         # Barman's gzip for base backups is fixed at its slowest level.
         options = ("--snappy", "--immediate-checkpoint", "--jobs=1", "--max-archive-size=20GB")
         self._run(self._barman("backup", generation, *options), login)
-        if own := [backup for backup in self.backups() if backup.generation == generation]:
-            self.record(own[-1], own[-1].damage)
+        if of_generation := [backup for backup in self.backups() if backup.generation == generation]:
+            taken = of_generation[-1]
+            self.record(taken, taken.damage)
 
     def record(self, backup: BaseBackup, damage: str | None) -> None:
         """Store the present sizes of a base backup's tars, and the result of its check."""
@@ -234,7 +254,11 @@ class Archive:
         return list(filter(str.isalnum, self.wal_files(generation)))
 
     def prune(self, generation: int, since_ms: int) -> None:
-        """Delete what no recovery to a time from `since_ms` on needs. `generation` is the caller's, which takes no backup."""
+        """Delete what no recovery to a time from `since_ms` on needs.
+
+        That is whole generations, base backups that were never finished, and old ones together with their WAL. `generation` is
+        the caller's own, and must not be taking a base backup meanwhile.
+        """
         catalog = [backup for backup in self._catalog() if backup.generation <= generation]
         kept = needed_backups([backup for backup in catalog if backup.end_ms], since_ms)
         generations = {backup.generation for backup in kept}
@@ -273,7 +297,8 @@ class Archive:
 
     def _catalog(self) -> list[BaseBackup]:
         with self._client() as s3:
-            return [backup for each in sorted(self._generations(s3)) for backup in self._contents(s3, f"{each}/base/").backups()]
+            generations = sorted(self._generations(s3))
+            return [backup for generation in generations for backup in self._contents(s3, f"{generation}/base/").backups()]
 
     def _generations(self, s3: ArchiveClient) -> list[int]:
         return [int(name) for name in s3.folders() if name.isdecimal()]
@@ -329,7 +354,11 @@ def parse_backup(key: str, info: bytes) -> BaseBackup:
 
 
 def needed_backups(backups: Sequence[BaseBackup], since_ms: int) -> Sequence[BaseBackup]:
-    """Return the backups from the last whole one that had ended by `since_ms` on, and the last one from before any damage."""
+    """Return the base backups that a recovery to any time from `since_ms` on needs.
+
+    They begin with the last one without a defect that had ended by then. If that one has damaged pages, the last sound one before
+    it is kept too.
+    """
     first = max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms and not backup.defect), default=0)
     sound = [backup for backup in backups[: first + 1] if backup.is_sound]
     return [*sound[-1:], *(backup for backup in backups[first:] if backup not in sound)]

@@ -1,7 +1,7 @@
-"""Converts between the two listings of a mirror's source or target: a tree of paths, and a flat set of keys.
+"""Converts between the two listings of a mirror's source or target: a tree of paths, and a flat set of S3 keys.
 
-Every tree has keys, because Loggos's reserved names stand for the keys that are not paths. Not every set of keys is a tree, and
-a key that has no path is refused, and never renamed.
+Every tree can be written as keys, because Loggos's reserved names (base/reserved_names.py) stand for the keys that are not paths.
+Not every set of keys is a tree. A key that has no path is refused, and never renamed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ class Tree(NamedTuple):
 
 
 class Listed(NamedTuple):
-    """What a listing shows of a key. `path` is where a tree has it. A plain directory is an empty one that is not an object."""
+    """What a listing shows of a key. `path` is the key's place in a tree, if it comes from one.
+
+    A *plain directory* is an empty directory of a tree. Unlike S3's marker of a directory, it is not an object.
+    """
 
     size: int
     path: str = ""
@@ -68,13 +71,13 @@ def as_keys(entries: Mapping[str, FileInfo]) -> dict[str, Listed]:
     """Return the keys of a tree's files, and of those directories that are S3's markers or empty."""
     keys = keys_by_path(entries)
     parents = {posixpath.dirname(path) or TOP for path in entries if path != TOP}
-    found = {}
+    listed = {}
     for path, info in entries.items():
         if info["type"] == "file":
-            found[keys[path]] = Listed(info["size"], path)
+            listed[keys[path]] = Listed(info["size"], path)
         elif info.get("s3_object") or (info["type"] == "directory" and path not in parents):
-            found.setdefault(keys[path], Listed(0, path, is_plain_directory=not info.get("s3_object")))
-    return found
+            listed.setdefault(keys[path], Listed(0, path, is_plain_directory=not info.get("s3_object")))
+    return listed
 
 
 def as_tree(keys: Mapping[str, Listed]) -> Tree:

@@ -1,4 +1,8 @@
-"""A directory of Loggos as the source or target of objects. It is reached through WebHDFS, so it needs no access key."""
+"""A directory of Loggos as the source or target of a mirror of objects. It is reached through WebHDFS, and needs no access key.
+
+Loggos stores an object as a file at the path of its key. If a directory is in the way, as for the key `a` beside `a/b`, the file
+has a reserved name instead (base/reserved_names.py).
+"""
 
 from __future__ import annotations
 
@@ -33,10 +37,10 @@ class LoggosRoot(ObjectRoot):
             return False
         try:
             self.fs.api.get("GETOBJECTHEADERS", self.top.rstrip("/") or "/")
-        except (FileNotFoundError, PermissionError):
+        except (FileNotFoundError, PermissionError):  # The server has understood the operation.
             return True
         except OSError as error:
-            if error.errno != errno.EINVAL:
+            if error.errno != errno.EINVAL:  # the error for an unknown operation
                 raise
             return False
         return True
@@ -44,7 +48,8 @@ class LoggosRoot(ObjectRoot):
     @property
     def is_in_bucket(self) -> bool:
         """Whether S3 serves the files of this directory."""
-        return BUCKET_NAME.fullmatch(self.locate("")[0]) is not None
+        bucket, _ = self.locate("")
+        return BUCKET_NAME.fullmatch(bucket) is not None
 
     def list_tree(self, follow_links: bool) -> Tree:
         """List every file and directory. The root may be an object too."""
@@ -61,6 +66,7 @@ class LoggosRoot(ObjectRoot):
         return self._open(key) if self.serves_objects else super().open(key, listed)
 
     def _open(self, key: str) -> Content:
+        """Open the file at a key's plain path, or else the one that a directory has displaced from there."""
         name = _plain_path(key)
         displaced = f"{name}/{OBJECT}" if is_directory_key(key) else name + OBJECT
         info = self.fs.info(self.top + name)
@@ -68,8 +74,9 @@ class LoggosRoot(ObjectRoot):
             name = displaced
             info = self.fs.info(self.top + name)
         stored = self.fs.api.get("GETOBJECTHEADERS", info["name"])
+        # The server has each byte of a header as one character, as HTTP does.
         headers = {name: value.encode("latin-1").decode(errors="surrogateescape") for name, value in stored.items()}
-        pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple
+        pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple  # A directory has no content.
         return Content(info["size"], object_headers.of_object(headers), pieces)
 
     def has(self, key: str) -> bool:
@@ -85,9 +92,9 @@ class LoggosRoot(ObjectRoot):
 
     def make_buckets(self, keys: Collection[str]) -> None:
         """Create the root's bucket if it is missing."""
-        bucket = f"/{self.locate('')[0]}"
-        if not self.fs.exists(bucket):
-            self.fs.makedirs(bucket, exist_ok=True)
+        bucket, _ = self.locate("")
+        if not self.fs.exists(f"/{bucket}"):
+            self.fs.makedirs(f"/{bucket}", exist_ok=True)
 
     def make_directory(self, key: str) -> None:
         """Create a directory that is not an object."""

@@ -58,8 +58,10 @@ class ObjectMirror:
         self._keys = dict(source.keys)
         self._target_keys = target.list_keys()
         self.refused = dict(source.refused_keys)
-        if target.is_bucket and "" in self._keys and self._keys.pop("").size:
-            self.refused[source.url] = "it is also an object with content, which a bucket cannot be: mirror into a prefix"
+        if target.is_bucket:  # The empty key stands for the source's root, and a bucket cannot have it.
+            root = self._keys.pop("", None)
+            if root is not None and root.size:
+                self.refused[source.url] = "it is also an object with content, which a bucket cannot be: mirror into a prefix"
         self.sizes = {key: listed.size for key, listed in self._keys.items() if not listed.is_plain_directory}
         self.surplus = self._find_surplus()
         if not dry_run:
@@ -84,7 +86,10 @@ class ObjectMirror:
         """
         directories = {key for key in self._directories() if not key.endswith("//")}
         removed: set[str] = set()
-        while conflicts := [key for key in self.surplus if f"{key}/" in directories and key not in removed]:
+        while True:  # Deleting an object can reveal further ones below it.
+            conflicts = [key for key in self.surplus if f"{key}/" in directories and key not in removed]
+            if not conflicts:
+                break
             removed.update(conflicts)
             for key in conflicts:
                 self.check_absent(key)
@@ -128,7 +133,8 @@ class ObjectMirror:
         copy = self._target.put(name, original.size, sent, reading.pieces)
         if checksum(copy.pieces()) != (original.size, reading.crc):
             raise os_error(errno.EIO, name, "its copy differs: does another program write to the target? Mirror again")
-        if original.headers is not None and (changes := headers.differences(sent, copy.headers or {})):
+        changes = [] if original.headers is None else headers.differences(sent, copy.headers or {})
+        if changes:
             reason = f"the target has changed its headers ({'; '.join(changes)}): give the object headers that both stores keep"
             raise os_error(errno.ENOTSUP, name, reason)
 

@@ -13,7 +13,6 @@ import secrets
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
-from itertools import chain
 from typing import Any, Final
 
 from aiohttp import ClientError as HttpError
@@ -40,10 +39,12 @@ _MINIO_CAVEAT: Final = (
 
 
 def _set_headers_aside(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    """A hook of botocore: take the headers out of a call's parameters, before botocore validates them as metadata."""
     context["loggos_headers"] = params.pop("Metadata", {})
 
 
 def _send_headers(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    """A hook of botocore: add the headers that were set aside to the request."""
     params["headers"].update({name.title(): value for name, value in context["loggos_headers"].items()})
 
 
@@ -120,6 +121,7 @@ class S3Root(ObjectRoot):
         """Return whether the bucket exists and, for a prefix, has a key there. Raises OSError if the URL names only an object."""
         bucket, prefix = self.locate("")
         try:
+            # The root of all buckets always exists. Listing an empty bucket succeeds, and listing a missing one raises.
             if not bucket or any(self._list("", MaxKeys=1)) or not prefix:
                 return True
         except FileNotFoundError:
@@ -131,12 +133,16 @@ class S3Root(ObjectRoot):
 
     def list_keys(self) -> dict[str, Listed]:
         """List the keys again. A root that does not exist has none."""
-        if self.locate("")[0]:
+        root_bucket, _ = self.locate("")
+        if root_bucket:
             return dict(self._list("")) if self.exists() else {}
         with _as_os_error(self.url):
             buckets = [f"{bucket}/" for bucket in self.fs.ls("", detail=False)]
-        empty = Listed(0, is_plain_directory=True)
-        return dict(chain.from_iterable(list(self._list(bucket)) or [(bucket, empty)] for bucket in buckets))
+        keys: dict[str, Listed] = {}
+        for bucket in buckets:
+            in_bucket = dict(self._list(bucket))
+            keys |= in_bucket or {bucket: Listed(0, is_plain_directory=True)}
+        return keys
 
     @cached_property
     def keys(self) -> dict[str, Listed]:
@@ -214,21 +220,26 @@ class S3Root(ObjectRoot):
 
     def make_buckets(self, keys: Collection[str]) -> None:
         """Create the missing buckets of these keys."""
-        buckets = {self.locate(key)[0] for key in ("", *keys)}
+        _, prefix = self.locate("")
+        buckets = {bucket for bucket, _ in map(self.locate, ("", *keys))}
         for bucket in sorted(buckets - {""}):
             with _as_os_error(f"s3://{bucket}"):
                 try:
-                    next(list_pages(self.fs, bucket, self.locate("")[1], MaxKeys=1))
+                    next(list_pages(self.fs, bucket, prefix, MaxKeys=1))
                 except FileNotFoundError:
                     self.fs.mkdir(bucket)
 
     def make_directory(self, key: str) -> None:
         """Store the marker of an empty directory, unless that is a bucket."""
-        if self.locate(key)[1]:
-            self.put(key, 0, object_headers.of_file(key), tuple)
+        _, full_key = self.locate(key)
+        if full_key:
+            self.put(key, size=0, headers=object_headers.of_file(key), pieces=tuple)
 
     def _check_keeps(self, key: str) -> None:
-        """Raise OSError if the store would change an irregular key, and so overwrite another. MinIO drops a leading slash."""
+        """Raise OSError if the store would change an irregular key, and so overwrite another. MinIO drops a leading slash.
+
+        To find that out, this writes an empty object with the same prefix, and checks that it is listed under its own key.
+        """
         directory, _, name = key.rpartition("/")
         prefix = f"{key}/" if name in (".", "..") else f"{directory}/"
         if prefix not in self._keeps_prefix:

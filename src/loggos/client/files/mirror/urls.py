@@ -15,7 +15,7 @@ from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.roots import LocalFiles, Root
 
-_URL: Final = re.compile(r"(\w+::)*(?P<scheme>[\w+.-]+)://")
+_URL: Final = re.compile(r"(?P<chain>\w+::)*(?P<scheme>[\w+.-]+)://")
 
 
 def _resolve(url: str, profile: str) -> tuple[Any, str]:
@@ -35,10 +35,11 @@ def _resolve(url: str, profile: str) -> tuple[Any, str]:
     if "::" not in url or "://" in url.rpartition("::")[2]:
         fs, path = fsspec.core.url_to_fs(url, **options)
         return fs, path
-    if match[1]:
+    if match["chain"]:
         raise ValueError("a chained URL cannot have :: in its path")
-    kind = fsspec.get_filesystem_class(match["scheme"])
-    return kind(**kind._get_kwargs_from_urls(url), **options), kind._strip_protocol(url)
+    # The path has "::", which `url_to_fs` would split.
+    fs_class = fsspec.get_filesystem_class(match["scheme"])
+    return fs_class(**fs_class._get_kwargs_from_urls(url), **options), fs_class._strip_protocol(url)
 
 
 def open_root(url: str, profile: str) -> Root:
