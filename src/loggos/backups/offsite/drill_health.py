@@ -61,7 +61,7 @@ def protections(destinations: Sequence[Destination], losses: Iterable[Loss], now
 
 def drill_problems(destinations: Sequence[Destination], now_ms: int) -> list[Problem]:
     """Return at most one problem of each kind for a database. None names a location, which a viewer may have no right to know."""
-    by_key = {}
+    by_key: dict[str, Problem] = {}
     for destination in destinations:
         for name in destination.status.drills:
             by_key |= {found.key: found for found in _problems(destination, name, now_ms)}
