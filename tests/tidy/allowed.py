@@ -12,6 +12,20 @@ LONG_FILES: dict[str, str] = {}
 
 LONG_FUNCTIONS: dict[tuple[str, str], str] = {}
 
+# The files that decide by the text of an error, each with whose text that is.
+ERROR_TEXTS: dict[str, str] = {
+    "src/loggos/analytics/decoding/formats/registry.py": "OpenSSL's",
+    "src/loggos/analytics/sql/session.py": "DuckDB's",
+    "src/loggos/backups/stores/store_s3.py": "OpenSSL's",
+    "src/loggos/backups/stores/store_sftp.py": "an SFTP server's",
+    "src/loggos/client/resolver/target.py": "any: it looks for the user's own address, so as not to name it twice",
+    "src/loggos/databases/postgres/recovery.py": "PostgreSQL's",
+    "src/loggos/databases/postgres/rotation.py": "PostgreSQL's and Patroni's",
+    "src/loggos/planner/advise/requirements.py": "msgspec's",
+    "src/loggos/planner/observe/jsonfile.py": "msgspec's",
+    "src/loggos/protocols/api/released_errors.py": "that of released nodes, agents and runners",
+}
+
 # Supervision, and code that is not ours (user mappers, third-party decoders): nowhere else.
 BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("bench/sites/__main__.py", "Run.recording_failure"): "printed and reported; the other measurements continue",

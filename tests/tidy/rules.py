@@ -146,6 +146,29 @@ def kind_checks(file: Source) -> Iterator[str]:
             yield f"{file.path}:{node.lineno}: tests for the {kind}; ask managed_of(spec) for a trait"
 
 
+def calls_by_name(file: Source) -> Iterator[str]:
+    """mypy cannot check an endpoint that is called by its name, such as "fleet.list" or "users/add"."""
+    for node in file.nodes:
+        if isinstance(node, ast.Call) and called(node) in ("call", "call_through_election") and node.args:
+            name = node.args[0]
+            if isinstance(name, ast.Constant) and re.fullmatch(r"hello|[a-z-]+[./][a-z_-]+", str(name.value)):
+                yield f"{file.path}:{node.lineno}: calls {name.value} by its name; send its declaration"
+
+
+def tests_of_error_text(file: Source, allowed: Collection[str] = ()) -> Iterator[str]:
+    """Find `text in str(error)` and `str(error).startswith(text)`: a better wording of the error would change the decision."""
+    for node in file.nodes if file.path not in allowed else ():
+        match node:
+            case ast.Compare(ops=[ast.In() | ast.NotIn() | ast.Eq()], comparators=[text]):
+                pass
+            case ast.Attribute(value=text, attr="startswith" | "endswith"):
+                pass
+            case _:
+                continue
+        if ast.unparse(text).startswith("str(error)"):
+            yield f"{file.path}:{node.lineno}: decides by the text of an error; use its code or its type"
+
+
 def bare_tasks(file: Source, allowed: Collection[tuple[str, str]] = ()) -> Iterator[str]:
     """A task that nobody supervises dies in silence: use Spawner.spawn, or an asyncio.TaskGroup."""
     items = [item for node in file.nodes if isinstance(node, ast.AsyncWith) for item in node.items]

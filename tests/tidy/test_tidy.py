@@ -144,6 +144,15 @@ def test_no_code_is_packed() -> None:
     report(f for file in under("src/", "dev.py", "bench/", "tools/") for f in density.packed_code(file))
 
 
+def test_endpoints_are_called_by_their_declarations() -> None:
+    report(f for file in under("src/", "bench/") for f in rules.calls_by_name(file))
+
+
+def test_no_code_decides_by_the_text_of_our_own_errors() -> None:
+    report(f for file in under("src/") for f in rules.tests_of_error_text(file, allowed.ERROR_TEXTS))
+    needed(allowed.ERROR_TEXTS, (f for file in under("src/") for f in rules.tests_of_error_text(file)), "ERROR_TEXTS")
+
+
 def test_only_the_command_line_prints() -> None:
     report(f for file in under("src/") if not file.path.startswith(tuple(allowed.PRINTS)) for f in rules.prints(file))
 

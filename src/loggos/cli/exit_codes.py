@@ -106,6 +106,7 @@ def situation_of(error: LoggosError) -> Situation:
     from loggos.client.errors import ConnectError, OutcomeUnknown
     from loggos.client.resolver.probe import SignInError
     from loggos.client.streams.records import TopicError
+    from loggos.protocols.api.endpoint import UnreadableReplyError
     from loggos.protocols.api.error_codes import ErrorCode
     from loggos.protocols.kafka.client import KafkaFailure, KafkaSignInFailure
 
@@ -116,7 +117,7 @@ def situation_of(error: LoggosError) -> Situation:
         return Situation.NO_CLUSTER
     if isinstance(error, OutcomeUnknown):
         return Situation.OUTCOME_UNKNOWN
-    if isinstance(error, AdminError | KafkaFailure | OperationError | TopicError):
+    if isinstance(error, AdminError | KafkaFailure | OperationError | TopicError | UnreadableReplyError):
         return Situation.REJECTED
     return Situation.INVALID_INPUT
 

@@ -36,6 +36,14 @@ class AdminError(LoggosError):
         self.code = code or code_of_message(message) or code_of_status(status)
 
 
+class NoNodeError(ConnectError):
+    """No node serves the admin API. `cause` is the message without its advice for a user of the command line."""
+
+    def __init__(self, cause: str, advice: str = "") -> None:
+        super().__init__(cause + advice)
+        self.cause = cause
+
+
 class AdminClient:
     """An HTTP client of the cluster's admin API. It tries the addresses `consoles` ("host:port") until one serves the call.
 
@@ -77,7 +85,7 @@ class AdminClient:
         if reply is None:
             is_down = all(isinstance(each, Unreachable) for each in failures.values())
             hint = ". Start a node, or name one that runs with --cluster" if is_down else ""
-            raise ConnectError(f"cannot use the admin API at {describe_failures(failures) or 'any address'}{hint}")
+            raise NoNodeError(f"cannot use the admin API at {describe_failures(failures) or 'any address'}", hint)
         result = result_of(reply)
         self._last_served = reply.address
         return result

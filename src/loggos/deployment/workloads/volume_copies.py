@@ -27,9 +27,9 @@ from loggos.fleet.runner.interface import Launch, VolumeMount
 from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.state.commands import DeleteVolumes
 from loggos.fleet.state.table_rows import Task, Volume, VolumeState
-from loggos.fleet.volumes.archive import CHANGED
 from loggos.fleet.volumes.endpoints import VOLUME_COPY, VOLUME_RESTORE, OfService, RestoreVolumes
 from loggos.node.api import ApiError, Call, route_table, serve
+from loggos.protocols.api.released_errors import have_files_changed
 from loggos.protocols.api.rights import FleetRight
 
 if TYPE_CHECKING:
@@ -121,9 +121,8 @@ class VolumeCopies:
         paths = await self._make_consistent(volume, spec, settings)
         with self._archive(volume) as archive:
             failure = await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
-            # A copy of files that kept changing is stored too, or a busy volume would have none. The runner returns only the
-            # archiver's output, in which CHANGED marks that case.
-            if not failure or (CHANGED in failure and archive.stat().st_size):
+            # A copy of files that kept changing is stored too, or a busy volume would have none.
+            if not failure or (have_files_changed(failure) and archive.stat().st_size):
                 await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
         if failure:
             raise LoggosError(failure)

@@ -27,6 +27,14 @@ class AgentUnreachableError(LoggosError):
     """Another node's agent did not answer in time, or could not carry out the request."""
 
 
+class AgentRefusedError(AgentUnreachableError):
+    """Another node's agent has answered that it could not carry out the request, for this `reason`."""
+
+    def __init__(self, node: int, reason: str) -> None:
+        super().__init__(f"node {node}: {reason}")
+        self.reason = reason
+
+
 class _Question(msgspec.Struct, frozen=True, array_like=True, tag="question"):
     id: int
     name: str
@@ -71,7 +79,7 @@ class AgentMessages(BaseLogListener):
         if not answered.done():
             raise AgentUnreachableError(f"the agent of node {node} did not answer within {timeout_s:g} s: see `loggos status`")
         if answered.result().error:
-            raise AgentUnreachableError(f"node {node}: {answered.result().error}")
+            raise AgentRefusedError(node, answered.result().error)
         try:
             return msgspec.msgpack.decode(answered.result().body, type=reply)
         except msgspec.MsgspecError as error:

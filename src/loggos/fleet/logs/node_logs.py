@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.agent.messages import AgentRefusedError, AgentUnreachableError
 from loggos.fleet.logs.entries import Mode, Page, Position, Query
 from loggos.fleet.logs.policy import known_tasks, query_of, retention_of, source_of
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
@@ -80,11 +80,12 @@ class NodeLogs:
         """Return a page of any node, or its failure. An older agent or runner has only unstamped output."""
         try:
             return await self._agent.ask(node, "log_page", request, Page, READ_TIMEOUT_S)
-        except AgentUnreachableError as error:
+        except AgentRefusedError as error:
             if is_unknown_call(error):
                 return Page(unstamped={task.id: task.workload for task in self._known(request.query, node)})
-            _, is_refusal, reason = str(error).partition(f"node {node}: ")
-            return Page(failure=f"cannot read its logs ({reason})" if is_refusal else SILENT)
+            return Page(failure=f"cannot read its logs ({error.reason})")
+        except AgentUnreachableError:
+            return Page(failure=SILENT)
 
     def _known(self, query: Query, node: int) -> list[Task]:
         return [task for task in known_tasks(self._agent.machine, query) if task.node == node and not task.is_orphaned]

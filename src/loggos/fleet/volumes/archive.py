@@ -27,8 +27,8 @@ from pathlib import Path, PurePosixPath
 from typing import IO, Final, NamedTuple, cast
 
 from loggos.base.disk_ladder import DiskLadder
+from loggos.protocols.api.released_errors import FILES_CHANGED
 
-CHANGED: Final = "files changed while they were read"
 ATTEMPTS: Final = 3
 PAUSE_S: Final = 0.1  # before the second attempt, and twice that before the third
 CHUNK_BYTES: Final = 1 << 20
@@ -195,7 +195,7 @@ def pack(archive: Path, top: Path, entries: Entries = _entries, paths: Sequence[
         if not (changed := _try_packing(archive, top, partial(_scan, top, paths, entries))):
             return
     raise ChangedError(
-        f"{CHANGED}, such as {changed[0]!r}, so the copy may be inconsistent: "
+        f"{FILES_CHANGED}, such as {changed[0]!r}, so the copy may be inconsistent: "
         "have the `backup` command write a file that nothing else changes, and name it in `backup_paths`"
     )
 

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.client.admin_api import AdminError
+from loggos.client.admin_api import AdminError, NoNodeError
 from loggos.operations.alerts.dispatcher import Memory
 from loggos.operations.alerts.heartbeat import HeartbeatSender, allows_heartbeat
 from loggos.operations.alerts.outbox import Outbox, start_delivery
@@ -143,7 +143,7 @@ class AlertDuty:
                 kind="check_failed",
                 subject=str(node),
                 what=f"Node {node} does not answer its own monitor",
-                cause=str(error).partition(". Start a node")[0],
+                cause=error.cause if isinstance(error, NoNodeError) else str(error),
                 remedy="read the node's node.log, and restart the node if its control process hangs",
             )
             is_late = time.monotonic() - self._answered_s >= _CHECK_GRACE_S

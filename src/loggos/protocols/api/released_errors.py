@@ -1,4 +1,4 @@
-"""Recognises the errors of nodes, agents and runners up to Loggos 0.23.0, which carry only text.
+"""Recognises the errors that carry only text, because released nodes, agents and runners send or pass them on that way.
 
 No other module may decide by the text of an error of Loggos. The texts here are part of the protocol, so they must not change.
 """
@@ -14,6 +14,7 @@ _CODES: Final = (
     (re.compile(r"this (node|agent) has no route "), ErrorCode.UNKNOWN_ENDPOINT),
     (re.compile(r"a \w+ has no metric "), ErrorCode.UNKNOWN_METRIC),
 )
+FILES_CHANGED: Final = "files changed while they were read"  # begins that error of the program that packs a volume
 _UNKNOWN_FIELD: Final = re.compile(r"unknown field `(\w+)`")
 _UNKNOWN_CALLS: Final = ("it does not know the call", "its agent does not know the request")  # a runner's, and an agent's
 
@@ -35,6 +36,11 @@ def unknown_field(error: Exception) -> str:
 def is_unknown_call(error: Exception) -> bool:
     """Return whether a runner, or another node's agent, has rejected an agent's request because it is too old for it."""
     return any(text in str(error) for text in _UNKNOWN_CALLS)
+
+
+def have_files_changed(output: str) -> bool:
+    """Return whether the output that a runner returns for a volume's archiver says that files changed during the copy."""
+    return FILES_CHANGED in output
 
 
 def has_found_no_node(note: str) -> bool:
