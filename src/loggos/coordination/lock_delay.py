@@ -66,7 +66,10 @@ class LockLosses:
             self.tree.undo.append((locks.uncommitted.pop, ()))
 
     def is_holder(self, contender: Contender) -> bool:
-        """Return whether a contender holds its lock."""
+        """Return whether a contender holds its lock.
+
+        Semaphores get no delay: Curator does not store their size, so the server cannot distinguish a holder from a waiter.
+        """
         return not is_semaphore_gate(self.tree, contender.lock) and not is_waiting(self.tree, contender)
 
     def add_placeholder(self, context: ApplyContext, holder: Contender, loss: LockLoss) -> None:

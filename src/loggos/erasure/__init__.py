@@ -2,4 +2,7 @@
 
 The node that an administrator calls (service.py) takes all nodes through a few steps (messages.py), which their data processes
 carry out (worker.py). docs/decisions/backups.md explains the design.
+
+Backups do not make an erasure incomplete, because the cluster cannot see whether they were pruned, so the command could never
+succeed.
 """

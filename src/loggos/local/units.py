@@ -153,6 +153,9 @@ class Units:
     """The units of the node whose configuration `config` is stored in `config_file`.
 
     `installer` is the id of the user who installs them. For root they get users of their own, and otherwise run as that user.
+
+    A removed node is kept from restarting by prepare.py, which disables its units. RestartPreventExitStatus=2 would also match a
+    port that is briefly in use, and ExecCondition= could stop a healthy node for good while pip replaces its files.
     """
 
     config_file: Path

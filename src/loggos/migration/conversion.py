@@ -105,7 +105,10 @@ def _adapt_reserved_nodes(state: DataTree) -> None:
 
 
 def _report_acls(tree: Tree, warn: Warn) -> None:
-    """Warn once for each kind of ACL entry that admits other clients than it did in ZooKeeper."""
+    """Warn once for each kind of ACL entry that admits other clients than it did in ZooKeeper.
+
+    Entries of unknown schemes are kept, because removing them could leave an empty ACL, which admits everyone.
+    """
     counts = Counter(node.acl for node in tree.nodes.values())
     examples = {node.acl: path for path, node in tree.nodes.items()}
     affected: dict[str, list[acl.AclList]] = {}

@@ -27,6 +27,8 @@ from loggos.storage import identity, journal
 RECORD: Final = "imported.json"
 PENDING: Final = "imported"
 DROPPED: Final = "imported.dropped"
+# This is a file and not a flag, because lost files cannot be imported again, and a flag of the node would be left behind in a
+# service's unit.
 CONFIRMED: Final = "imported.confirmed"
 FIRST_LOCAL_NODE: Final = "node1"  # the subdirectory that receives an import for `loggos up`
 DISCARD_CLUSTER: Final = "stop all nodes, move the Loggos data directory of every node aside, and import again"

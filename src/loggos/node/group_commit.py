@@ -2,6 +2,8 @@
 
 Commands that queue behind a slot in flight are proposed together, but large batches and slow round trips are pipelined. After a
 slot is chosen, the leader waits briefly for its writers, because they usually write again at once.
+
+This rule is outside the consensus engines, because it needs a finer clock than their ticks.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ EARLY_SLOT_MS: Final = 2
 SLOTS_PER_ROUND_TRIP: Final = IN_FLIGHT_SLOTS_MAX - 1
 # when a slot is chosen, its clients usually write again. The next slot waits until this share of the writers in or behind that
 # slot is back, but no longer than this time
-GROUP_COMMIT_WAIT_SHARE: Final = 0.75
+GROUP_COMMIT_WAIT_SHARE: Final = 0.75  # 45, 60 and 90 % give less throughput or longer latencies
 GROUP_COMMIT_WAIT_MS: Final = 1
 # Many writers need longer to be served and to come back, and fixed times would split them into small batches. So both times
 # grow in proportion beyond this number of writers, up to a factor. Distant links (link_monitor.py) stay pipelined as they are

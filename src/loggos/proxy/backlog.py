@@ -164,7 +164,10 @@ class _Ranges:
 
 
 class _File:
-    """A backlog's file. Only the thread calls its methods, which raise OSError, and only the event loop uses its attributes."""
+    """A backlog's file. Only the thread calls its methods, which raise OSError, and only the event loop uses its attributes.
+
+    Each response has its own file, because a shared one would keep its largest size on a busy site.
+    """
 
     def __init__(self, directory: str | None, machine: Machine) -> None:
         self._machine = machine

@@ -1,6 +1,8 @@
 """Limits the rate of each client's requests to one service, without I/O.
 
 Each client has a token bucket, which is stored as the time at which it will be full again. A full one needs no entry.
+
+A full table forgets one client instead of refusing others, so that the owner of many addresses cannot lock everybody out.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Finds the assets that a page, a script or a style sheet refers to, without I/O (docs/decisions/releases.md).
 
 Nothing is parsed, so some results are no files. Each of those costs a request that gets 404.
+
+Links to other pages are not followed, because a GET may have effects.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The cookie has a digest of the replica's task, and one of 256 groups. When the replica is gone, the whole value selects its
 successor by rendezvous hashing. So one visitor's concurrent requests move to the same replica, and the visitors spread over all.
+
+The digest is not of the replica's address, because that could be reversed by trying all addresses.
 """
 
 from __future__ import annotations

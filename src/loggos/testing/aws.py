@@ -104,7 +104,11 @@ class AwsRedirect:
                 each.invalidate_cache()  # its listings are those of another cluster
 
     def _add_hooks(self) -> None:
-        """Register the three hooks with botocore, for later clients and for those that exist already."""
+        """Register the three hooks with botocore, for later clients and for those that exist already.
+
+        Existing clients are found through the garbage collector, because importing botocore when the plugin loads would slow
+        every test suite.
+        """
         for partition in import_module("botocore.loaders").Loader().load_data("partitions")["partitions"]:
             self._amazon_domains |= {partition["outputs"]["dnsSuffix"], partition["outputs"]["dualStackDnsSuffix"]}
         handlers = import_module("botocore.handlers")

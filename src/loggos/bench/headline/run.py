@@ -157,7 +157,10 @@ class _Runner:
             failures += bool(attempt.failure)
 
     def _warm(self, contender: Contender, row: Row) -> str:
-        """Repeat the row's work until a peer shows no trend, and describe the outcome. Loggos gets one round."""
+        """Repeat the row's work until a peer shows no trend, and describe the outcome. Loggos gets one round.
+
+        A JVM is also warmed for a minimum time, because three rounds cannot distinguish a slow rise from noise.
+        """
         values = []
         for _ in range(1 if contender.is_loggos else round(WARM_UP_ROUNDS_MAX * self._options.warm_up_share)):
             values.append(self._round(contender, row, "warm-up")[0].value)

@@ -10,7 +10,7 @@ poll is slow at any load. Further signs cover what never reaches that queue:
 - A fixed number of visitors wait at a pool or a lock inside the service (estimate_inner_queue.py).
 
 A *step* is one row of the history, a *window* joins steps until it has enough requests, and a *run* is a stretch of consecutive
-windows (estimate_steps.py). docs/decisions/capacity.md says how many simulated histories each sign decides.
+windows (estimate_steps.py). Each sign is needed for some of the histories in tests/capacity/measure/test_estimate.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """The topic mirror's progress: checkpoints that each pair a source offset with a target offset.
 
 They are stored in a topic of the target cluster that never expires, and also serve to translate consumer groups' offsets.
+
+The topic is not compacted, because translating the offset of a lagging group needs the older checkpoints.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The changes are made in the catalogs, so they outlast restarts, fail-overs and the copy's own recoveries. Only its owner knows
 whether the original is gone, and turns them on again.
+
+A copy's subscription would share the original's slot. A publisher sends each change once, so each would get a part of the rows.
 """
 
 from __future__ import annotations

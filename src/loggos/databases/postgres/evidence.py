@@ -2,6 +2,8 @@
 
 The probe (probe.py) reads `Counters` from PostgreSQL. The functions here turn them into *findings*, which are problems with a
 cause and a remedy. The probe publishes those in a znode as `InstanceEvidence`, from which status.py derives the database's state.
+
+The report contains no SQL statements, because every node holds all znodes, and the right `view` suffices to read it.
 """
 
 from __future__ import annotations

@@ -23,7 +23,11 @@ logger = logging.getLogger("loggos.postgres")
 
 
 def end_leases(server: Server) -> None:
-    """Announce a primary's stop in its status, and block until its last lease has expired. A failure is logged."""
+    """Announce a primary's stop in its status, and block until its last lease has expired. A failure is logged.
+
+    The stop is announced by scheduling a restart whose condition never holds, because the relay grants no lease while Patroni
+    reports a scheduled restart.
+    """
     try:
         status = server.api("/patroni")
         if status["role"] != "primary" or status.get("pause"):  # an upgrade has ended them before its pause

@@ -1,6 +1,9 @@
 """Runs pg_upgrade on stopped data, or on an empty copy of a running database's schema. Functions raise DatabaseError.
 
 The servers here listen only on a socket in a private folder, and ignore the configuration in their data directories.
+
+The standbys clone the upgraded primary, because the procedure with rsync in PostgreSQL's manual needs `--link` and a shell on the
+other machines.
 """
 
 from __future__ import annotations

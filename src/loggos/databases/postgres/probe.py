@@ -5,6 +5,8 @@ A thread of the instance's launcher runs `Probe.watch`. Each *round* reads Postg
 
 On the primary, each round signs in as the application. Every commit makes PostgreSQL archive a WAL segment, so a round commits
 only if others have tried to, if anything on a commit's path has changed, or after WRITE_S. At most one attempt is under way.
+
+Idleness is judged by transaction ids, because the probe's own commit causes a checkpoint, which moves the WAL position again.
 """
 
 from __future__ import annotations

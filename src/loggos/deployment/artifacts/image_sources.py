@@ -88,6 +88,7 @@ class ImageSources:
             self._pins[written] = registry.pin(written)
         reference = self._pins[written]
         self.report(f"{spec.name}: image {reference}")
+        # Only an image of this workload spares the pull, because another submitter could give any archive an image's name.
         for image in (*targets.pulled, *self._pulled):
             if image.reference.endswith(reference.digest) and image.platform in platforms:
                 self._check(spec, targets, [image.platform])

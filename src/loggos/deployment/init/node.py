@@ -26,6 +26,7 @@ _PRISMA_LOCKS: Final = ("prisma/migrations/*.toml", "*/prisma/migrations/*.toml"
 _ADDRESS: Final = "--host $LOGGOS_HOST --port $PORT"
 _LOCK_HEAD_CHARS: Final = 4_000  # of a lock file, in which its format and its registry show
 _PNPM_BY_LOCK_VERSION: Final = {"5": "7", "6": "8"}  # the major version of pnpm for each earlier format of its lock
+# sirv falls back to index.html only for paths without an extension, so a missing script gets 404 instead of a page.
 _FILE_SERVER: Final = ".file-server"  # the folder into which the build installs sirv
 _DEVELOPMENT_SERVER: Final = re.compile(
     r"\b(vite|(react-scripts|craco|docusaurus) start|(ng|nx|webpack|service) serve|\w+ dev)\b"

@@ -6,6 +6,8 @@ left to finish.
 
 On a cluster that is being secured, replicas are replaced only when `loggos secure enforce` asks for it. Their successors sign in,
 and so need grants, which cannot exist when the first node gets TLS.
+
+Two proxies cannot overlap on one port, because closing a listener with SO_REUSEPORT resets the connections in its queue.
 """
 
 from __future__ import annotations

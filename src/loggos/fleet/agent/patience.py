@@ -7,6 +7,8 @@ A check waits for a worker as a request does, so a timeout alone proves nothing.
   of the check that waits for as long as the replica's queue takes. Only late checks show progress once the visitors have left.
 
 A replica with work has hung when it has given no sign of life for its patience. That runs on the task's clock, as do the checks.
+
+The use of CPU is no evidence: a worker that waits for its database uses almost none, and an endless loop uses all.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ also be a word. Such a file is added only to a folder that has hashed files. The
 
 The application serves them itself, with its own headers and rules. No file is replaced, and no manifest is added, so the
 application's own pages never refer to them.
+
+The files are added before the command starts, because WhiteNoise and Next.js list their files only once.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ SECONDS_MAX: Final = 60  # after which no further revision is read
 DOUBTFUL_BYTES_MAX: Final = 32 << 20  # in memory, of one revision
 
 Files = Iterable[tuple[tarfile.TarInfo, IO[bytes]]]
-# Hidden files, manifests, and paths that lead out of the folder.
+# Hidden files, paths that lead out of the folder, and manifests, because some frameworks load whichever manifest they find.
 _NEVER: Final = re.compile(r"(?:\A|/)(?:\.[^/]*|\.\./.*|[^/]*manifest[^/]*\.json[^/]*)\Z|\A/")
 # Folders whose files may have hashed names, but are not for browsers.
 _NOT_SERVED: Final = re.compile(

@@ -1,6 +1,9 @@
 """Decides what an artifact depends on: the platform, and for a build those variables that it can be expected to read.
 
 An *artifact* is the stored result of a build, or an installed Python environment. It is used again while its inputs are the same.
+
+The variables from `uses` and `bucket` are no inputs, because they differ between nodes and workloads, and one release would get
+several builds.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A `Key` says how the key is read into a WorkloadSpec, which feature level it nee
 export to Kubernetes says about it, and which temporary tasks inherit it.
 
 The reasons are in docs/decisions/fleet.md.
+
+The state machine must not import the keys, because their parsers look at the machine, for example for its time zones.
 """
 
 from __future__ import annotations

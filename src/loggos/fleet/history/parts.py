@@ -2,6 +2,8 @@
 
 Each such *part* is a series of the scope "node" that is named NODE/KIND/NAME. These series are stored, but are not in the samples
 that agents exchange. Volumes and logs are measured once a minute, because that reads directories.
+
+Parts have no scope of their own, because older agents could not decode one.
 """
 
 from __future__ import annotations

@@ -61,6 +61,8 @@ def _returning(tables: Tables) -> list[Task]:
     """Return the pending and expected replicas that fit the nodes of their volumes, as if they ran there.
 
     They are scheduled before all other tasks, which could otherwise take the room of a replica that has no other node.
+
+    A high priority would also keep their resources free, but any service with a volume could then evict all others.
     """
     layout = VolumeLayout(tables.volumes)
     numbered = {(each.workload, each.number) for each in tables.revisions if each.spec.volumes}

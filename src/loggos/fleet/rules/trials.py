@@ -44,7 +44,10 @@ def healthy_ms(spec: WorkloadSpec) -> int:
 
 
 def is_strict(spec: WorkloadSpec) -> bool:
-    """Return whether every replica of a rollout is tried, and not only the first of an update."""
+    """Return whether every replica of a rollout is tried, and not only the first of an update.
+
+    Each trial adds `healthy_after` to a rollout, so a fleet file without an application tries only the first replica.
+    """
     return bool(spec.application or spec.timing.healthy_ms)
 
 

@@ -2,6 +2,8 @@
 
 Landlock can only allow, so a directory is hidden by allowing everything beside it and beside each of its ancestors. A file that
 is created directly in such an ancestor after the task has started is therefore unreadable too. Only reading is restricted.
+
+Restricting writes would also forbid creating files in every directory above the node's data.
 """
 
 from __future__ import annotations

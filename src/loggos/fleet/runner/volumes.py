@@ -6,6 +6,9 @@ The supervisor gives a volume to one task until that has ended (F7). That is eno
 are subreapers. If both are killed on a host without cgroups, a daemon survives that may have closed every descriptor and
 overwritten its variables, as PostgreSQL does. So the processes of a task with volumes carry a mark, and a runner starts only once
 no process has its mark. The mark is the value of RLIMIT_LOCKS, which is inherited, is shown in /proc, and limits nothing.
+
+Volumes are kept private by mounts and not by file owners, so a removed application's user ids can be reused while its volumes
+remain.
 """
 
 from __future__ import annotations

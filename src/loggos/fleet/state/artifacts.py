@@ -3,6 +3,8 @@
 An *artifact* is the stored result of a build, or an installed Python environment. Its row is created by the *claim* of the task
 that makes its file, and is final once it has a digest. A revision is *bound* to a row when its first task asks for it, and from
 then on starts from nothing else. A promoted specification *pins* the files with which it ran in its source application.
+
+A release has no separate build step, because such a step could not cover a platform that joins later.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""The nftables rules by which an installed node's private ports admit only members (docs/decisions/machines.md)."""
+"""The nftables rules by which an installed node's private ports admit only members (docs/decisions/machines.md).
+
+The rules act only on handshakes, so they need no connection tracking, whose table a busy proxy could fill.
+"""

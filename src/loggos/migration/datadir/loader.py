@@ -97,6 +97,8 @@ def _load_listed(source: Source, listing: Listing, warn: Callable[[str], None]) 
 
 
 def _choose_snapshot(source: Source, listing: Listing) -> DataFile:
+    # An older snapshot is used only on request, because a server that has received a snapshot from its leader has a gap in its
+    # older logs.
     candidates = [each for each in listing.snapshots if Path(source.snapshot).name in ("", each.path.name)]
     if listing.logs and not listing.snapshots:
         raise InputError(

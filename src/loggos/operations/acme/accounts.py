@@ -2,6 +2,8 @@
 
 The account is a setting on the replicated log, whose secret holds the key. During a change the secret holds the next key too,
 and that is stored before the CA receives it. So after a failure, asking the CA shows which of the two keys is in effect.
+
+The account is not deactivated after a compromise, because that would break the CAA records that name it.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ replica_limit.py finds how many workers a replica has, but cannot see a queue be
 
 A request is *overtaken* if one that was sent later has been answered. An overtaken request that stays open for long, as a long
 poll does, is *parked*: it waits for something else than the bottleneck, and stops counting.
+
+The proxies must test together: one that halved its limit alone would only give its share to the others, and find no queue.
 """
 
 from __future__ import annotations

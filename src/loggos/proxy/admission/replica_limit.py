@@ -73,6 +73,8 @@ class ReplicaLimit:
         self.requests: dict[Hashable, float] = {}  # with the times at which they were sent, in that order
         self._found = INITIAL  # the limit according to the pings, before the lost requests are subtracted
         self._spare = float(INITIAL)  # the places that the last ping has added to the requests that had begun
+        # Lost requests keep their places, or the proxy would fill the replica's queue again with requests whose visitors are
+        # about to leave.
         self._lost_s: list[float] = []  # when the requests were sent that have ended, but may still wait in the replica
         self._pings: list[Ping] = []  # those that are open, the oldest first
         self._ping_due_s = -inf

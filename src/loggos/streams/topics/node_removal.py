@@ -61,6 +61,8 @@ def drop_node(topics: Topics, node: int) -> None:
     """Remove the broker settings and the partition replicas of a node that has left the cluster.
 
     A partition of which it had the last in-sync replica stays assigned to it.
+
+    All replicas are dropped in one log entry, because a later node with the same id could otherwise be mistaken for their holder.
     """
     if node in topics.broker_settings:
         topics.broker_settings.drop(node)

@@ -7,6 +7,8 @@ from typing import Final
 
 from loggos.fleet.managed.postgres.names import API_USER, KEEPER, OWNER, REPLICATOR, SUPERUSER
 
+# Roles get their access from PostgreSQL's predefined groups. Default privileges would miss the objects that another role
+# creates, or that an import reassigns.
 READS: Final = "pg_read_all_data"
 WRITES: Final = "pg_write_all_data"
 GROUPS: Final = {"read": (READS,), "write": (READS, WRITES), "replication": (READS,)}  # by access

@@ -1,4 +1,7 @@
-"""The bpf(2) system call as in linux/bpf.h, and the instructions of RFC 9669 that the redirector needs. Calls raise OSError."""
+"""The bpf(2) system call as in linux/bpf.h, and the instructions of RFC 9669 that the redirector needs. Calls raise OSError.
+
+Redirected sockets are tagged in BPF socket storage, because SO_MARK could match the machine's routing rules.
+"""
 
 from __future__ import annotations
 
