@@ -24,7 +24,7 @@ JOBS = {
     "slow": {
         "slow-platform": (
             *("fleet/", "cli/fleet/", "databases/", "deployment/", "capacity/"),
-            *("operations/", "backups/", "migration/", "erasure/"),
+            *("operations/", "backups/"),
             *("keys/", "security/", "docs/", "ui/", "guest/"),
         ),
         "slow-services": ("",),

@@ -20,7 +20,8 @@ from tests.skip_ledger import RELEASES
 
 pytestmark = pytest.mark.process
 
-SERVICE = '[service.web]\ncommand = "echo started; sleep 3600"\nhealthy_after = "0s"\n'
+SERVICE = '[service.web]\ncommand = "echo started; sleep 3600"\n'
+APPLICATION = f'[application]\nname = "shop"\n{SERVICE}healthy_after = "0s"\n'
 WITHOUT_ARGUMENTS = """
 hello fleet.list app.list secret.list volume.list certificate.list plan.inputs history.current objectives.standing
 resources.current members/list members/holdings members/authorities members/revoke-tokens problems/list users/list grants/list
@@ -80,8 +81,8 @@ def secured_node(source, data):
 def test_a_client_reads_the_whole_replies_of_a_released_node(tmp_path, commit):
     level = RELEASES[commit]
     has_applications = declared()["app.show"].level <= level
-    heading, service = ('[application]\nname = "shop"\n', "shop.web") if has_applications else ("", "web")
-    project = write_files(tmp_path / "shop", {"fleet.toml": heading + SERVICE})
+    fleet_file, service = (APPLICATION, "shop.web") if has_applications else (SERVICE, "web")
+    project = write_files(tmp_path / "shop", {"fleet.toml": fleet_file})
     with secured_node(released(tmp_path / "released", commit), tmp_path / "data") as fleet:
         fleet.cli("fleet", "apply", "fleet.toml", f"--timeout={DEADLINE_S}", cwd=project)
         admin = AdminClient(fleet.api.profile.consoles, fleet.api.profile)

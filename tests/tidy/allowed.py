@@ -32,7 +32,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/bench/headline/run.py", "_Runner._isolated"): "reported as a problem of that row, so that the others survive",
     ("src/loggos/analytics/decoding/formats/registry.py", "Registry._fetch"): "raised again as a FormatError",
     ("src/loggos/databases/postgres/uploader.py", "Uploader._serve"): "reported to PostgreSQL, which logs it and tries again",
-    ("src/loggos/backups/offsite/steps.py", "main"): "reported as the failure of the task; then the process ends",
+    ("src/loggos/backups/offsite/steps.py", "carry_out"): "reported as the failure of the task; then the process ends",
     ("src/loggos/backups/scheduled/steps.py", "main"): "reported as the failure of the step; then the process ends",
     ("src/loggos/fleet/agent/messages.py", "AgentMessages._handle"): "logged, and reported to the agent that asked",
     ("src/loggos/deployment/workloads/destruction.py", "Destroyer._take_step"): "logged, stored as its failure, and tried again",

@@ -12,31 +12,35 @@ from loggos.backups.offsite.job import Job
 from loggos.backups.offsite.status import Progress, Task, problems
 from loggos.backups.records.schedule import Access, Failure, Schedule
 from loggos.backups.repository.repository import Repository
-from loggos.backups.stores.store import StoreError
-from loggos.client.admin_api import AdminClient
+from loggos.client.admin_api import AdminClient, AdminError
 from tests.backups.test_repository import NAMES, add_backup
 
 OWN = NAMES[0]
 RIVAL = NAMES[1]
+REFUSAL = "another backup is running"
 REMEDY = "if that cluster still runs, stop it or remove its schedule"
 
 
 class Cluster(AdminClient):
-    """A cluster without databases, which has taken the first of the two backups in its store."""
+    """A cluster without databases, which has taken the first of the two backups in its store, and refuses to begin another."""
 
     def __init__(self, location):
-        super().__init__(())
+        super().__init__(["node:8080"])
         self.location = location
-        self.survey = Survey([], [BackupRow(OWN, location, 0, is_complete=True)])
+        self.survey = Survey([], [BackupRow(OWN, location, 0, is_complete=True)], hosts=("127.0.0.1:2181",))  # never used
         self.progress = Progress()
 
+    def at(self, consoles):
+        return self
+
     def call(self, route, /, **arguments):
-        assert route == "backup/survey"
+        if route != "backup/survey":
+            raise AdminError(REFUSAL, 409)
         return msgspec.to_builtins(self.survey)
 
     def run(self, task, **fields):
         job = Job(task, Schedule(location=self.location), Access(self.location), self.progress, {}, (), None, "", "", **fields)
-        report = steps.carry_out(job)
+        report = steps.carry_out(job, self)
         self.progress = merged(self.progress, task, report)
         return report
 
@@ -45,14 +49,10 @@ class Cluster(AdminClient):
 
 
 @pytest.fixture
-def cluster(tmp_path, monkeypatch):
+def cluster(tmp_path):
     for name in OWN, RIVAL:
         add_backup(Repository(str(tmp_path)), name, b"data")
-    cluster = Cluster(str(tmp_path))
-    monkeypatch.setattr(steps, "AdminClient", lambda *_: cluster)
-    for client_of_files in "NodeSelector", "WebHdfs":
-        monkeypatch.setattr(steps, client_of_files, lambda *_: None)
-    return cluster
+    return Cluster(str(tmp_path))
 
 
 @pytest.mark.parametrize("task", Task)
@@ -70,14 +70,10 @@ def test_shipping_that_has_not_checked_the_store_leaves_the_rival(cluster):
     assert cluster.progress.rival == RIVAL
 
 
-def test_a_rival_that_is_gone_hides_no_later_failure(cluster, monkeypatch):
-    def fail(*_):
-        raise StoreError("the store is full")
-
+def test_a_rival_that_is_gone_hides_no_later_failure(cluster):
     cluster.run(Task.INTERIM)
     Repository(cluster.location).remove(f"backups/{RIVAL}.json")
-    monkeypatch.setattr(steps, "take_backup", fail)
-    assert cluster.run(Task.INTERIM).error == "the store is full"
+    assert cluster.run(Task.INTERIM).error == REFUSAL
     assert not cluster.progress.rival
 
 

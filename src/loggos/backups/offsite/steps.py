@@ -68,10 +68,10 @@ class _Findings:
 class _Steps:
     """Carries out one job, and keeps `findings` up to date. Its methods raise LoggosError or OSError."""
 
-    def __init__(self, job: Job, findings: _Findings) -> None:
+    def __init__(self, job: Job, api: AdminClient, findings: _Findings) -> None:
         self._job = job
         self._findings = findings
-        self._api = AdminClient(job.consoles, job.profile, job.authorization)
+        self._api = api
         self._reported_s = 0.0
         self._report_progress()
         self._repository = Repository(job.access.url, options=job.access.options, passphrase=job.access.passphrase)
@@ -232,11 +232,11 @@ class _Steps:
         return Shipped(source.folder, source.revision, source.chance, segment=segment, safe_ms=until_ms)
 
 
-def carry_out(job: Job) -> TaskReport:
+def carry_out(job: Job, api: AdminClient) -> TaskReport:
     """Run a job's task in this process, and return how it has ended."""
     findings = _Findings()
     try:
-        steps = _Steps(job, findings)
+        steps = _Steps(job, api, findings)
         report = steps.ship() if job.task is Task.SHIP else TaskReport(steps.take_interim())
     except (LoggosError, OSError) as error:
         report = TaskReport(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
@@ -252,7 +252,7 @@ def main() -> None:
     if job.task is Task.INTERIM:  # shipping keeps its priority, since it bounds what a disaster loses
         yield_to_parent(BATCH_NICENESS)
     end_with_monitor()
-    report = carry_out(job)
+    report = carry_out(job, AdminClient(job.consoles, job.profile, job.authorization))
     sys.stdout.buffer.write(b"\n" + msgspec.json.encode(report) + b"\n")
 
 

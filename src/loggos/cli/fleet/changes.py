@@ -43,7 +43,7 @@ from loggos.fleet.api.endpoints.workloads import (
     Submit,
 )
 from loggos.fleet.api.views import Applied, Status, Submission
-from loggos.fleet.managed.names import PROXY
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.specs.workloads import RELEASE, Image, Kind, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.api.error_codes import ErrorCode
 from loggos.protocols.api.released_errors import unknown_field
@@ -244,7 +244,7 @@ def changed_keys(spec: WorkloadSpec, fields: Iterable[str], options: Sequence[st
     for keys in (COMMON_KEYS, table.values(), own_keys(spec)):  # a workload's own table overrides the others
         for field in {field for key in keys for field in key.fields}:
             names[field] = [key.name for key in keys if field in key.fields]
-    if spec.name == PROXY:
+    if managed_of(spec).serves_routes:
         names |= {"environment": list(options) or ["options"], "secrets": ["secrets"]}  # an older agent names no options
     return list(dict.fromkeys(name for field in fields for name in names.get(field, [field])))
 
