@@ -92,7 +92,8 @@ def test_the_front_page_is_requested_with_the_host_of_the_printed_url(fleet, tmp
 def test_data_outside_a_volume_is_reported_and_the_remedy_keeps_it(fleet, tmp_path):
     project = Project(fleet, tmp_path, "forgetful")
     said = project.apply('env = { TITLE = "a", DATABASE = "notes.db" }')
-    assert "an SQLite database notes.db outside a volume" in said and "photo.jpg" not in project.why()
+    assert "an SQLite database notes.db outside a volume, so each release or restart loses its data" in " ".join(said.split())
+    assert "photo.jpg" not in project.why()
     project.visit("/upload").raise_for_status()
     assert "It has written photo.jpg outside a volume" in project.why()
 

@@ -19,7 +19,7 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 
 _KEYS: Final = (*COMMON_KEYS, *(key for managed in WITH_TABLES for key in table_part(managed).KEYS.values()))
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
-LATER_FIELDS: Final = {  # the level of managed field that SPEC_LEVEL lacks, by its path
+LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
     **{field: level for key in _KEYS for field, level in key.fields.items() if level},
     **{managed.table: managed.level for managed in WITH_TABLES if managed.level},
 }

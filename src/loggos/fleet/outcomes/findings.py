@@ -26,7 +26,7 @@ def replica_findings(spec: WorkloadSpec, inspections: Mapping[int, Inspection], 
     databases = {task: inspection.databases for task, inspection in inspections.items() if inspection.databases}
     if databases:
         named = f" {_listed(databases)}" if names_files else ""
-        what = f"It keeps an SQLite database{named} outside a volume, so inspection release or restart loses its data."
+        what = f"It keeps an SQLite database{named} outside a volume, so each release or restart loses its data."
         yield Finding("unkept_database", what, _database_advice(spec), tasks=tuple(databases))
     files = {task: inspection.files for task, inspection in inspections.items() if inspection.files}
     if files:

@@ -18,7 +18,7 @@ from loggos.operations.certificates.hosts import OrderPlan
 from loggos.operations.dns_plan import DnsPlan
 from loggos.operations.settings import SettingRow
 
-# For tests: this number divides the delays and intervals of the slow checks, and the time allowed for a consumer group's lag.
+# For tests: this number divides the delays and intervals of the monitor's duties.
 SPEED_VARIABLE: Final = "LOGGOS_MONITOR_SPEED"
 DIRECTORY: Final = "monitor"  # in the node's data directory, like the log
 LOG_FILE: Final = "monitor.log"
