@@ -1,7 +1,9 @@
-"""`loggos backup drill` and `loggos backup status`.
+"""The commands `loggos backup drill`, which tests the backups of databases, and `loggos backup status`.
 
-A drill tests a backup by recovering a scratch copy of a database from it. A database's *return* is the time until that copy could
-have served. A `Protection` joins the last drill of a database at one backup location with what a disaster would lose there.
+A *drill* tests a backup by recovering a scratch copy of a database from it, and checking that copy. A database's *return* is the
+time until the copy could have served. A *location* is the URL at which backups are stored, and a *destination* is the cluster's
+record of one, with its schedule if it has any. A `Protection` is one row of the status: for one database and location, the last
+drill, and how much data the loss of all machines would cost.
 """
 
 from __future__ import annotations
@@ -55,10 +57,13 @@ def drill(
     with working() as progress:
         location = location_of(url) if url else find_schedule(client, url).location
         destination = next((each for each in client.destinations() if each.status.location == location), None)
-        if destination is not None and destination.schedule is not None and not name:  # The nodes drill only the newest backup.
+        # The nodes can read a location that has a schedule, but they drill only its newest backup. In any other case this process
+        # reads the backup itself.
+        if destination is not None and destination.schedule is not None and not name:
             drills = client.drill(location, _chosen(destination.databases, database, "the cluster"), progress)
         else:
-            variables = admin.cluster.variables if "loggos://" in location else {}  # from which fsspec takes the profile
+            # For a backup in a Loggos cluster, fsspec finds the address and the credentials in environment variables.
+            variables = admin.cluster.variables if "loggos://" in location else {}
             with exported(variables):
                 drills = _drill_here(admin, url or location, name, database, passphrase_file, progress)
     _print_drills(location, drills, as_json)
@@ -104,7 +109,7 @@ def _drill_here(
 ) -> dict[str, Drill]:
     """Drill the backup `name`, or the newest, reading the store from this process. Return the result of each database.
 
-    The cluster records only the drills of the newest backup, because only those say what a disaster would do.
+    The cluster records only the drills of the newest backup, because that is the backup which a recovery would use.
     """
     from loggos.backups.scheduled.drill import BackupDrills
 
@@ -116,7 +121,7 @@ def _drill_here(
     for each in _chosen(sorted(backup.databases), database, f"backup {backup.manifest.name}"):
         drills[each] = backup.run(each, admin.cluster.managed.hosts, api.profile, _with_name(progress, each))
         if backup.is_newest:
-            with suppress(AdminError):  # A node of release 0.15 or earlier lacks the route, and has refused the drill too.
+            with suppress(AdminError):  # Loggos 0.15 and earlier can neither run a drill nor record one.
                 api.send(BACKUP_DRILLED(location=repository.location, database=each, drill=drills[each]))
     return drills
 
@@ -129,18 +134,19 @@ def _with_name(progress: Progress, database: str) -> Progress:
 def _drill_keys(result: Drill) -> dict[str, Any]:
     """Return the JSON of a drill. An unknown time is null."""
     keys = {"result": result.result, **msgspec.structs.asdict(result)}
-    del keys["is_damage"]  # which "result" shows
+    del keys["is_damage"]  # The key "result" already says whether the backup is damaged.
     keys["return_ms"] = result.return_ms or None
     keys["last_commit_ms"] = result.last_commit_ms or None
     return keys
 
 
 def _rounded_up(ms: int) -> str:
-    """Return a length of time that was rounded up to whole seconds, so that a short one is not shown as 0 s."""
+    """Format milliseconds as a duration, rounded up to whole seconds, so that a short one is not shown as 0 s."""
     return duration(ms + 999)
 
 
 def _verdict(database: str, result: Drill) -> str:
+    """Return a line on a drill: it has passed, has FAILED because the backup is damaged, or could not be finished."""
     if result.error:
         outcome = f"FAILED in backup {result.backup}" if result.is_damage else "could not be drilled"
         return escape_controls(f"{database}: {outcome}: {result.error}")
@@ -194,6 +200,7 @@ def _json_value(value: object) -> object:
 
 
 def _loss_text(lost_ms: int | None) -> str:
+    """Return in words for how long a period the commits would be lost. None means that this is unknown."""
     if lost_ms is None:
         return "unknown"
     return f"the last {_rounded_up(lost_ms)}" if lost_ms else "nothing"
@@ -209,6 +216,7 @@ def print_protections(rows: Sequence[Protection]) -> None:
     if cells:
         show("If all machines were lost:", ["database", "would lose", "return took", "last drill"], cells)
     for row in rows:
+        # `drill` is the last drill with a verdict, and `unfinished` an attempt that could not reach one.
         for result in (row.drill, row.unfinished):
             if result is not None and result.error:
                 print(_verdict(row.database, result))

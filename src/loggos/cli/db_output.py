@@ -1,4 +1,9 @@
-"""What `loggos db ls` and `loggos db show` print for people."""
+"""Formats the status of the databases that Loggos manages (PostgreSQL and Redis), for `loggos db ls` and `loggos db show`.
+
+An *instance* is one replica of a database: the primary or a standby. The *archive* has a PostgreSQL's base backups and WAL, from
+which it can be restored. A *test commit* is a write by which Loggos checks that the primary works. The *queues* are job queues
+that applications keep in a Redis.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from loggos.fleet.managed.views import Activity, DatabaseView, LockSession, Stat
 
 COLUMNS: Final = ("name", "state", "instances", "primary", "lag", "last base backup", "size")
 _LOCK_COLUMNS: Final = ("session", "client", "state", "transaction", "waited", "blocked by", "statement")
-_BLOCKERS_SHOWN: Final = 3
+_BLOCKERS_SHOWN: Final = 3  # the most process ids in the column "blocked by"
 
 
 def _size(count: int | None) -> str:
@@ -27,18 +32,18 @@ def _ms(seconds: float) -> str:
 
 
 def cells(view: DatabaseView) -> list[str]:
-    """Return a database's row for COLUMNS."""
+    """Return a database's row in `db ls`, with a cell for each of COLUMNS."""
     primary = f"node {view.primary.node}" if view.primary else "none"
     backup = _moment(view.archive.base_backup_ms) if view.has_archive else ""
     if view.has_archive and view.archive.failure:
         backup += " (the archive is failing)"
     size = _size(view.activity.data_bytes if view.activity else None)
-    instances = f"{view.working}/{len(view.instances)}"
+    instances = f"{view.working}/{len(view.instances)}"  # An instance works if it is the primary, or streams from it.
     return [view.name, view.state, instances, primary, _size(view.lag_bytes), backup, size]
 
 
 def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
-    """Yield the description of a database."""
+    """Yield the lines of `db show`: facts, instances, queues, lock waits, the `slowest` statements, and warnings."""
     yield f"{text.styled(view.name, bold=True)}: {text.coloured(view.state)}"
     yield from (text.wrapped(value, label.ljust(18)) for label, value in _facts(view) if value)
     rows = [
@@ -70,7 +75,8 @@ def lines(view: DatabaseView, slowest: Statements) -> Iterator[str]:
 
 
 def _lock_cells(session: LockSession) -> tuple[str, ...]:
-    if not session.pid:
+    """Return the row for _LOCK_COLUMNS of a session that waits for a lock, or that blocks another session."""
+    if not session.pid:  # A prepared transaction holds locks without having a process.
         return "0", "", session.state, "", "", "", ""
     blockers = [str(pid) for pid in session.blocked_by[:_BLOCKERS_SHOWN]]
     if len(session.blocked_by) > _BLOCKERS_SHOWN:

@@ -1,4 +1,8 @@
-"""`loggos db rotate`: begins a rotation of a database's credentials, and follows it."""
+"""`loggos db rotate`: begins a rotation of a database's credentials, and prints its progress.
+
+The cluster carries out the rotation in the three steps of _STEPS, and this command only polls its state. A database's rotations
+are numbered, and that number is called the *round*. A *task* is a process that the cluster runs, such as a service's replica.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +21,8 @@ from loggos.databases.api.endpoints import DB_ROTATE, DB_ROTATION
 from loggos.fleet.managed.views import RotationView
 
 POLL_S: Final = 0.3
-NAMED_MAX: Final = 5  # of the tasks that a step waits for, in one line
-PATIENCE_S: Final = 3.0  # after which a step of the instances is shown with what it waits for
+NAMED_MAX: Final = 5  # A line of progress names at most this many of the things that a step waits for.
+PATIENCE_S: Final = 3.0  # Once a step has taken this long, its line also says what it waits for.
 _STEPS: Final = {
     "adding": "adding the next credentials",
     "restarting": "restarting the workloads that use it",
@@ -76,6 +80,7 @@ def _follow(api: FleetClient, name: str, round_number: int, options: ChangeOptio
             step = view.step
             step_began_s = time.monotonic()
         is_slow = time.monotonic() - step_began_s > PATIENCE_S
+        # The step "restarting" always says which tasks it waits for. The other steps do so only if they are slow.
         line = _progress(view, is_explained=step == "restarting" or is_slow)
         is_news = not shown.startswith(line)  # The same step with less detail is not printed again.
         if is_news and view.round == round_number and not options.as_json:

@@ -1,4 +1,9 @@
-"""`loggos db psql`, `dump` and `import`: PostgreSQL's clients, which run on a node."""
+"""`loggos db psql`, `dump` and `import`, which run PostgreSQL's client programs against a database that Loggos manages.
+
+The programs run on a node of the cluster, in a *session* that connects their input and output to this command. `exec_command`
+signs in as the database's *owner*, the ordinary role of its application. `run_database_session` signs in as the superuser or as
+another role. Neither function returns: each exits with the program's exit code.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +24,10 @@ from loggos.cli.fleet.session import exec_command, run_database_session
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 from loggos.fleet.managed.views import DatabaseView
 
-FAILOVER_S: Final = 35.0  # for which a command waits for a database to get a primary
-PROMOTION_S: Final = 5.0  # Patroni promotes an only instance one or two loops after `apply` has called it ready
+FAILOVER_S: Final = 35.0  # A command waits this long for a database to get a primary.
+# The wait for a primary is silent for this long. Even a healthy new database needs a moment, because Patroni (its failover
+# manager) promotes a sole instance only one or two of its loops after the instance is ready.
+PROMOTION_S: Final = 5.0
 
 DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
 RoleOption = Annotated[str, Option("--role", metavar="NAME", show_default=False, help="Sign in as this role of the fleet file")]
@@ -109,12 +116,16 @@ def import_dump(
 
 
 def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = False) -> str:
-    """Return the name if it is that of a PostgreSQL with a primary, for which this waits as long as a fail-over takes."""
+    """Return `name` once that database has a primary, waiting as long as a failover takes.
+
+    Raises CommandError if the database is missing or stopped, gets no primary, or is no PostgreSQL (unless `is_any_kind`).
+    """
     admin = status_client(cluster)
     view = find_database(admin, name)
     if view.kind != "postgres" and not is_any_kind:
         raise CommandError(Situation.REJECTED, f"{name} is no PostgreSQL: run its own client through `loggos db tunnel {name}`")
     if view.state == "stopped":
+        # A name with a dot, such as notes.db, belongs to an application. Only such a database can be started by name.
         advice = f"run `loggos fleet start {name}`" if "." in name else "apply its fleet file to start it"
         raise CommandError(Situation.REJECTED, f"{name} is stopped: {advice}")
     if view.primary is None:
@@ -123,7 +134,7 @@ def running_database(cluster: ClusterChoice, name: str, *, is_any_kind: bool = F
 
 
 def await_primary(read_view: Callable[[], DatabaseView], quiet_s: float = PROMOTION_S) -> None:
-    """Wait until a database has a primary, and say so only after `quiet_s`. Raises CommandError."""
+    """Wait until a database has a primary, and warn of the wait after `quiet_s`. Raises CommandError after FAILOVER_S more."""
     view = poll(read_view, quiet_s, pause_s=0.25, until=lambda latest: latest.primary is not None)
     if view.primary is not None:
         return

@@ -1,4 +1,8 @@
-"""`loggos db tunnel`: a port on this machine that leads to a database's primary."""
+"""`loggos db tunnel`: a port on this machine that leads to the primary of a database in the cluster.
+
+An `Entrance` is the tunnel's local end. Its `serve` forwards the accepted connections until the link to the cluster is lost, and
+returns the reason. This command then opens the tunnel again, on the same port.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +23,8 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.session import exiting_on_signals
 from loggos.cli.framework import DEFAULT_CHOICE, ClusterOption, JsonOption
 
-ATTEMPTS: Final = 5  # in a row, at opening a lost tunnel again
-PAUSE_S: Final = 1.0
+ATTEMPTS: Final = 5  # The command gives up after this many consecutive failures to open a lost tunnel again.
+PAUSE_S: Final = 1.0  # between two attempts
 
 
 def tunnel(
@@ -44,6 +48,7 @@ def tunnel(
         raise InputError(f"cannot listen on port {port}: {error.strerror}. Choose another --port, or leave it out") from None
     with listener, exiting_on_signals(), tempfile.TemporaryDirectory() as folder, fleet_client(cluster) as api:
         running_database(cluster, name, is_any_kind=True)
+        # The entrance writes the cluster's CA certificate to this temporary file, so that clients can verify the database.
         entrance = Entrance(listener, Path(folder, "ca.pem"), partial(_print_url, name, LOOPBACK, as_json))
         failures = 0
         while failures < (ATTEMPTS if entrance.url else 1):  # A tunnel that has never opened has no URL, and is not retried.
@@ -58,6 +63,7 @@ def tunnel(
 
 
 def _print_url(name: str, host: str, as_json: bool, url: str, port: int) -> None:
+    """Print the URL by which clients connect. The entrance calls this when the tunnel opens, and again if the URL changes."""
     if as_json:
         print(msgspec.json.encode({"name": name, "host": host, "port": port, "url": url}).decode(), flush=True)
     else:

@@ -1,7 +1,12 @@
-"""`loggos db upgrade`: begins, confirms or reverts the move of a database to another major version, and follows it.
+"""`loggos db upgrade`: begins, confirms or reverts the move of a PostgreSQL to another major version, and prints its progress.
 
-The database's instances do the work. This command reads their progress from the `Upgrade` record that each endpoint returns. The
-record's `way_back` is the data of the earlier version, which is kept until the upgrade is confirmed.
+The database's own replicas do the work. This command polls the `Upgrade` record that each API call returns. Its fields are:
+
+- `source` and `target`: the major versions before and after. A revert is recorded like an upgrade to the earlier version.
+- `phase`: "" if there has been no upgrade, DONE, FAILED, or another value while the upgrade `is_active`.
+- `paused_ms` and `resumed_ms`: the Unix times at which the database stopped and resumed committing, or 0.
+- `saved_ms`: the Unix time for a point-in-time restore that gives the last state before the move.
+- `way_back`: the data of the earlier version, which is kept until the upgrade is confirmed.
 """
 
 from __future__ import annotations
@@ -49,6 +54,7 @@ def upgrade(
         raise InputError("give only one of --to, --confirm and --revert")
     with fleet_client(options.cluster) as api:
         if version is not None:
+            # The long timeout allows for the node to wait until the database's WAL is archived.
             record = api.send(DB_UPGRADE(name=name, version=version), timeout_s=FLUSH_S)
         elif confirms:
             record = api.send(DB_CONFIRM_UPGRADE(name=name))
@@ -71,7 +77,10 @@ def upgrade(
 
 
 def _revert(api: FleetClient, name: str, *, yes: bool) -> Upgrade:
-    """Request a revert, after the user has accepted its loss. If no revert can begin, the agent says why."""
+    """Request a revert, after the user has accepted the loss of the later commits.
+
+    If no revert is possible, the request is sent without a question, so that the cluster's error gives the reason.
+    """
     record = api.send(DB_UPGRADE_STATUS(name=name))
     if record.way_back and not record.is_active:
         until = utc_text(record.way_back.until_ms // 1000 * 1000)  # in whole seconds
@@ -97,7 +106,7 @@ def _follow(api: FleetClient, name: str, record: Upgrade, options: ChangeOptions
         try:
             record = api.send(DB_UPGRADE_STATUS(name=name), retry_s=OUTAGE_S)
         except AdminError as error:
-            if error.code is not ErrorCode.UNAVAILABLE:  # The record is in a znode, which cannot be read while a node restarts.
+            if error.code is not ErrorCode.UNAVAILABLE:  # The record cannot be read while a node restarts, so keep polling.
                 raise
     return record
 
@@ -117,7 +126,7 @@ def _step(record: Upgrade) -> str:
 
 
 def _pause(record: Upgrade) -> str:
-    """Return a sentence about the pause of the commits, with a space before it, or "" if that is unknown."""
+    """Return a sentence on how long commits were paused, with a leading space, or "" if that is unknown."""
     if record.paused_ms and record.resumed_ms:
         return f" Commits paused for {(record.resumed_ms - record.paused_ms) / 1000:.0f} s."
     if record.phase == FAILED and not record.paused_ms and not record.resumed_ms:

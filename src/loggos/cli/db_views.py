@@ -1,4 +1,8 @@
-"""Reads the status of databases for the commands of `loggos db`."""
+"""Reads the status of the databases that Loggos manages, for the commands of `loggos db`.
+
+The status comes from a JSON page on the nodes' admin port. Loggos checks a database's primary with a *test commit*. Until the
+first has succeeded, the database has the state "starting", although it may already work.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,14 @@ from loggos.client.admin_api import AdminClient
 from loggos.databases.api.endpoints import DB_STATEMENTS
 from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, Statements
 
-FIRST_COMMIT_S: Final = 5.0  # for which a command waits for the test commit of a primary that has just started
+FIRST_COMMIT_S: Final = 5.0  # A command waits this long for a new primary's first test commit.
 POLL_S: Final = 0.25
-STATEMENTS_S: Final = 8.0  # for which a command waits for the slowest statements
+STATEMENTS_S: Final = 8.0  # the timeout for reading the slowest statements
 
 
 def status_client(cluster: ClusterChoice) -> AdminClient:
     """Return the client for the status pages of a cluster."""
-    target = cluster.managed
+    target = cluster.managed  # the cluster's addresses, and the profile with the user's credentials
     return AdminClient(admin_addresses(target, target.profile), target.profile)
 
 
@@ -50,7 +54,7 @@ def find_database(admin: AdminClient, name: str) -> DatabaseView:
 
 def slowest_statements(cluster: ClusterChoice, view: DatabaseView) -> Statements:
     """Return a database's slowest statements, or why they are not available."""
-    if view.activity is None:  # No primary has measured anything.
+    if view.activity is None:  # Only a primary reports activity, and without one there is nothing to ask.
         return Statements()
     try:
         with fleet_client(cluster) as api:

@@ -1,4 +1,8 @@
-"""`loggos doctor`, which checks this machine before and after installation."""
+"""`loggos doctor`, which checks whether this machine is fit to run a Loggos node, before and after installation.
+
+`find_subject` locates the installed or planned node, and `examine` runs the checks on it. Each check gives a `Finding`, with the
+verdict "ok", "warning", "unknown" or "failed". This module prints the findings and sets the exit code.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The only place where a command changes its own environment variables, for code that cannot be given an argument.
+"""The only place where the command line changes its own environment variables.
 
-docs/decisions/machines.md says which code that is. All other code is passed a `ClusterChoice`.
+A command normally passes the chosen cluster and the user's *profile* (a file with credentials) as an argument, a `ClusterChoice`.
+Some code cannot be given that argument, and reads environment variables instead: fsspec, when it opens a loggos:// URL, and the
+code and the worker processes of a user's MapReduce *job*.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from loggos.client.resolver.target import CLUSTER_VARIABLE
 
 @contextmanager
 def exported(variables: Mapping[str, str]) -> Iterator[None]:
-    """Set the `variables` of a `ClusterChoice` within the block, and restore the former cluster and profile afterwards."""
+    """Set the environment variables that name the cluster and the profile within the block, and restore both afterwards."""
     names = (CLUSTER_VARIABLE, PROFILE_VARIABLE)
     former = {name: os.environ[name] for name in names if name in os.environ}
     os.environ.update(variables)
@@ -29,7 +31,7 @@ def exported(variables: Mapping[str, str]) -> Iterator[None]:
 
 
 def export_job_cluster(hosts: str) -> None:
-    """Make `hosts` the cluster for a submitted job's URLs, which name no address, until the enclosing `exported` ends."""
+    """Make a job's URLs without an address (loggos:///PATH) refer to `hosts`, until the enclosing `exported` block ends."""
     os.environ[CLUSTER_VARIABLE] = hosts
 
 

@@ -1,4 +1,9 @@
-"""`loggos firewall`: shows and changes who may reach the private ports of this machine's installed node."""
+"""`loggos firewall`: shows and changes who may reach the private ports of the Loggos node that is installed on this machine.
+
+The private ports are those between nodes, and those on which the node's *tasks* (the services that it runs) listen. By default
+only the cluster's *members*, its other nodes, are admitted. The commands store the operator's `Settings`: whether the firewall is
+on, further networks to admit, and tasks' ports to open to all. A systemd unit turns those into the kernel's rules.
+"""
 
 from __future__ import annotations
 
@@ -54,11 +59,13 @@ def on(as_json: JsonOption = False) -> None:
     """
     files, settings = _current()
     _, members_file = read_node(files.config)
+    # The rules admit the addresses in this file, which a node of an earlier version of Loggos does not write.
     if not members_file.exists():
         raise ConfigError(
             "the node has not yet run this release, so its members would be shut out: run `sudo loggos restart` first"
         )
     units, _ = require_installed("firewall")
+    # The runner is the systemd unit that starts the tasks. With --node-user, it runs them as other users than the node.
     runner = units / RUNNER
     if runner.exists() and "--node-user" not in runner.read_text("utf-8"):
         raise ConfigError("the tasks have no users of their own, by which the rules recognise them: repeat --install with sudo")
@@ -111,12 +118,14 @@ def revoke(what: Exemption, as_json: JsonOption = False) -> None:
 
 
 def _apply(files: NodeFiles, settings: Settings, as_json: bool) -> None:
+    """Store and apply the settings, and print the state. Exit with 1 if the firewall should be on, but is not in force."""
     apply_settings(files, settings)
     if _show(as_json) != "protected" and settings.is_on:
         raise typer.Exit(ExitCode.FAILED)
 
 
 def _current() -> tuple[NodeFiles, Settings]:
+    """Return the node's files and the stored settings. `is_on` is None if the firewall has never been turned on or off."""
     _, files = require_installed("firewall")
     return files, read_settings(files.directory) or Settings(is_on=None)
 

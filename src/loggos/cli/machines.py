@@ -1,4 +1,12 @@
-"""`loggos setup` and `loggos upgrade`, which work on other machines through SSH. The procedures are in local/remote/."""
+"""`loggos setup` and `loggos upgrade`, which install and upgrade Loggos on other machines through SSH.
+
+Both commands inspect the machines, show a plan, ask for confirmation, and then install a wheel of the version of Loggos that runs
+here. This module has their options and their output, and `loggos.local.remote` has the steps.
+
+A *destination* is a machine's name as `ssh` takes it. The *laptop* is the computer on which the command runs. It gets a
+*profile*, a file with the cluster's addresses and the user's credentials, which is saved under a name as a *context*. An *extra*
+is an optional group of Python dependencies.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +42,8 @@ from loggos.local.remote.setup_plan import Role, SetupRequest
 from loggos.local.remote.wheel import own_wheel
 
 _MACHINE_HELP: Final = "A machine as `ssh` takes it, such as root@a"
-# The beginnings of the variables that hold a store's credentials, by the scheme of its URL. Both stores need the extra `backup`.
+# By the scheme of a backup's URL, the prefixes of the environment variables with its credentials, which a restore passes on to
+# the machines. Both schemes need the extra `backup`.
 _STORE_VARIABLES: Final = {
     "s3": (
         "AWS_ACCESS_KEY_ID",
@@ -105,12 +114,15 @@ def setup(
     with connected(destinations, _show) as machines:
         facts = inspect(machines)
         plans = dict(zip(machines, setup_plan.plan_setup(facts, request, wheel.version), strict=True))
+        # No machine has a node yet, so this creates a cluster. If its name is taken, the user may have meant to extend that
+        # cluster.
         if not any(inspected.node for inspected in facts) and not request.restore:
             laptop.check_name_is_free(request.name or "loggos")
         lines = setup_plan.describe(list(plans.values()), request, wheel)
         if request.accepts_loss:
             member = next(machine for machine in machines if plans[machine].facts.node)
             lines += _describe_loss(member, request.replaces)
+        # A plan that changes no machine needs no confirmation.
         is_done = all(plan.role is Role.KEEP and not plan.extras for plan in plans.values())
         _confirm([*lines, "This computer gets a profile of the cluster, which becomes its current context."], yes or is_done)
         with _repeatable():
@@ -188,6 +200,7 @@ def upgrade(
         nodes = {by_destination[inspected.destination]: inspected.node for inspected in facts if inspected.node}
         named = {node.id for node in nodes.values()}
         others = [member.node for member in await_members(nodes) if member.node not in named]
+    # The feature level is the version of the rules that the whole cluster follows. It enables a release's features.
     for node in others:
         warn(f"the machine of node {node} was not named. The feature level rises only once that node is upgraded too")
     if as_json:
@@ -203,6 +216,7 @@ def upgrade(
 
 
 def _machines_of_profile() -> Sequence[str]:
+    """Return the SSH destinations that the current profile lists. Raises ConfigError if it lists none."""
     profile = resolve(None, None, may_imply=True).profile
     if profile is None or not profile.ssh:
         raise ConfigError("no profile in use lists machines under `ssh`: name them, as in `loggos upgrade root@a root@b root@c`")
@@ -212,6 +226,7 @@ def _machines_of_profile() -> Sequence[str]:
 
 @contextmanager
 def _repeatable() -> Iterator[None]:
+    """On Ctrl-C within the block, print that running the command again continues the work."""
     try:
         yield
     except KeyboardInterrupt:
@@ -232,4 +247,5 @@ def _confirm(lines: Sequence[str], yes: bool) -> None:
 
 
 def _short(path: Path) -> Path:
+    """Return the path with ~ for the home directory."""
     return "~" / path.relative_to(Path.home()) if path.is_relative_to(Path.home()) else path

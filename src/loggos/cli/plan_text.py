@@ -1,4 +1,7 @@
-"""Prints a planner's report on a terminal."""
+"""Prints a report of the capacity planner (`loggos plan`) on a terminal.
+
+A report is a `Document`: a short answer, and sections that consist of paragraphs, lists, tables and charts.
+"""
 
 from __future__ import annotations
 

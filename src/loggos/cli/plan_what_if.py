@@ -1,4 +1,8 @@
-"""`loggos plan what-if`: what a loss of nodes, a further node, another load or a fleet file would do to a running cluster."""
+"""`loggos plan what-if`: predicts what lost nodes, added nodes, another load or a deployment would do to a running cluster.
+
+The options become a `Scenario`. The command reads the cluster's state and recorded use, and `answer` computes the prediction in
+this process. A *fleet file* describes the services to deploy. The *busy load* is each service's load at its busy times.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,10 @@ _ADD_HELP = "Add N nodes like the largest [default: 1], or one of a size such as
 
 
 class WhatIfCommand(TyperCommand):
-    """Takes --add-node without a value for one node."""
+    """A command that reads --add-node without a value as --add-node=1."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the command line. Typer has no options with an optional value."""
+        """Add the missing value before parsing, because Typer has no options with an optional value."""
         following = [*args[1:], "--"]  # The last word is treated as if an option followed it.
         pairs = zip(args, following, strict=False)
         words = ["--add-node=1" if word == "--add-node" and next_word.startswith("--") else word for word, next_word in pairs]
@@ -60,12 +64,18 @@ def what_if(
     scenario = Scenario(without=parse_nodes(without_node or ()), added=added, load=parse_load(load))
     changes = []
     with fleet_client(cluster) as api:
+        # Holdings say which nodes store the replicas of the data.
         state = impact.read_any_cluster(api, read_holdings(partial(impact.admin_client, cluster)))
         if file is not None or env is not None:
+            # The cluster checks the file in a dry run. `submission` says what would happen to each workload.
             specs, queues, submission = try_file(api, file or Path(), env)
             changes = read_changes(api, specs, submission.workloads)
+            # The prediction needs the peak memory of each workload whose limit the file lowers.
             state = with_peaks(state, changes)
+            # Like a real deployment, keep the replica counts that an operator has set, and add the reverse proxy if routes need
+            # it.
             specs = with_proxy(state.tables, with_kept_counts(specs, submission.workloads))
+            # `changed` has the workloads whose replicas would be replaced.
             scenario = replace(scenario, specs=specs, queues=tuple(queues), changed=renewed(submission.workloads))
     result = answer(state, scenario)
     if as_json:

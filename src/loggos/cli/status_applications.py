@@ -1,7 +1,10 @@
-"""Reads and prints the applications for `loggos status`.
+"""Reads and prints the table of applications in `loggos status`.
 
-It also collects *doubts*: what is amiss in the fleet without being one of the cluster's problems, such as a failed release. If
-there are doubts, `status` does not simply say that there are no problems.
+The *fleet* is the part of Loggos that runs applications, through an *agent* process on each node. An *application* is a group of
+*workloads* (services and batch tasks), and a *release* is one deployment of it. A *problem* is an alert that the cluster raises.
+
+This module also collects *doubts*: things that are amiss in the fleet without being a problem, such as a failed release. If there
+are doubts, `status` does not simply say that there are no problems.
 """
 
 from __future__ import annotations
@@ -31,12 +34,12 @@ from loggos.protocols.api.hello import HELLO
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
-ROWS_MAX: Final = 8  # so that the problems stay on the screen
+ROWS_MAX: Final = 8  # the most applications in the table, so that the problems stay on the screen
 TIMEOUT_S: Final = 5.0  # longer than an agent waits for a quorum
 
 
 class FleetState(NamedTuple):
-    """What the user may view of the fleet, or else why it is unknown."""
+    """What the user may view of the fleet. If it could not be read, `unknown` has the reason, and the other fields are empty."""
 
     applications: Sequence[ApplicationView] = ()
     workloads: Sequence[Status] = ()
@@ -66,7 +69,7 @@ def read_fleet(nodes: Sequence[dict[str, Any]], profile: Profile | None, *, with
         return FleetState(unknown="no node's agent responds to this machine")
     try:
         with FleetClient(",".join(addresses), profile) as api:
-            if not api.send(HELLO(), timeout_s=TIMEOUT_S).get("may_view", True):  # an agent of 0.23.0 does not say
+            if not api.send(HELLO(), timeout_s=TIMEOUT_S).get("may_view", True):  # Loggos 0.23.0 lacks this key.
                 return FleetState(unknown="this user may not view the fleet")
             applications = api.send(APP_LIST(), timeout_s=TIMEOUT_S).applications
             if not with_doubts:
@@ -88,6 +91,7 @@ def show_applications(fleet: FleetState, problems: Sequence[Problem]) -> None:
         return
     worst = {each.name: _worst_problem(each, problems) for each in fleet.applications}
     ordered = sorted(fleet.applications, key=lambda each: (not worst[each.name], each.state == "stopped", each.state == "ready"))
+    # `good` is the number of the last successful release, or 0.
     rows = [(each.name, state_of(each), str(each.good or ""), _ready(each), worst[each.name]) for each in ordered[:ROWS_MAX]]
     print(*text.table(("application", "state", "release", "ready", "problem"), rows), sep="\n")
     if hidden := len(ordered) - len(rows):
@@ -103,9 +107,10 @@ def _ready(application: ApplicationView) -> str:
 
 def _worst_problem(application: ApplicationView, problems: Sequence[Problem]) -> str:
     """Return the kind of an application's worst problem in words, or "". Its replicas may all be ready in spite of it."""
-    # The kind of a problem says what sort of thing its subject names.
+    # A problem's `subject` is a name. KINDS says for each kind of problem whether that names an application, a workload or
+    # something else.
     names_by_sort = {"application": {application.name}, "workload": {status.name for status in application.workloads}}
-    known = [problem for problem in flattened(problems) if problem.kind in KINDS]
+    known = [problem for problem in flattened(problems) if problem.kind in KINDS]  # A later version may report unknown kinds.
     of_application = [problem for problem in known if problem.subject in names_by_sort.get(KINDS[problem.kind].subject, ())]
     worst = min(of_application, key=lambda problem: not problem.is_critical, default=None)
     return worst.kind.replace("_", " ") if worst else ""

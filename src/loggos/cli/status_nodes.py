@@ -1,4 +1,10 @@
-"""Prints the nodes for `loggos status`, from the entries `nodes` of its JSON. What is healthy takes two lines."""
+"""Prints the nodes for `loggos status`. A healthy cluster takes two lines, and tables appear only for what deviates.
+
+Each node is a dict, as in the list `nodes` of `loggos status --json`. It has an `address`, and then either an `error`, if the
+node does not serve, or its `mode` (such as "leader") and further keys. `services` has the address and the `health` of each of the
+node's listeners, such as Kafka or the agent that runs tasks ("fleet"). `processes` has the node's child processes, each with its
+number of `starts` and `why` it last exited.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +18,7 @@ from loggos.cli.tables import show
 
 
 def node_doubts(nodes: Sequence[dict[str, Any]]) -> Iterator[str]:
-    """Yield a clause for each node or service that is not healthy."""
+    """Yield a clause for each node or service that is not healthy, so that `status` does not simply report no problems."""
     for node in nodes:
         if "error" in node:
             yield f"{node['address']} does not serve"
@@ -50,11 +56,12 @@ def show_status(nodes: Sequence[dict[str, Any]], *, in_full: bool = False) -> No
 
 
 def _version(node: dict[str, Any]) -> str:
+    """Return a node's version without its build date."""
     return str(node.get("version", "")).partition(", built on")[0]
 
 
 def _serving(nodes: Sequence[dict[str, Any]]) -> str:
-    """Return one line that names all nodes, which must all serve."""
+    """Return one line with each node's id, address and mode. No node may have an `error`."""
     places = []
     for node in nodes:
         place = f"{node['node']} at {node['address']}" if "node" in node else node["address"]
@@ -67,6 +74,7 @@ def _facts(nodes: Sequence[dict[str, Any]], *, with_version: bool) -> list[str]:
     facts = [f"version {_version(nodes[0])}"] if with_version else []
     if engines := sorted({str(node["consensus"]) for node in nodes if "consensus" in node}):
         facts.append(f"consensus engine: {', '.join(engines)}")
+    # An agent's `limits` names the mechanism, such as cgroups, by which it enforces the CPU and memory limits of tasks.
     agents = [node.get("services", {}).get("fleet", {}) for node in nodes]
     if methods := sorted({agent["limits"] for agent in agents if "limits" in agent}):
         facts.append(f"limits by {' or '.join(methods)}")
@@ -79,7 +87,9 @@ def _node_row(node: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _service_rows(nodes: Sequence[dict[str, Any]], *, with_healthy: bool) -> list[tuple[str, str, str, str]]:
-    labels = {"console": ("admin",), "webhdfs": ("webhdfs", "s3")}  # one listener serves both
+    """Return the node, the label, the address and the health of each service. Healthy ones are included only `with_healthy`."""
+    # The JSON calls the admin port "console". The WebHDFS listener also serves S3, so it gets two rows.
+    labels = {"console": ("admin",), "webhdfs": ("webhdfs", "s3")}
     return [
         (str(node.get("node", "?")), label, service["address"], _health(service))
         for node in nodes
@@ -90,10 +100,14 @@ def _service_rows(nodes: Sequence[dict[str, Any]], *, with_healthy: bool) -> lis
 
 
 def _process_problems(node: dict[str, Any]) -> Iterator[str]:
-    if "crash_loop" in node and "processes" not in node:  # the admin port, which counts the starts, is unreachable
+    """Yield a clause for each child process of a node that has exited, or that keeps crashing."""
+    # `processes` is missing if the admin port is unreachable. `crash_loop`, about the process that stores topics and files, comes
+    # from the ZooKeeper port instead.
+    if "crash_loop" in node and "processes" not in node:
         yield f"its data process is in a crash loop: {node['crash_loop']}"
     for name, process in node.get("processes", {}).items():
-        if process["why"] and name not in node.get("crash_loops", ()):  # a crash loop is in the list of problems
+        # A process in a crash loop is left out, because `status` lists it among the cluster's problems.
+        if process["why"] and name not in node.get("crash_loops", ()):
             yield f"its {name} process last exited, after {process['starts']} starts: {process['why']}"
 
 
@@ -104,6 +118,7 @@ def _health(service: dict[str, str]) -> str:
 
 
 def _zone_lines(nodes: Sequence[dict[str, Any]]) -> list[str]:
+    """Return a line with the nodes of each availability zone, and a line on the zone that leaders prefer, if one is set."""
     zones: dict[str, list[str]] = {}
     for node in nodes:
         if "zone" in node:

@@ -1,4 +1,8 @@
-"""`python -m loggos.cli.switch`, which `loggos upgrade` runs on each machine with the version that is to take over."""
+"""The entry point `python -m loggos.cli.switch`, which restarts this machine's node with the version of Loggos that runs it.
+
+`loggos upgrade` installs a version beside the running one on each machine, and then runs this module from that version. `Switch`
+waits until the cluster can spare the node, stops it, selects this version, and starts it again. It reports through `warn`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Turns the history of a routed service into rows, from which its capacity is estimated.
+"""Turns the recorded metrics of a service into the rows from which estimate.py infers the service's capacity.
+
+The metrics of requests come from Loggos's reverse proxies, which pass visitors' requests to the service's replicas, and queue
+those that no replica can take yet.
 
 A *step* has the service's metrics for one interval of the history. A *window* is a Step too, which joins consecutive steps until
-it has enough requests to mean something. A *run* is a list of consecutive windows with the same number of replicas.
+it has enough requests to be judged. A *run* is a list of consecutive windows with the same number of replicas.
 """
 
 from __future__ import annotations
@@ -15,43 +18,41 @@ from typing import Final, NamedTuple
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import QUEUE_METRICS
 
+# The names of the recorded series, in the order of the fields of `Step` from `requests` to `waiting`.
 METRICS: Final = (
     "requests", "errors", "in_flight", "latency_p50", "latency_p99", "latency_min", "replicas", "cpu", "abandoned", "queued",
     "arrived", "delayed", "refused", "waiting",
 )  # fmt: skip
 WINDOW_S: Final = 5  # the shortest window
-WINDOW_REQUESTS: Final = 20  # the fewest in a window, unless it takes longer than QUIET_S to get them
-QUIET_S: Final = 60
+WINDOW_REQUESTS: Final = 20  # A window needs this many requests, unless it has lasted QUIET_S.
+QUIET_S: Final = 60  # A window ends after this time, however few requests it has.
 FAILING: Final = 0.05  # the share of failed or shed requests from which a window counts as failing
-WAITING_MIN: Final = 1.5  # requests in flight, with fewer of which hardly any can be waiting
+WAITING_MIN: Final = 1.5  # With fewer requests in flight on average, hardly any request can be waiting for another.
 Z_P99: Final = 2.33  # standard deviations from the median to the 99th percentile
 MEDIAN_ERROR: Final = 1.25  # the standard error of a median over that of a mean, for a normal distribution
 HALF_REPLICA: Final = 0.5  # The number of replicas is a mean over time, so it is compared with this tolerance.
 
 
 class Step(NamedTuple):
-    """The means of METRICS over some time. Requests and errors are those that ended, per second. What is unknown is 0.
-
-    `queued` connections wait in the replicas' listen queues, and `waiting` requests in the proxies' queues.
-    """
+    """A service's mean metrics during the `seconds` from the Unix time `time_s`. An unknown metric is 0."""
 
     time_s: float
     seconds: float
-    requests: float
-    errors: float
-    in_flight: float
-    p50_s: float
+    requests: float  # requests that ended, per second
+    errors: float  # requests that ended with an error, per second
+    in_flight: float  # requests in progress, including those in the proxies' queues
+    p50_s: float  # the median latency
     p99_s: float
-    fastest_s: float
-    replicas: float
-    cpu: float
-    abandoned: float
-    queued: float = 0.0
-    arrived: float = 0.0
-    delayed: float = 0.0
-    refused: float = 0.0
-    waiting: float = 0.0
-    arrived_max: float = 0.0  # in one sample
+    fastest_s: float  # the lowest latency
+    replicas: float  # ready replicas
+    cpu: float  # cores that all replicas used together
+    abandoned: float  # requests whose client gave up waiting, per second
+    queued: float = 0.0  # connections that wait in the replicas' TCP listen queues
+    arrived: float = 0.0  # requests that began, per second
+    delayed: float = 0.0  # requests that left a proxy's queue after a noticeable wait, per second
+    refused: float = 0.0  # requests that a proxy's queue rejected with status 503, per second
+    waiting: float = 0.0  # requests that wait in the proxies' queues
+    arrived_max: float = 0.0  # the highest value of `arrived` in any single sample
 
     @property
     def served(self) -> float:
@@ -75,12 +76,12 @@ class Step(NamedTuple):
 
     @property
     def spread(self) -> float:
-        """The standard deviation of the logarithm of the latencies."""
+        """The standard deviation of the logarithm of the latencies, if they are taken to be log-normal."""
         return log(max(self.p99_s / self.p50_s, 1)) / Z_P99 if self.p50_s else 0.0
 
     @property
     def doubt(self) -> float:
-        """The factor by which chance may have moved the median: three standard errors."""
+        """The factor by which chance may have moved the median latency: three standard errors."""
         return exp(3 * MEDIAN_ERROR * self.spread / sqrt(max(self.finished, 1)))
 
     def is_followed_by(self, later: Step) -> bool:
@@ -90,7 +91,10 @@ class Step(NamedTuple):
 
 
 def steps_of(series: Mapping[str, Sequence[Point]], step_s: int) -> list[Step]:
-    """Return the steps of a service's series, which are given by metric. Without latencies, Little's law gives their mean."""
+    """Return a step for each interval of `step_s` that was sampled for at least half of its length.
+
+    `series` has the service's points by metric. If no latencies were recorded, their mean stands in for the quantiles.
+    """
     means = [{point.time_s: point.mean for point in series.get(metric, ())} for metric in METRICS]
     points = [point for point in series.get("requests", ()) if point.covered_s >= step_s / 2]
     highest = {point.time_s: point.max for point in series.get("arrived", ())}
@@ -102,6 +106,7 @@ def steps_of(series: Mapping[str, Sequence[Point]], step_s: int) -> list[Step]:
 
 
 def _with_mean_latency(step: Step) -> Step:
+    """Return the step with its mean latency as both quantiles. By Little's law, that is the requests in flight over the rate."""
     if not step.requests:
         return step
     mean_s = step.in_flight / step.requests
@@ -109,9 +114,10 @@ def _with_mean_latency(step: Step) -> Step:
 
 
 def joined(steps: Sequence[Step]) -> Step:
-    """Return one step for several. Its quantiles are approximated by quantiles of theirs."""
+    """Return one step that covers several. Its latency quantiles are approximated by weighted quantiles of the steps' own."""
     seconds = sum(step.seconds for step in steps)
-    # The p99 of a step with few requests is their maximum. The fewer they are, the higher a quantile of those maxima is needed.
+    # With few requests, a step's p99 is just its slowest request. All n requests of a step are below the true p99 with the
+    # probability 0.99 ** n, so that quantile of the steps' p99s estimates the true one. With many requests, their median does.
     requests_per_step = sum(step.finished for step in steps) / len(steps)
     tail = max(0.99**requests_per_step, 0.5)
     over_time = ("requests", "errors", "in_flight", "replicas", "cpu", "abandoned", "queued", *QUEUE_METRICS)
@@ -135,7 +141,11 @@ def _weighted(values: Sequence[tuple[float, float]], share: float) -> float:
 
 
 def windows_of(steps: Iterable[Step]) -> list[Step]:
-    """Join the steps into windows. Idle steps before a window are left out, and so is a rest that is too short."""
+    """Join the steps into windows.
+
+    Steps without a replica and idle steps before a window are left out. So are steps that have not filled a window when the
+    history ends, has a gap, or changes its number of replicas.
+    """
     windows = []
     group: list[Step] = []
     for sampled in steps:

@@ -1,7 +1,12 @@
-"""Reads, through all agents, how a service's visitors fare and how much CPU the tasks use.
+"""Reads the request counts and the CPU use that a measurement of a service's capacity needs, from all nodes.
 
-A *look* is one request to every agent for its proxies' counts. It can carry a *shift*, which tells the proxies to send a share of
-the visitors' requests to the replica that is being measured (live.py). A request is *bad* if it failed or was too slow.
+Each node has an *agent*, the process that manages the node's *tasks* (such as a service's replicas). Reverse proxies pass the
+*visitors'* (real users') requests to the replicas, and report their counts to an agent. One agent runs the measurement with
+`Gauges`, and every agent answers it through `answer_gauges`.
+
+A *look* is one request to every agent for its proxies' counts. It can carry a *shift*, which instructs the proxies to send a
+share of the visitors' requests to the replica that is being measured. A request is *bad* if it failed, or was slower than the
+service's latency objective.
 """
 
 from __future__ import annotations
@@ -42,7 +47,9 @@ class _Seen(msgspec.Struct, frozen=True):
     """An agent's reply to a look."""
 
     traffic: Traffic
-    ended: list[tuple[int, int, bool]]  # for each shifted request: microseconds since it ended, its duration, and its success
+    # For each request that has ended at the replica of a shift: the microseconds since its end, its duration in microseconds, and
+    # whether it succeeded.
+    ended: list[tuple[int, int, bool]]
     has_shift: list[bool]  # for each proxy, whether it is able to shift requests
 
 
@@ -65,7 +72,7 @@ class Visits(NamedTuple):
 
     @property
     def per_s(self) -> float:
-        """The rate of a difference."""
+        """The requests per second. This is meaningful only for a result of `since`."""
         return self.requests / self.at_s if self.at_s else 0.0
 
     @property
@@ -84,7 +91,7 @@ class Visits(NamedTuple):
 
 
 def answer_gauges(context: Agent, endpoints: Endpoints, host: Host) -> None:
-    """Answer the measuring agents' requests."""
+    """Register this agent's handlers for the requests LOOK and CPU, which the agent that runs a measurement sends."""
 
     async def look(request: _Look) -> _Seen:
         if request.shift is not None:
@@ -101,16 +108,18 @@ def answer_gauges(context: Agent, endpoints: Endpoints, host: Host) -> None:
 
 
 class Gauges:
-    """One measurement's view of a service. All attributes are as of the last `look`."""
+    """One measurement's view of a service whose requests should end within `latency_s`. Attributes are as of the last `look`."""
 
     def __init__(self, context: Agent, service: str, latency_s: float) -> None:
         self.visits = Visits(context.env.clock.monotonic())
-        self.by_node: dict[int, int] = {}  # the requests of each node's proxies
-        self.shifted: list[Request] = []  # the requests that have ended at the replica of a shift; the reader removes them
-        self.has_shift: dict[int, list[bool]] = {}  # whether each proxy can shift, by the node whose agent it follows
+        self.by_node: dict[int, int] = {}  # the number of requests that each node's proxies have counted since the first look
+        self.shifted: list[Request] = []  # requests that have ended at the replica of a shift; the caller removes old ones
+        self.has_shift: dict[int, list[bool]] = {}  # by node: whether each proxy that reports to it can shift requests
         self._context = context
         self._service = service
-        self._late_bucket = BUCKETS_PER_DOUBLING * log2(latency_s * 1e6) + 0.5  # Higher buckets of a histogram are too slow.
+        # Bucket b of a latency histogram ends at 2 ** (b / BUCKETS_PER_DOUBLING) microseconds. Requests in buckets above this one
+        # count as too slow. Adding 0.5 picks the bucket boundary that is nearest to `latency_s`.
+        self._late_bucket = BUCKETS_PER_DOUBLING * log2(latency_s * 1e6) + 0.5
         self._traffic: dict[int, Traffic] = {}  # each node's counts at the last look
 
     async def look(self, shifts: Mapping[int, Shift] | None = None) -> Visits:
@@ -123,10 +132,14 @@ class Gauges:
 
         replies, missing = await ask_all(context, ask)
         for node, why in missing.items():
+            # Only a node that is down and has never answered can be ignored. Any other may have visitors whose trouble would be
+            # missed.
             if node in self._traffic or (node in context.machine.nodes and context.machine.nodes[node].is_live):
                 raise MeasurementError(f"the visitors of node {node} cannot be watched ({why}): measure again when it is back")
         _, requests, bad, delayed = self.visits
         for node, (seen, at_s) in replies.items():
+            # The counts are cumulative, so a node's first reply is only the baseline. An empty reply does not replace the
+            # baseline.
             previous = self._traffic.get(node, seen.traffic)
             added = seen.traffic.since(previous)
             self._traffic[node] = seen.traffic if seen.traffic.requests else previous
@@ -141,6 +154,7 @@ class Gauges:
         return self.visits
 
     def _bad_requests(self, traffic: Traffic) -> int:
+        """Return how many requests failed or were too slow, by the proxies' own count or else by their latency histogram."""
         if traffic.is_timed:  # The proxy has compared each request with the objective.
             late = traffic.slow + traffic.abandoned
         else:

@@ -1,12 +1,17 @@
-"""Measures the capacity of a service with generated requests to a *spare*, an extra replica without visitors (spare.py).
+"""Measures the capacity of a service by sending generated requests to a *spare*: an extra replica that gets no real traffic.
+
+The capacity is the highest rate at which one replica meets the service's *objective* for latency and availability. The node's
+agent, which manages its tasks, runs the measurement for `loggos plan measure` and generates the load itself.
 
 1. The spare is started and warmed up.
 2. A search (search.py) sends it requests at several rates, in *steps*, until it knows the highest rate within the objective.
-3. The spare is saturated, to see what it and the services that it uses run out of.
-4. If it only waits, and uses a service, a second spare (the *twin*) is saturated beside it. A twin that adds no throughput shows
-   that both wait for the same thing.
+3. The spare is saturated, to see what it and its *backends* (the services that it `uses`, such as a database) run out of.
+4. If the spare mostly waits instead of using CPU, and has a backend, a second spare (the *twin*) is saturated beside it.
 
-The real visitors are watched throughout, since they may share a backend with the spare. If they suffer, the load *backs off*.
+A twin that adds no throughput shows that both spares wait for the same thing.
+
+The real users, called *visitors*, are watched throughout, since their replicas may share a backend with the spare. They *suffer*
+if more of their requests than usual fail or are too slow. The load then *backs off*: the step ends, and lower rates follow.
 """
 
 from __future__ import annotations
@@ -42,24 +47,24 @@ if TYPE_CHECKING:
     from loggos.capacity.measure.host import Getter, Host
     from loggos.fleet.state.measurements import Measurement
 
-RATE_MAX: Final = 1_000.0  # requests a second, which leave the agent over half of its time
-LATENESS_S_MAX: Final = 0.02  # of the median request; a later generator cannot keep up
+RATE_MAX: Final = 1_000.0  # the most requests a second that are generated; this leaves the agent over half of its time
+LATENESS_S_MAX: Final = 0.02  # If the median request is sent later than this, the generator cannot keep up.
 WARM_UP_S: Final = 4.0
-WARM_UP_IN_FLIGHT: Final = 4  # so that several workers and connections get warm
-WARM_UP_PER_S: Final = RATE_MAX / 10
-LIGHT_IN_FLIGHT: Final = 0.3  # on average, in the first step
-FIRST_PER_S_MAX: Final = RATE_MAX / 20
-FIRST_IN_FLIGHT_MAX: Final = 16
-FIRST_REQUESTS: Final = 20  # The first step is long enough for these, within the following bounds.
+WARM_UP_IN_FLIGHT: Final = 4  # concurrent requests of the warm-up, so that several workers and connections get warm
+WARM_UP_PER_S: Final = RATE_MAX / 10  # the highest rate of the warm-up
+LIGHT_IN_FLIGHT: Final = 0.3  # The first step aims at this mean number of requests in flight, so that hardly any waits.
+FIRST_PER_S_MAX: Final = RATE_MAX / 20  # the highest rate with which the first step begins
+FIRST_IN_FLIGHT_MAX: Final = 16  # the most concurrent requests in the first step
+FIRST_REQUESTS: Final = 20  # The first step lasts long enough for this many requests, within the next two bounds.
 FIRST_S_MIN: Final = 4.0
 FIRST_S_MAX: Final = 12.0
-SATURATION_REQUESTS: Final = 200  # A saturation is long enough for these, within the following bounds.
+SATURATION_REQUESTS: Final = 200  # A saturation lasts long enough for this many requests, within the next two bounds.
 SATURATION_S_MIN: Final = 5.0
 SATURATION_S_MAX: Final = 12.0
-GENERATOR_MARGIN: Final = 1.2  # times the spares' throughput, which the generator must be able to send to saturate them
-BACK_OFF_SHARE: Final = 0.8  # of a rate at which the load had to back off, which the search then does not exceed
-SUFFERING_SHARE: Final = 0.01  # of the visitors' requests within a step, beyond the usual
-BACK_OFFS_MAX: Final = 3
+GENERATOR_MARGIN: Final = 1.2  # To saturate spares, the generator must be able to send this multiple of their throughput.
+BACK_OFF_SHARE: Final = 0.8  # After a back-off, the search stays below this share of the rate that caused it.
+SUFFERING_SHARE: Final = 0.01  # The visitors suffer if their share of bad requests in a step rises by this much.
+BACK_OFFS_MAX: Final = 3  # The search ends once the visitors have suffered this many times.
 TWIN_GAIN_MIN: Final = 1.5  # two spares that serve less than this multiple of one share a bottleneck
 
 
@@ -77,21 +82,24 @@ class _Saturation(NamedTuple):
 
 
 class GeneratedMeasurement:
-    """One measurement, which sends GETs of `paths`."""
+    """One measurement, which sends GETs of `paths`.
+
+    `procedure` has the time that is left, the readings of the visitors and of the CPU, and the lines that the user is shown.
+    """
 
     def __init__(self, procedure: Procedure, host: Host, paths: tuple[str, ...]) -> None:
         self._procedure = procedure
         self._context = procedure.context
         self._host = host
         self._paths = paths
-        self._getters: list[Getter] = []
+        self._getters: list[Getter] = []  # an HTTP client for each path
         self._closing = ExitStack()
         self._keepers: list[asyncio.Task[None]] = []  # Each keeps one spare running.
         self._why_capped = f"the generator sends at most {rate(RATE_MAX)}"  # why the search could not try a higher rate
         self._back_offs = 0
 
     async def run(self) -> Measurement:
-        """Return the result. Raises what `commit` raises, or MeasurementError, either of which may be in a group."""
+        """Return the result. Raises MeasurementError, or an error of committing a spare; either may be in an ExceptionGroup."""
         with self._closing:
             async with asyncio.TaskGroup() as keeping:
                 result = await self._measure(keeping)
@@ -100,12 +108,14 @@ class GeneratedMeasurement:
         return replace(result, paths=self._paths)
 
     async def _measure(self, keeping: asyncio.TaskGroup) -> Measurement:
+        """Carry out the four stages in the module's docstring. `keeping` holds the tasks that keep the spares running."""
         procedure = self._procedure
         gauges = procedure.gauges
         left_at_start_s = procedure.left_s
         target = await self._start(keeping)
-        reserved_s = SATURATION_S_MIN + 4 * LOOK_S  # for the saturation after the search
-        if procedure.spec.uses:  # A twin may have to start and be saturated too.
+        # Keep time for the saturation after the search, and for the readings around it, which come every LOOK_S.
+        reserved_s = SATURATION_S_MIN + 4 * LOOK_S
+        if procedure.spec.uses:  # A twin may have to start, which takes as long as the first spare did, and be saturated too.
             reserved_s += left_at_start_s - procedure.left_s + 2 * SATURATION_S_MIN
 
         procedure.lines.append(f"Sending it GET {', '.join(self._paths)} at random times:")
@@ -116,6 +126,7 @@ class GeneratedMeasurement:
         served = sum(step.served_per_s * step.span_s for step in search.steps)
         during_search = _Saturation(served / (left_at_search_s - procedure.left_s), use)
 
+        # Saturate only if the search has found a limit, and the visitors have not suffered.
         may_saturate = search.capacity.per_s and not search.capacity.is_lower_bound and not self._back_offs
         alone = await self._saturate([target], search) if may_saturate else None
         seen = alone or during_search
@@ -132,12 +143,13 @@ class GeneratedMeasurement:
         limit = limit_with(shared, saturated_per_s, replica_limit if target.task.id in seen.use.cores else "")
 
         if search.capacity.is_lower_bound:
+            # The search has ended either at the highest rate that it was allowed to try, or for lack of time.
             is_capped = search.is_done or self._back_offs or search.ceiling < RATE_MAX
             why = self._why_capped if is_capped else "the time was up, so use a longer --duration"
             procedure.notes.append(f"The replica's limit was not reached: {why}.")
         procedure.note_machine(target.task.node, limit, use)
         self._compare_with_visitors(cores_per_request)
-        if shared:  # It has also served the visitors meanwhile.
+        if shared:  # The backend has also served the visitors meanwhile, so their rate is a part of its capacity.
             shared = shared._replace(per_s=shared.per_s + procedure.usual.per_s)
         return procedure.result(search, cores_per_request, limit, shared)
 
@@ -170,6 +182,7 @@ class GeneratedMeasurement:
         target = _Target(spare, *await spare.started())
         checks = procedure.checks
         assert checks.front_page is not None
+        # Wait for the service's readiness check only if that is an HTTP path on the spare's main port.
         if checks.ready is not None and checks.ready.target.startswith("/") and not checks.ready.port:
             await self._await_ready(self._getter(checks.ready.target, checks.ready), target.address)
         if not self._getters:
@@ -184,10 +197,15 @@ class GeneratedMeasurement:
         return bool(self._procedure.usual.requests and self._procedure.spec.uses)
 
     def _getter(self, path: str, check: Check) -> Getter:
+        """Return an HTTP client for a path.
+
+        It sends the headers that a reverse proxy would add for the host and scheme of `check`.
+        """
         headers = {"x-forwarded-proto": check.scheme} | ({"x-forwarded-host": check.host} if check.host else {})
         return self._closing.enter_context(closing(self._host.getter(path, check.host, headers)))
 
     async def _await_ready(self, getter: Getter, address: str) -> None:
+        """Poll the readiness check until it passes. Raises MeasurementError after the time that the service has for its start."""
         end_s = self._procedure.left_s - self._procedure.spec.timing.start_ms / 1000
         while True:
             try:
@@ -223,7 +241,7 @@ class GeneratedMeasurement:
         while first is None or not first.served_per_s:
             span_s = min(max(FIRST_REQUESTS / light_per_s, FIRST_S_MIN), FIRST_S_MAX)
             first = await self._step([target], Trial(light_per_s, span_s, FIRST_IN_FLIGHT_MAX))
-            light_per_s *= 0.5 if first is None else 2  # The step had to back off, or no request ended in it.
+            light_per_s *= 0.5 if first is None else 2  # Halve the rate after a back-off. Double it in case no request has ended.
             if self._back_offs >= BACK_OFFS_MAX:
                 raise MeasurementError("the visitors suffer even from a light load: measure again when they are fewer")
         return first
@@ -237,6 +255,7 @@ class GeneratedMeasurement:
         while not search.is_done and self._back_offs < BACK_OFFS_MAX:
             trial = search.next_trial()
             kept_s = 2 * LOOK_S if search.capacity.is_lower_bound else reserved_s  # only a known limit is saturated afterwards
+            # A step may wait for its last requests until their timeout, which is 3 times the objective's latency.
             if procedure.left_s < trial.span_s + 3 * procedure.latency_s + kept_s:
                 break
             if step := await self._step([target], trial):
@@ -247,7 +266,10 @@ class GeneratedMeasurement:
         return search
 
     async def _saturate(self, targets: list[_Target], search: Search) -> _Saturation | None:
-        """Keep each spare just busy. Return what they serve together, or None if that is not possible."""
+        """Keep each spare just busy, and return what the spares serve together.
+
+        Return None if too little time is left, the load had to back off, or the generator is too slow to saturate them.
+        """
         procedure = self._procedure
         per_s = search.capacity.saturated_per_s
         wanted_s = max(SATURATION_REQUESTS / per_s, SATURATION_S_MIN)
@@ -255,9 +277,12 @@ class GeneratedMeasurement:
         if span_s < SATURATION_S_MIN / 2:
             return None
         unqueued_s = min(search.steps[0].quantile_s(0.5), procedure.latency_s)
-        in_flight = ceil(1.5 * per_s * unqueued_s) + 2  # somewhat more than the workers that Little's law gives
+        # By Little's law, throughput times unqueued latency is the number of workers. Half as many again, and 2 more, keep every
+        # worker busy with only a short queue.
+        in_flight = ceil(1.5 * per_s * unqueued_s) + 2
 
         async def use_meanwhile() -> CpuUse:
+            """Return the use of CPU in the middle of the step, without SETTLE_S at either end."""
             await asyncio.sleep(SETTLE_S)
             cpu = await procedure.gauges.cpu()
             await asyncio.sleep(span_s - 2 * SETTLE_S)
@@ -265,6 +290,7 @@ class GeneratedMeasurement:
 
         async with asyncio.TaskGroup() as group:
             use = group.create_task(use_meanwhile())
+            # Twice the throughput is offered, so that the cap `in_flight` determines the load.
             step = await self._step(targets, Trial(min(2 * per_s, RATE_MAX / len(targets)), span_s, in_flight))
         served_per_s = (len(step.latencies_s) - step.latencies_s.count(inf)) / step.span_s if step else 0.0
         if not served_per_s or GENERATOR_MARGIN * per_s * len(targets) > RATE_MAX:
@@ -276,7 +302,11 @@ class GeneratedMeasurement:
     async def _try_twin(
         self, keeping: asyncio.TaskGroup, target: _Target, search: Search, alone: _Saturation, by_cpu: list[Shared]
     ) -> list[Shared]:
-        """Return the used service at which two spares saturate together, if they do."""
+        """Saturate a second spare beside `target`, to find a bottleneck that both share.
+
+        `alone` is what one spare served, and `by_cpu` has the backends whose CPU grew with the load. Return a list with the
+        backend that is blamed. The list is empty if the twin adds enough throughput, or if the trial is inconclusive.
+        """
         procedure = self._procedure
         both = None
         try:
@@ -324,4 +354,8 @@ class GeneratedMeasurement:
         return None
 
     async def _send(self, target: _Target, trial: Trial) -> Sent:
+        """Send one spare a trial's requests.
+
+        A request times out after 3 times the objective's latency, but not within 2 LOOK_S.
+        """
         return await generate(self._context, self._getters, target.address, trial, max(3 * self._procedure.latency_s, 2 * LOOK_S))

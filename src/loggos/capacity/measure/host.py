@@ -1,6 +1,7 @@
-"""The interfaces through which a measurement of a service's capacity reaches its node: CPU counters, sessions and HTTP.
+"""The interfaces through which a measurement of a service's capacity reaches the operating system of its node.
 
-The simulator has its own implementations.
+They cover CPU counters, HTTP requests, and the *shim* of a task: the parent process that runs the task's command and holds its
+output. A *task* is one process tree that the node runs, such as a replica. The simulator has its own implementations.
 """
 
 from __future__ import annotations
@@ -12,19 +13,19 @@ import msgspec
 
 
 class NodeCpu(msgspec.Struct, frozen=True):
-    """A node's counters of CPU time at `at_s` on its own clock. `cores` is 0 if the machine's are unknown."""
+    """A node's cumulative counters of CPU time, read at `at_s` on the node's own clock."""
 
     at_s: float
-    tasks_ms: dict[int, int]
-    busy_s: float = 0.0
-    cores: float = 0.0
+    tasks_ms: dict[int, int]  # the CPU time of each task, by the task's id
+    busy_s: float = 0.0  # the CPU time of the whole machine, summed over its cores
+    cores: float = 0.0  # the machine's number of cores, or 0 if that is unknown
 
 
 class Getter(Protocol):
     """Sends GET requests for one path."""
 
     async def get(self, name: str) -> tuple[int, Mapping[str, str]]:
-        """Return the status and the headers of a complete response from "host:port". Raises OSError."""
+        """Send a GET to the address `name` ("host:port"), and return the response's status and headers. Raises OSError."""
         ...
 
     def close(self) -> None:
@@ -32,16 +33,16 @@ class Getter(Protocol):
 
 
 class Host(Protocol):
-    """A node's CPU counters, its network, and the *shims*: the processes that run the command of a session's task."""
+    """A node's CPU counters, its network, and the shims of its tasks."""
 
     async def cpu(self) -> NodeCpu:
-        """Return the counters. Raises RunnerUnavailableError."""
+        """Return the counters. Raises RunnerUnavailableError if the process that starts the node's tasks cannot be reached."""
         ...
 
     async def exchange(self, task: int, request: dict[str, Any]) -> dict[str, Any] | None:
-        """Return the answer of a session's shim, or None if it has none in time."""
+        """Send a request, such as one to read output, to a task's shim. Return its reply, or None if none comes in time."""
         ...
 
     def getter(self, path: str, host: str, headers: Mapping[str, str]) -> Getter:
-        """Return a client for a path. An empty `host` stands for the address of the replica."""
+        """Return a client for a path. `host` is its Host header; if that is empty, the replica's address is sent."""
         ...

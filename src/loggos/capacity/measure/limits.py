@@ -1,4 +1,9 @@
-"""Concludes from the use of CPU what limits a replica, and at which load a service that it uses saturates. It does no I/O."""
+"""Concludes from the use of CPU what limits a replica, and at which load a backend saturates. This module does no I/O.
+
+A load test of one replica of a service (`loggos plan measure`) calls these functions with CPU readings from before and during the
+load. A *used service* is a backend of the measured service, such as its database. A *task* is one replica on one node. *Visitors*
+are the service's real users, as opposed to the generated load.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +14,29 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Task
     from loggos.fleet.state.tables import FleetTables
 
-FULL_SHARE: Final = 0.85  # of a limit or of a machine, from which it counts as reached
-BUSY_CORES: Final = 0.7  # a replica that saturates with less is mostly waiting
-GROWTH_MIN: Final = 0.05  # of what a used service can have; less would be extrapolated more than twentyfold
-LIVE_GROWTH_MIN: Final = 0.2  # the same without an idle reading, so that the service's idle use hardly matters
+FULL_SHARE: Final = 0.85  # A CPU limit or a machine counts as full once this share of it is used.
+BUSY_CORES: Final = 0.7  # A replica that saturates while using fewer cores than this is mostly waiting.
+# A used service's CPU must grow by this share of the most that it can have. Less growth would have to be extrapolated more than
+# twentyfold.
+GROWTH_MIN: Final = 0.05
+# This replaces GROWTH_MIN if there is no reading from before the load. It is higher, so that the unknown idle use hardly matters.
+LIVE_GROWTH_MIN: Final = 0.2
 SHARED_RATIO: Final = 1.2  # a used service that saturates below this multiple of one replica's throughput is the limit
-COMPARED_REQUESTS_MIN: Final = 15  # of the visitors; with fewer, the replicas' idle CPU dominates
-COST_RATIO: Final = 3.0  # a light load alone can double the CPU per request, because the caches are cold
+COMPARED_REQUESTS_MIN: Final = 15  # With fewer visitors' requests, the replicas' idle CPU would dominate the cost of each.
+# Two costs of a request are unlike if they differ by this factor. It exceeds 2, because a light load alone can double the CPU per
+# request through cold caches.
+COST_RATIO: Final = 3.0
 
 
 class CpuUse(NamedTuple):
-    """The mean cores of each task, and the busy share of each node's machine."""
+    """The mean use of CPU during an interval."""
 
-    cores: dict[int, float]
-    busy: dict[int, float]
+    cores: dict[int, float]  # the cores that each task used, by the task's id
+    busy: dict[int, float]  # the share of each machine's CPU that was busy, by node
 
 
 class Shared(NamedTuple):
-    """A used service, and the load of all replicas at which it saturates."""
+    """The used service `name`, which saturates when all replicas of the measured service get `per_s` requests a second."""
 
     per_s: float
     name: str
@@ -42,9 +52,10 @@ def used_services(tables: FleetTables, service: str) -> list[str]:
 
 
 def shared_by_cpu(tables: FleetTables, service: str, idle: CpuUse | None, loaded: CpuUse, added_per_s: float) -> Iterator[Shared]:
-    """Yield the used services whose CPU grew with `added_per_s` more requests, each with the added load that it could take.
+    """Yield the used services whose CPU grew with `added_per_s` more requests, each with the added load that would fill its CPU.
 
-    A service with a primary is as large as its busiest replica. Without `idle`, all of the CPU is put down to the requests.
+    That load is extrapolated linearly from the readings `idle` and `loaded`. Without `idle`, all of the CPU is put down to the
+    requests. Of a service with a primary, such as a database, only the busiest replica counts.
     """
     for name in used_services(tables, service):
         tasks = [task for task in tables.open_tasks_of(name) if task.id in loaded.cores and task.node in tables.nodes]
@@ -53,7 +64,7 @@ def shared_by_cpu(tables: FleetTables, service: str, idle: CpuUse | None, loaded
         before = sum(idle.cores.get(task.id, 0.0) for task in tasks) if idle else 0.0
         after = sum(loaded.cores[task.id] for task in tasks)
         most = max(sum(_cores_max(tables, task) for task in tasks), after)
-        if after and after >= FULL_SHARE * most:  # also if it was busy before
+        if after and after >= FULL_SHARE * most:  # A full CPU counts even if it has not grown.
             yield Shared(added_per_s * most / after, name)
         elif after - before > (GROWTH_MIN if idle else LIVE_GROWTH_MIN) * most:
             yield Shared(added_per_s * (most - before) / (after - before), name)
@@ -71,7 +82,10 @@ def has_filled_machine(idle: CpuUse, loaded: CpuUse, node: int) -> bool:
 
 
 def unlike_cost_s(cpu_s: float, requests: int, measured_s: float) -> float:
-    """Return the CPU seconds of one of the visitors' `requests` if that is far from `measured_s`, and otherwise 0."""
+    """Return the CPU seconds that a visitor's request takes, if that is far from the `measured_s` of a generated request.
+
+    The visitors' `requests` took `cpu_s` in total. Return 0 if the two costs are alike, or cannot be compared.
+    """
     if requests < COMPARED_REQUESTS_MIN or not measured_s:
         return 0.0
     per_request_s = cpu_s / requests
@@ -80,10 +94,18 @@ def unlike_cost_s(cpu_s: float, requests: int, measured_s: float) -> float:
 
 
 def own_limit(cores: float, limit_cores: float, busy_share: float) -> str:
-    """Return the `Measurement.limit` of a saturated replica that uses `cores`, on a machine that is this busy."""
+    """Return what limits a saturated replica that uses `cores`, on a machine of which `busy_share` is busy.
+
+    - "cpu_limit": its configured limit of `limit_cores`, which is 0 if it has none.
+    - "node": the machine has no CPU left.
+    - "cpu": the replica's own processes use all the CPU that they can.
+    - "waiting": the replica mostly waits, as for its workers, a lock or a pool.
+    """
     if limit_cores and cores >= FULL_SHARE * limit_cores:
         return "cpu_limit"
     fills_one_core = FULL_SHARE <= cores <= 1 / FULL_SHARE
+    # A full machine is not blamed if the replica got the one core that a single thread can use. Nor is it if the replica uses so
+    # little CPU (under a third of BUSY_CORES) that it must be waiting for something else.
     if busy_share >= FULL_SHARE and not fills_one_core and cores >= BUSY_CORES / 3:
         return "node"
     return "cpu" if cores >= BUSY_CORES else "waiting"

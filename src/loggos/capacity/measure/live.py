@@ -1,9 +1,14 @@
-"""Measures a replica by shifting the visitors' requests to it in steps, as Kraken does (Veeraraghavan et al., OSDI 2016).
+"""Measures a replica's capacity by shifting real traffic to it in steps, as Kraken does (Veeraraghavan et al., OSDI 2016).
+
+The capacity is the highest rate at which the replica meets the service's *objective* for latency and availability. *Visitors* are
+the real users, whose requests Loggos's reverse proxies distribute among the replicas. A request is *bad* if it fails or is too
+slow for the objective. *Usual* values are those from just before the measurement.
 
 In each *step*, the proxies send a *share* of all requests to the replica, with a *cap* on how many may be in flight there. A
-search (search.py) chooses the steps. If too many requests miss the objective, shifting pauses until good ones make up for them.
+search (search.py) chooses the steps. If too many requests are bad, shifting pauses until good ones have made up for them.
 
-A shift is a lease. Each *look*, which reads the proxies' counts, renews it. proxy/shift.py has what the proxies do by themselves.
+The instruction to the proxies, a *shift*, is a lease. Each *look*, which reads the proxies' counts, renews it. So the proxies
+stop shifting if the measurement dies. Each proxy also stops by itself if it sees too many bad requests.
 """
 
 from __future__ import annotations
@@ -31,15 +36,19 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Task
     from loggos.fleet.state.tables import FleetTables
 
-RATE_MIN: Final = 5.0  # requests a second to the service; fewer are too little evidence
-FIRST_REQUESTS_MIN: Final = 5  # that the replica must get in the first step, which shifts nothing
-LEASE_MS: Final = 3_000  # for which a proxy keeps shifting after the last look
-PROXY_MISSES_SHARE: Final = 0.004  # of the requests, beyond the usual, from which a proxy stops shifting
-MISSES_SHARE: Final = 0.006  # the same for all proxies; the requests that are still in flight may add to it
-SUFFERING_SHARE: Final = 0.02  # of bad requests, above which a measurement does not start
-DELAYED_SHARE: Final = 0.5  # the same for waiting ones; the replicas are then full, and none can take a shift
-CHANCE_BAD_MAX: Final = 2  # So few bad requests say nothing about their share.
-BACKED_OFF_SHARE: Final = 0.8  # of a step's rate; if the replica got less, a proxy has backed off by itself
+RATE_MIN: Final = 5.0  # A service with fewer requests a second gives too little evidence.
+FIRST_REQUESTS_MIN: Final = 5  # The replica must get this many requests in the first step, which shifts nothing.
+LEASE_MS: Final = 3_000  # A proxy keeps shifting for this long after the last look.
+PROXY_MISSES_SHARE: Final = 0.004  # A proxy stops shifting when its share of bad requests is this much above the usual.
+# Shifting pauses when the share of bad requests at all proxies together is this much above the usual. The requests that are still
+# in flight then may raise the share further.
+MISSES_SHARE: Final = 0.006
+SUFFERING_SHARE: Final = 0.02  # A measurement does not start if over this share of the requests is already bad.
+# A measurement does not start if over this share of the requests already waits in the proxies' queues. All replicas are then
+# full, and none can take more.
+DELAYED_SHARE: Final = 0.5
+CHANCE_BAD_MAX: Final = 2  # Up to this many bad requests are put down to chance, whatever their share.
+BACKED_OFF_SHARE: Final = 0.8  # If the replica got less than this share of a step's rate, a proxy has stopped shifting.
 
 
 class NotLiveError(Exception):
@@ -47,12 +56,12 @@ class NotLiveError(Exception):
 
 
 def serving_replicas(tables: FleetTables, service: str) -> list[Task]:
-    """Return the replicas that proxies prefer."""
+    """Return the replicas to which the proxies send requests: those that are ready, on a node whose reports are up to date."""
     return [task for task in tables.open_tasks_of(service) if task.is_published and tables.is_visible(task)]
 
 
 def why_not_live(tables: FleetTables, service: str) -> str:
-    """Return why a service's requests cannot be shifted, however many there are, or ""."""
+    """Return why the service's configuration or replicas rule out shifting its requests, or "" if they do not."""
     policies = [tables.spec_of(row).policy for row in map(tables.workloads.get, (service, PROXY)) if row]
     policy = next(filter(None, policies), "")  # the service's own, or else the proxy's
     if policy in STICKY_POLICIES:
@@ -81,20 +90,21 @@ class LiveMeasurement:
         self._procedure = procedure
         self._gauges = procedure.gauges
         self._machine = machine = procedure.context.machine
-        self._serials = count()
+        self._serials = count()  # numbers the shifts, so that a proxy recognises each renewal of the lease
         self._served = 0  # the requests that have ended at the replica
         usual = procedure.usual
         if why := why_not_live(machine, procedure.row.service) or why_unfit(usual, procedure.goal):
             raise NotLiveError(why)
         replicas = serving_replicas(machine, procedure.row.service)
-        self._fair_share = 1 / len(replicas)
+        self._fair_share = 1 / len(replicas)  # the share of the requests that the replica gets without a shift
         by_zone = Counter[str]()
         for node, requests in self._gauges.by_node.items():
             by_zone[self._zone(node)] += requests
-        # Proxies prefer their own zone, so this replica is warm, and the fewest requests cross a zone.
+        # Measure a replica in the zone with the most requests. Proxies prefer replicas in their own zone, so this replica is
+        # warm, and the fewest requests are shifted across zones.
         self._task = max(replicas, key=lambda task: by_zone[self._zone(task.node)])
         self._began = self._gauges.visits
-        self._total_per_s = usual.per_s
+        self._total_per_s = usual.per_s  # the rate of all visitors' requests, which each step updates
 
     def _zone(self, node: int) -> str:
         row = self._machine.nodes.get(node)
@@ -105,6 +115,7 @@ class LiveMeasurement:
         procedure = self._procedure
         gauges = self._gauges
         task = self._task
+        # Only observe, with the highest cap that the model supports.
         first = await self._step(share=0.0, span_s=STEP_S, cap=BANDS[-1])
         if not all(all(of_node) for of_node in gauges.has_shift.values()):
             raise NotLiveError("a proxy is older, and cannot shift them (`loggos fleet restart proxy` replaces it)")
@@ -127,6 +138,7 @@ class LiveMeasurement:
         )
         if self._is_over_budget() and sum(len(step.latencies_s) for step in search.steps) < REQUESTS_MIN:
             raise MeasurementError("the visitors' requests missed the objective from the start: measure again when they do not")
+        # A search is done only if the replica has kept up with the highest possible rate.
         if search.is_done:
             procedure.notes.append("All of the traffic is too little to reach the limit. With --path, requests are generated.")
         served_per_s = max(self._served - served, 1) / visits.at_s
@@ -147,6 +159,7 @@ class LiveMeasurement:
             search.ceiling = self._total_per_s
             wanted_per_s, span_s, cap = search.next_trial()
             longest_s = 1.5 * span_s  # A step waits up to half of its time again for its last requests.
+            # Keep time for the final readings too.
             if procedure.left_s < longest_s + 2 * LOOK_S:
                 break
             share = max(wanted_per_s / self._total_per_s, self._fair_share)
@@ -161,18 +174,21 @@ class LiveMeasurement:
         procedure = self._procedure
         gauges = self._gauges
         before = visits = await self._look(share, cap)
+        # Drop the requests that ended before this step.
         gauges.shifted[:] = [request for request in gauges.shifted if request.sent_s + request.latency_s > before.at_s]
-        lag_s = min(procedure.latency_s, span_s / 2)  # requests that are younger may not have been reported
+        lag_s = min(procedure.latency_s, span_s / 2)  # A request is reported at its end, so wait this long for the last ones.
         while visits.at_s < before.at_s + span_s + lag_s:
             await asyncio.sleep(min(LOOK_S, before.at_s + span_s + lag_s - visits.at_s))
             visits = await self._look(share, cap)
             if share and self._is_over_budget():
                 lag_s = 0.0
                 break
+        # Smooth the visitors' rate by averaging it with the rate in this step.
         self._total_per_s = (self._total_per_s + visits.since(before).per_s) / 2
         step = Step(share * self._total_per_s, gauges.shifted, before.at_s + SETTLE_S, visits.at_s - lag_s, cap)
         if not step.served_per_s or not step.latencies_s:
             return None
+        # If nothing was shifted, or less than was asked for, record the rate that the replica really got.
         if not share or step.offered_per_s < BACKED_OFF_SHARE * step.rate:
             step.rate = step.offered_per_s
         return step

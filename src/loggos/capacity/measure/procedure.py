@@ -1,7 +1,11 @@
-"""What the two ways to measure a replica's capacity (live.py and generated.py) share.
+"""The state and the steps that both ways to measure a replica's capacity share: with real or with generated requests.
 
-That is the time that is left, the readings of the visitors' requests and of the CPU, the lines of progress for the user, and how
-the findings of a search become a result.
+The capacity is the highest rate at which one replica meets the service's *objective* (`goal`) for latency and availability.
+live.py and generated.py find it with a *search*, which tries several rates in *steps*. `Procedure` gives them the time that is
+left, the readings of requests and CPU, and the progress lines for the user. It also turns the search's findings into a result.
+
+*Visitors* are the service's real users. A request is *bad* if it fails or is too slow for the objective. A *shared* limit is a
+backend of all replicas, such as a database, that saturates.
 """
 
 from __future__ import annotations
@@ -25,25 +29,33 @@ if TYPE_CHECKING:
     from loggos.capacity.measure.search import Search
     from loggos.fleet.agent.agent import Agent
 
-LOOK_S: Final = 1.0  # between two readings of the visitors' requests
-REQUESTS_MIN: Final = 50  # in all steps together, without which there is no result
-NOTED_DRIFT: Final = 0.08  # of the replica's speed, from which a note mentions it; this much lowers a result by about a tenth
-NOTED_RATIO: Final = 1.1  # of the rate of a step without bad requests to the result, from which a note explains the difference
-USUAL_S: Final = 5.0  # for which the service is watched before anything changes
+LOOK_S: Final = 1.0  # the interval between two readings of the visitors' request counts
+REQUESTS_MIN: Final = 50  # All steps together need this many requests, or there is no result.
+# A note is added if the replica's speed varied between steps by this relative standard deviation. So much variation lowers a
+# result by about a tenth.
+NOTED_DRIFT: Final = 0.08
+# A note explains the result if a step at over this multiple of the result had no bad request.
+NOTED_RATIO: Final = 1.1
+USUAL_S: Final = 5.0  # The service is watched for this long before the load changes, to get a baseline.
 
 
 class Procedure:
-    """One measurement, which must end at `end_s`. `lines` is its progress, and `notes` qualify its result."""
+    """One measurement, which the node's agent `context` runs and must end at `end_s` on its monotonic clock.
+
+    `row` is the cluster's record of the running measurement. `lines` is the progress, and `notes` qualify the result.
+    """
 
     def __init__(self, context: Agent, row: Measuring, end_s: float) -> None:
         self.context = context
         self.row = row
         self.spec = context.machine.revisions[row.service, row.revision].spec
+        # These are the service's HTTP checks. The placeholder task only names the service and its revision.
         self.checks = checks_of(context.machine, Task(0, row.service, row.revision, 0))
         self.goal = goal_of(self.spec)
         self.latency_s = self.goal.planning_latency_s
         self.gauges = Gauges(context, row.service, self.latency_s)
-        self.usual = Visits(0.0)  # how the visitors fared before the measurement; `watch_usual` sets it, and `usual_cpu`
+        # The baseline of the visitors' requests and of the CPU, which `watch_usual` sets.
+        self.usual = Visits(0.0)
         self.usual_cpu = CpuUse({}, {})
         self.lines: list[str] = []
         self.notes: list[str] = []
@@ -77,13 +89,17 @@ class Procedure:
         busy = use.busy.get(node, 0.0)
         if limit == "node":
             self.notes.append(f"The machine of node {node} ran out of CPU, so a replica may take more on another machine.")
+        # The limit "cpu" means that the replica got all the CPU that it can use, so a busy machine did not matter.
         elif busy >= FULL_SHARE and limit != "cpu":
             self.notes.append(
                 f"The machine of node {node} was {min(100 * busy, 100):.0f} % busy, which may have lowered the result."
             )
 
     def result(self, search: Search, cores_per_request: float, limit: str, shared: Shared | None) -> Measurement:
-        """Return the result of a search. Raises MeasurementError if it has none."""
+        """Return the result of a search. Raises MeasurementError if it had too few requests, or no rate met the objective.
+
+        `limit` names what the replica ran out of, such as "cpu". `shared` is the backend that saturates first, if one is known.
+        """
         capacity = search.capacity
         if (requests := sum(len(step.latencies_s) for step in search.steps)) < REQUESTS_MIN:
             raise MeasurementError(f"{requests} requests are too little evidence: measure again, with a longer --duration")
@@ -102,6 +118,7 @@ class Procedure:
                 f"A step at {rate(clean_per_s)} had no bad request, but steps are too short to show rare bursts. "
                 "The result is predicted from how long their requests waited."
             )
+        # The positional 0 and False are `wall_ms` and `is_live`, which are set later. Rates are stored in thousandths.
         result = Measurement(self.row.service, self.row.revision, 0, False, round(1000 * capacity.per_s), capacity.is_lower_bound)
         result = replace(result, limit="" if capacity.is_lower_bound else limit, cpu_us=round(1e6 * cores_per_request))
         return replace(result, shared=shared.name, shared_milli=round(1000 * shared.per_s)) if shared else result

@@ -10,6 +10,10 @@ level under Poisson arrivals, which is also the share of the requests that arriv
 - The model is exact at the measured rate, whatever the distribution of service times. So steps count by how near their rate is.
 - A shared machine's speed changes from one step to the next, and nearly all bad requests fall into its slow stretches. So each
   step has a speed, which scales its rates, and a prediction is the mean over a log-normal distribution of speeds.
+
+`loggos plan measure` uses this model to find a replica's capacity. A *step* is some seconds of its load test at one rate. A
+request is *bad* if it fails, or exceeds a given latency. A *band* is a range of neighbouring levels whose statistics are pooled.
+The *cap* is the highest level that a step allowed.
 """
 
 from __future__ import annotations
@@ -23,19 +27,25 @@ from math import exp, inf, log, sqrt
 from statistics import fmean
 from typing import Final, NamedTuple
 
-# The lowest level of each band. Levels in a band share their statistics. The last bounds the connections of a measurement.
+# The lowest level of each band. Levels up to 15 have a band each, and further bands grow by 15 %, to a level of about 500. The
+# last value is also the most requests that a measurement has in flight.
 BANDS: Final[tuple[int, ...]] = (*range(16), *(round(16 * 1.15**step) for step in range(26)))
-NEARNESS: Final = 0.15  # the standard deviation of the steps' weights, in the logarithm of the rate
-WEIGHT_MIN: Final = 0.02  # of a distant step, which may be the only one that has seen a level
-TOP_SHARE: Final = 0.15  # of the requests; those that ended at the highest levels give the rate for all of these
+# A step's weight is a Gaussian of log(step's rate / predicted rate), with this standard deviation.
+NEARNESS: Final = 0.15
+WEIGHT_MIN: Final = 0.02  # Even a distant step has this weight, because it may be the only one that has seen a level.
+# The highest bands are pooled until they hold this share of the ended requests, and at least TOP_REQUESTS_MIN of them.
+TOP_SHARE: Final = 0.15
 TOP_REQUESTS_MIN: Final = 20
-RATIO_MAX: Final = 100.0  # of the time at one level to that at the level below, so that no power overflows
-CAP_MIN: Final = 3  # below this level the time at a cap counts, since there would be no other
-ARRIVALS_MIN: Final = 20  # a band with fewer borrows the latencies of those below it
-CHANCE: Final = 2.0  # over the requests of a step, the variance of its speed by chance; twice Poisson's, as they end in bursts
-FITS: Final = 2  # of the steps' speeds and the levels' rates in turn, after which neither changes much
-DEVIATIONS: Final = tuple(half / 2 for half in range(-6, 7))  # the speeds for which it predicts, in standard deviations
-NEGLIGIBLE_SHARE: Final = 1e-7  # of the time; a band with less is left out of a prediction
+RATIO_MAX: Final = 100.0  # bounds the ratio of the times at two adjacent levels, so that no power of that ratio overflows
+CAP_MIN: Final = 3  # Time at a level below this counts even if the level is the cap, or too little time would be left.
+ARRIVALS_MIN: Final = 20  # A band with fewer arrivals than this borrows the latencies of the bands below it.
+# By chance alone, the logarithm of the speed of a step with n requests has the variance CHANCE / n. That is twice the variance of
+# a Poisson process, because requests end in bursts.
+CHANCE: Final = 2.0
+FITS: Final = 2  # The steps' speeds and the bands' rates are fitted in turn this many times, after which little changes.
+# A prediction averages over these speeds, which are given in standard deviations from the usual speed: -3 to 3.
+DEVIATIONS: Final = tuple(half / 2 for half in range(-6, 7))
+NEGLIGIBLE_SHARE: Final = 1e-7  # A band with less than this share of the time is left out of a prediction.
 
 
 class Request(NamedTuple):
@@ -64,7 +74,7 @@ class Step:
     def __init__(self, rate: float, requests: Iterable[Request], from_s: float, until_s: float, cap: float = inf) -> None:
         self.rate = rate
         self.span_s = until_s - from_s
-        self.is_warm_up = False  # then it counts as little as a distant step
+        self.is_warm_up = False  # The search sets this for a cold replica's first steps, which then get the lowest weight.
         self.bands: defaultdict[int, _Band] = defaultdict(_Band)
         ended = self._fill_bands(requests, from_s, until_s, cap)
         self.latencies_s = sorted(latency_s for band in self.bands.values() for latency_s in band.latencies_s)
@@ -111,7 +121,10 @@ class Step:
 
 
 class QueueModel:
-    """The replica as its `steps` show it, for predictions at `rate`. In some step a request must have ended."""
+    """The replica as its `steps` show it, for predictions at `rate`. In some step a request must have ended.
+
+    `drift` is how much the replica's speed varies between steps, as the standard deviation of its logarithm.
+    """
 
     def __init__(self, steps: Sequence[Step], rate: float) -> None:
         self._rate = rate
@@ -124,8 +137,9 @@ class QueueModel:
             [(weight, step.bands[number]) for weight, step in self._steps if number in step.bands] for number in range(len(BANDS))
         ]
         self._ending_per_s = self._ending_rates([1.0] * len(steps))
-        self.top_per_s = self._ending_per_s[-1]  # at which requests end when it is busiest
-        self._turn_s = 1 / max(self.top_per_s, *(step.served_per_s for step in steps))  # the wait for each request ahead
+        self.top_per_s = self._ending_per_s[-1]  # the replica's throughput at the highest levels
+        # A *turn* is the time that each request ahead in the queue adds to a latency.
+        self._turn_s = 1 / max(self.top_per_s, *(step.served_per_s for step in steps))
         for _ in range(FITS):
             speeds, self.drift = self._speeds()
             self._ending_per_s = self._ending_rates(speeds)
@@ -141,6 +155,7 @@ class QueueModel:
         while top > 1 and sum(ended[top:]) < max(TOP_SHARE * sum(ended), TOP_REQUESTS_MIN):
             top -= 1
         rates = [(sum(ended[top:]) or 1) / (sum(times_s[top:]) or 1)] * len(BANDS)
+        # A band in which no request has ended takes the rate of the band above it.
         for number in range(top - 1, 0, -1):
             rates[number] = ended[number] / times_s[number] if ended[number] else rates[number + 1]
         return rates
@@ -153,6 +168,7 @@ class QueueModel:
         counts = []
         logs = []  # of each step's ended requests over those that the usual speed would give
         for _, step in self._steps:
+            # Adding 1 to both counts keeps the logarithm finite. Nothing can end in band 0, which is the idle replica.
             count = 1 + sum(band.ended for band in step.bands.values())
             expected = 1 + sum(band.time_s * self._ending_per_s[number] for number, band in step.bands.items() if number)
             counts.append(count)
@@ -171,15 +187,16 @@ class QueueModel:
     def bad_share(self, latency_s: float) -> float:
         """Return the share of the requests that would fail, or take longer than `latency_s`."""
         bad_at = cache(partial(self._bad_at, latency_s=latency_s))
+        # A replica that is slower by some factor queues like one at the usual speed whose load is higher by that factor.
         shares = [self._bad_share_at(self._rate / exp(deviation * self.drift), bad_at) for deviation in DEVIATIONS]
         return fmean(shares, [exp(-(deviation**2) / 2) for deviation in DEVIATIONS])
 
     def _bad_share_at(self, rate: float, bad_at: Callable[[int], float]) -> float:
         """Return the share of bad requests at `rate` and the usual speed. `bad_at` gives that share for each band."""
-        if rate >= self._ending_per_s[-1]:
+        if rate >= self._ending_per_s[-1]:  # The queue would grow without bound.
             return 1.0
         shares = [1.0]  # of the time in each band, but for a constant factor
-        last = 1.0  # the same for the highest level so far
+        last = 1.0  # the share of the time at the highest level so far, on the same scale
         for number in range(1, len(BANDS)):
             ratio = min(rate / self._ending_per_s[number], RATIO_MAX)
             levels = BANDS[number + 1] - BANDS[number] if number + 1 < len(BANDS) else inf
@@ -194,7 +211,7 @@ class QueueModel:
         return sum(share * bad_at(number) for number, share in enumerate(shares) if share > NEGLIGIBLE_SHARE * total) / total
 
     def level_max(self, latency_s: float, share: float) -> int:
-        """Return how many requests may be in flight, so that at most `share` of the last to arrive exceed `latency_s`."""
+        """Return the highest cap on requests in flight at which at most `share` of those in the top band exceed `latency_s`."""
         safe = [number for number in range(len(BANDS) - 1) if self._bad_at(number, latency_s, is_cautious=True) <= share]
         return BANDS[max(safe, default=0) + 1]
 
@@ -206,12 +223,14 @@ class QueueModel:
         """
         arrivals = bad = 0.0
         for lower in range(number, -1, -1):
+            # A request of the band `lower` would be bad in the band `number` if it took longer than `left_s`.
             left_s = latency_s - (BANDS[number] - BANDS[lower]) * self._turn_s
-            if is_cautious and lower < number - 1:  # the next band may always be explored, or a cap could never rise
+            if is_cautious and lower < number - 1:  # The adjacent band is exempt, or a cap could never rise.
                 left_s = latency_s * (BANDS[lower] + 0.5) / (BANDS[number] + 0.5)
             for weight, band in self._bands[lower]:
                 arrivals += weight * len(band.latencies_s)
                 bad += weight * (len(band.latencies_s) - bisect_right(band.latencies_s, left_s))
-            if arrivals >= ARRIVALS_MIN or bad == arrivals > 0:  # a level that only fails, as with a full backlog, is clear
+            # Stop borrowing once there are enough arrivals, or if all of them were bad, as with a full listen queue.
+            if arrivals >= ARRIVALS_MIN or bad == arrivals > 0:
                 break
         return bad / arrivals if arrivals else 0.0

@@ -1,10 +1,14 @@
-"""Searches for the highest rate of requests at which a replica holds its objective. It does no I/O.
+"""Searches for the highest rate of requests at which a replica meets its objective, for `loggos plan measure`. It does no I/O.
 
-The caller asks for a `Trial`, sends the replica that load, and adds what happened as a `Step`. A step has *held* if few enough of
-its requests were bad, and was *easy* if besides few of them had to wait.
+The *objective* is a latency, and the share of requests that must succeed within it. Any other request is *bad*. The caller asks
+for a `Trial`, sends the replica that load, and adds what happened as a `Step`. A step has *held* if few enough of its requests
+were bad. It was *easy* if, in addition, few of them had to wait.
 
-The rate first grows in short steps, until requests begin to wait. Each further step tries the rate at which queue_model.py
-predicts that the objective just holds, so the evidence gathers where it is needed.
+The rate first grows in short steps, until requests begin to wait. Each further step tries the rate at which a queueing model
+(`QueueModel`) predicts that the objective just holds, so the evidence gathers where it is needed.
+
+A search is *gentle* if real users could be affected. It then grows more slowly, and sets a low *cap* on the requests in flight.
+The *waiting allowance* is the objective's latency minus the latency of the unloaded replica.
 """
 
 from __future__ import annotations
@@ -15,25 +19,29 @@ from typing import Final, NamedTuple
 from loggos.capacity.measure.queue_model import QueueModel, Step
 from loggos.fleet.specs.goal import Goal
 
-GROWTH: Final = 2.0  # of the rate from one step to the next, at most
-GENTLE_GROWTH: Final = 1.4  # the same, if visitors could suffer
-EXPLORATION: Final = 1.1  # the growth after an easy step, although a higher rate was not easy
-HELD_SHARE: Final = 0.85  # of a rate that has held, below which the next does not fall, whatever one stall has suggested
-WAITING_SHARE: Final = 0.25  # of the time that the objective leaves for waiting; the rate stops growing when that is used
-GENTLE_WAITING_SHARE: Final = 0.7  # the same, which a gentle search lets few requests exceed
-WAITED_SHARE_MAX: Final = 0.1  # of the requests, which may wait longer than either of those two shares
-BOLD_LATENCIES: Final = 1.5  # times the objective's latency, which half of the requests at the cap of another search may exceed
-RAMP_REQUESTS: Final = 40  # While the rate grows, a step is long enough for these, within the following bounds.
+GROWTH: Final = 2.0  # The rate grows by at most this factor from one step to the next.
+GENTLE_GROWTH: Final = 1.4  # replaces GROWTH in a gentle search
+EXPLORATION: Final = 1.1  # After an easy step the rate grows by at least this factor, even if a higher rate was not easy.
+HELD_SHARE: Final = 0.85  # After a step that has held, the next has at least this share of its rate, despite any one stall.
+WAITING_SHARE: Final = 0.25  # A request counts as having waited if it used over this share of the waiting allowance.
+GENTLE_WAITING_SHARE: Final = 0.7  # A gentle search's cap keeps most requests within this share of the waiting allowance.
+WAITED_SHARE_MAX: Final = 0.1  # This share of the requests may exceed WAITING_SHARE, or GENTLE_WAITING_SHARE.
+# A search that is not gentle sets its cap so high that half of the requests at the cap take this multiple of the objective's
+# latency.
+BOLD_LATENCIES: Final = 1.5
+RAMP_REQUESTS: Final = 40  # While the rate grows, a step lasts long enough for this many requests, within the next two bounds.
 RAMP_S_MIN: Final = 2.0
 RAMP_S_MAX: Final = 5.0
-STEP_S: Final = 8.0  # the length of any other step
-STEP_LATENCIES: Final = 8  # for a slow service, the shortest step as a multiple of its latency
-SETTLE_S: Final = 0.5  # at the start of a step, which is no evidence
-WARM_UP_STEPS: Final = 2  # in which a cold replica may still fill its caches; later steps supersede them
-CEILING_STEPS: Final = 3  # at the highest possible rate, after which a replica that keeps up gives a lower bound
-NEAR_CEILING: Final = 0.85  # of that rate, from which a step counts as one of those
-SCAN_RATIO: Final = 1.2  # between the rates that are predicted before a bisection
-SLOWEST_SHARE: Final = 0.25  # of the lowest rate that was tried, below which nothing is predicted
+STEP_S: Final = 8.0  # the length of a step once the rate has stopped growing
+STEP_LATENCIES: Final = 8  # A step lasts at least this many times the usual latency, which matters for a slow service.
+SETTLE_S: Final = 0.5  # The requests in this time at the start of a step are not used as evidence.
+WARM_UP_STEPS: Final = 2  # A replica that has just started may still fill its caches during this many steps.
+# The search ends with a lower bound once the replica has kept up in this many steps at the *ceiling*, the highest rate that can
+# be tried.
+CEILING_STEPS: Final = 3
+NEAR_CEILING: Final = 0.85  # A step counts as being at the ceiling from this share of that rate.
+SCAN_RATIO: Final = 1.2  # The scan for a rate that holds divides the rate by this factor each time.
+SLOWEST_SHARE: Final = 0.25  # The scan gives up below this share of the lowest rate that was tried.
 PRECISION: Final = 1.005  # the ratio of the two bounds at which the bisection ends
 
 
@@ -49,9 +57,9 @@ class Capacity(NamedTuple):
     """The highest rate that holds the objective, which is 0 if none does, and the rate at which the replica saturates."""
 
     per_s: float
-    is_lower_bound: bool
+    is_lower_bound: bool  # The objective holds at the highest rate that was tried, so the true capacity may be higher.
     saturated_per_s: float
-    drift: float = 0.0  # as in `QueueModel`
+    drift: float = 0.0  # how much the replica's speed varied between steps, as the standard deviation of its logarithm
 
 
 class Search:
@@ -65,7 +73,7 @@ class Search:
         self.ceiling = ceiling
         self.steps = [first]
         self._latency_s = goal.planning_latency_s
-        self._budget = 1 - goal.availability
+        self._budget = 1 - goal.availability  # the share of the requests that may be bad
         self._is_gentle = is_gentle
         self._is_cold = is_cold
         self._was_easy = True  # few requests of the last step had to wait
@@ -81,6 +89,7 @@ class Search:
         """Return the step to take next."""
         last = self.steps[-1].rate
         highest = min(last * (GENTLE_GROWTH if self._is_gentle else GROWTH), self.ceiling)
+        # The rate keeps growing while the last step was easy, and near the highest rate so far.
         is_growing = self._was_easy and last >= HELD_SHARE * max(step.rate for step in self.steps)
         rate = highest if is_growing else min(self._rate_near_capacity(), highest)
         span_s = STEP_S
@@ -107,23 +116,28 @@ class Search:
         if self._is_gentle:
             allowed_s = self._after_waiting_s(GENTLE_WAITING_SHARE) / exp(model.drift)  # so that it holds in a slow stretch too
             return model.level_max(allowed_s, share=WAITED_SHARE_MAX)
+        # The margin of 2 lets the queue grow a little beyond what the model predicts.
         return model.level_max(BOLD_LATENCIES * self._latency_s, share=0.5) + 2
 
     def _after_waiting_s(self, share: float) -> float:
-        """Return the latency of a request that has used a share of the time which the objective leaves for waiting."""
+        """Return the latency of a request that has used `share` of the waiting allowance.
+
+        The first step's p90 counts as unloaded.
+        """
         unloaded_s = min(self.steps[0].quantile_s(0.9), self._latency_s)
         return unloaded_s + share * (self._latency_s - unloaded_s)
 
     def add(self, step: Step) -> None:
         """Take a step's evidence."""
         self.steps.append(step)
+        # Discount the warm-up steps once the later steps outnumber them.
         if self._is_cold and len(self.steps) > 2 * WARM_UP_STEPS:
             for early in self.steps[:WARM_UP_STEPS]:
                 early.is_warm_up = True
         self.capacity = self._conclude()
         waited = step.bad(self._after_waiting_s(WAITING_SHARE))
-        keeps_up = step.served_per_s > step.rate / GROWTH
-        have_few_waited = waited <= WAITED_SHARE_MAX * len(step.latencies_s) + 1
+        keeps_up = step.served_per_s > step.rate / GROWTH  # The replica has served over half of the offered rate.
+        have_few_waited = waited <= WAITED_SHARE_MAX * len(step.latencies_s) + 1  # One stray request is always tolerated.
         self._was_easy = keeps_up and self._has_held(step) and have_few_waited
 
     def _has_held(self, step: Step) -> bool:
@@ -156,10 +170,10 @@ class Search:
 
 
 def part_of_cap(cap: int, share: float) -> int:
-    """Return the cap of a proxy that sends `share` of the requests.
+    """Return one reverse proxy's part of `cap`, if several proxies send the load and this one sends `share` of the requests.
 
-    It is a standard deviation above its mean part. A proxy that held back requests before the replica had `cap` would smooth the
-    arrivals, and the replica would seem to take more.
+    The part is one binomial standard deviation above the proxy's mean part. A proxy that held back requests before the replica
+    had `cap` in flight would smooth the arrivals, and the replica would seem to take more.
     """
     mean = cap * share
     deviation = sqrt(mean * (1 - share))

@@ -1,8 +1,11 @@
-"""A *spare*: a copy of a replica that gets no visitors, and the requests that a measurement sends it.
+"""Starts and keeps a *spare*, and sends it generated requests, for the load test of `loggos plan measure`.
 
-A spare is a temporary task under another name, so no proxy, pool or address leads to it. Like a command of `fleet exec` it is a
-*session*: it has the service's identity, and its shim, the process that supervises it, ends it when nobody reads its output. So a
-spare ends with its measurement, even while the cluster has no leader.
+A spare is a copy of a service's replica that gets no *visitors* (real users). It is a temporary task under another name, so no
+proxy, client pool or address leads to it. The *agent* is the process on each node that manages the node's tasks.
+
+Like a command of `fleet exec`, a spare runs as a *session*: it has the service's identity, and its supervising process ends it
+when its output is no longer read. The measurement therefore keeps reading, and a spare ends with its measurement, even while the
+cluster has no leader.
 """
 
 from __future__ import annotations
@@ -42,8 +45,8 @@ if TYPE_CHECKING:
 READ: Final = "measure.read"  # the request between agents that discards a spare's output
 READ_PAUSE_S: Final = 0.1
 FIRST_TIMEOUT_S: Final = 30.0  # for a path's first response, which may load the application
-_LOGIN: Final = re.compile(r"(?i)log[-_]?in|sign[-_]?in|authorize|sso\b")
-_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+_LOGIN: Final = re.compile(r"(?i)log[-_]?in|sign[-_]?in|authorize|sso\b")  # matches the URL of a login page
+_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # the address for reaching a listener on all interfaces
 _DRAWS: Final = 1 << 32  # the resolution of a random fraction
 
 
@@ -57,15 +60,22 @@ def why_no_spare(spec: WorkloadSpec) -> str:
 
 
 def spare_spec(tables: FleetTables, spec: WorkloadSpec, suffix: str) -> WorkloadSpec:
-    """Return a spare of a service. It reserves less CPU than a replica only if no node has that. Raises MeasurementError."""
-    session = session_spec(spec, OpenSession(spec.name, "0" * 8))
+    """Return the specification of a spare for the service `spec`, named with `suffix`.
+
+    Raises MeasurementError if it fits no node.
+
+    The spare reserves as much CPU as a replica if some node has that free, and otherwise less.
+    """
+    session = session_spec(spec, OpenSession(spec.name, "0" * 8))  # The id is a placeholder, since the name is replaced below.
     name = spec.name[: NAME_CHARS_MAX - len(suffix)] + suffix
+    # Add the settings that a spare takes over from its service. A spare counts as ready once its port accepts connections.
     copy = replace(inherited(session, spec, Heir.SPARE), name=name, ready=READY_TCP)
     room = Room(tables)
     obstacles = []
     for cpu_milli in spec.resources.cpu_milli, spec.resources.cpu_milli // 2, session.resources.cpu_milli, 0:
         spare = replace(copy, resources=replace(spec.resources, cpu_milli=cpu_milli))
         obstacles = [room.obstacle(spare, node) for node in candidate_nodes(tables.nodes, spare, ())]
+        # An empty obstacle means that the node has room.
         if not all(obstacles):
             return spare
     why = "; ".join(obstacles) or "none takes its tasks"
@@ -73,7 +83,7 @@ def spare_spec(tables: FleetTables, spec: WorkloadSpec, suffix: str) -> Workload
 
 
 def answer_reads(context: Agent, host: Host) -> None:
-    """Answer the requests that keep this node's spares running."""
+    """Register this agent's handler for READ, by which the measuring agent reads the output of a spare on this node."""
 
     async def read(request: tuple[int, int, int]) -> tuple[int, int]:
         """Discard a task's output from two offsets on, and return the next offsets."""
@@ -86,7 +96,7 @@ def answer_reads(context: Agent, host: Host) -> None:
 
 
 class Spare:
-    """A spare that has been committed as the temporary workload `name`."""
+    """A handle on a spare that the cluster has accepted as the temporary workload `name`."""
 
     def __init__(self, context: Agent, name: str) -> None:
         self._context = context
@@ -106,12 +116,15 @@ class Spare:
         return task
 
     async def keep(self, *, is_needed: bool) -> None:
-        """Keep the spare running by reading its output, until cancelled. Raises MeasurementError if it ends, and `is_needed`."""
-        offsets = (0, 0)
+        """Keep the spare running by reading its output, until this call is cancelled or the spare ends.
+
+        If the spare ends, this raises MeasurementError if `is_needed`, and otherwise returns.
+        """
+        offsets = (0, 0)  # in standard output and standard error
         try:
             while True:
                 task = self.task
-                if task is not None and task.epoch:
+                if task is not None and task.epoch:  # The epoch is 0 until an agent has adopted the task.
                     with suppress(AgentUnreachableError):
                         offsets = await self._context.ask(task.node, READ, (task.id, *offsets), tuple[int, int])
                 await asyncio.sleep(READ_PAUSE_S)
@@ -134,7 +147,10 @@ class Spare:
 
 
 async def first_response(getter: Getter, address: str, path: str) -> str:
-    """Request a path of an idle replica, and return where it redirects to, or "". Raises MeasurementError if it is unfit."""
+    """Request a path of an idle replica, and return where it redirects to, or "".
+
+    Raises MeasurementError if the path is of no use for a load test, because it fails or redirects to a login.
+    """
     try:
         async with asyncio.timeout(FIRST_TIMEOUT_S):
             status, headers = await getter.get(address)
@@ -149,7 +165,7 @@ async def first_response(getter: Getter, address: str, path: str) -> str:
 
 
 class Sent(NamedTuple):
-    """The requests of one step from `from_s`, and by how much the generator typically sent them late."""
+    """The requests that were sent from the time `from_s` on, and the median time by which they were sent late."""
 
     requests: list[Request]
     from_s: float
@@ -160,6 +176,8 @@ async def generate(context: Agent, getters: Sequence[Getter], address: str, tria
     """Send GETs at random times, whatever became of earlier ones, and wait for the last. The paths take turns.
 
     Each request is a small task of the agent's loop, so the agent's other work takes its turn between them.
+
+    A request is skipped if `trial.in_flight_max` are already in flight when it is due.
     """
     clock = context.env.clock
     requests: list[Request] = []

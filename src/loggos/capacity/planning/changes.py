@@ -1,6 +1,8 @@
-"""Tells the user of `apply --dry-run` how each workload would change, and warns if its history contradicts the new values.
+"""Shows the user of `apply --dry-run` how each workload would change, and warns if its recorded use contradicts the new values.
 
-For example, it warns of a new memory limit that is below the peak which the workload has reached.
+A *workload* is a service or a batch task. For example, this module warns of a new memory limit that is below the peak which the
+workload has reached. The evidence is a `Sizing`, with the CPU and memory that a replica has used, and a `Headroom`, with the
+requests that a service gets and the requests that its replicas can take. Only a service with `routes` gets visitors' requests.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ class WorkloadChange(msgspec.Struct, frozen=True):
     workload: str
     differences: list[Difference]
     warnings: list[str]
-    peak_mib: int | None = None  # of one replica, if its memory is lowered
+    peak_mib: int | None = None  # the highest memory use of one replica; set only if the change lowers the memory
 
 
 def read_changes(api: FleetClient, specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadChange]:
@@ -66,7 +68,8 @@ def _running_spec(details: Details) -> WorkloadSpec:
 
 
 def _with_changed_fields(old: WorkloadSpec, proposed: WorkloadSpec, changed: Sequence[str]) -> WorkloadSpec:
-    # The agent fills in the versions of secrets, so the file's differ from the stored ones in any case.
+    """Return `old` with the number of replicas and the `changed` fields of `proposed`."""
+    # The cluster adds the versions of secrets to a stored specification, so `secrets` always differs from the file's.
     fields = {"count", *changed} - {"secrets"}
     return replace(old, **{field: getattr(proposed, field) for field in fields})
 
@@ -81,7 +84,7 @@ def _with_warnings(api: FleetClient, change: WorkloadChange, old: WorkloadSpec, 
 
 
 def with_peaks(state: ClusterState, changes: Sequence[WorkloadChange]) -> ClusterState:
-    """Return the state with the peaks of the workloads whose memory is lowered."""
+    """Return the input of the what-if prediction with the peak memory of each workload whose memory is lowered."""
     return replace(state, peaks_mib={each.workload: each.peak_mib for each in changes if each.peak_mib})
 
 
@@ -108,6 +111,7 @@ def _too_little_memory(new: WorkloadSpec, sizing: Sizing) -> Iterator[str]:
 
 
 def _too_little_cpu(old: WorkloadSpec, new: WorkloadSpec, sizing: Sizing) -> Iterator[str]:
+    """Yield a warning if the new `cpu_limit` is below the CPU that a replica would use."""
     limit_milli = new.resources.cpu_limit_milli
     if not sizing.percentile_cpu_milli or not limit_milli:
         return
@@ -121,6 +125,7 @@ def _too_little_cpu(old: WorkloadSpec, new: WorkloadSpec, sizing: Sizing) -> Ite
 
 
 def _too_few_replicas(old: WorkloadSpec, new: WorkloadSpec, headroom: Headroom) -> Iterator[str]:
+    """Yield a warning if the service would have fewer replicas than its measured load needs."""
     if not headroom.load_per_s:
         return
     replicas = _replicas_max(old, new)

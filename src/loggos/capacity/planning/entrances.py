@@ -1,6 +1,10 @@
-"""Resolves the hosts of a cluster's routes, to find out at which machines new visitors arrive.
+"""Resolves the host names that a cluster serves, to find out at which machines new visitors arrive.
 
-The result is an `Entrance` for each host. The what-if engine uses it to predict how many visitors a lost machine would cost.
+A *route* maps a host name and a path to a service. Routes are served by the cluster's reverse proxy, which has a replica on each
+of several nodes, and which may manage the hosts' DNS records itself (`proxy.dns`).
+
+The result is an `Entrance` for each host, with the nodes to which DNS points. `loggos plan what-if` uses it to predict how many
+visitors a lost machine would cost.
 """
 
 from __future__ import annotations
@@ -22,9 +26,11 @@ from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.config import is_loopback
 from loggos.protocols.routes import ANY_HOST, is_single_host, split_route
 
-HOSTS_MAX: Final = 50  # each takes a thread; the shortest names come first, since previews have long ones
-RESOLVE_S: Final = 2.0  # for all hosts together
-ANY_LABEL: Final = "loggos-any-host"  # stands for all that a wildcard matches
+# At most this many hosts are resolved, because each takes a thread. Short names are preferred, because the temporary previews of
+# branches have long ones.
+HOSTS_MAX: Final = 50
+RESOLVE_S: Final = 2.0  # the time limit for resolving all hosts
+ANY_LABEL: Final = "loggos-any-host"  # replaces the * of a wildcard host, to get a name that can be resolved
 
 
 class Resolved(NamedTuple):
@@ -48,6 +54,7 @@ def read_entrances(tables: Tables, resolver: Callable[[str], Resolved] = resolve
         return ()
     proxy = max(proxies, key=lambda revision: revision.number).spec
     routed = {split_route(route).host for revision in tables.revisions for route in revision.spec.proxied}
+    # A route for any host names no host. If the cluster manages DNS records, visitors are taken to come by those names.
     if ANY_HOST in routed and proxy.dns is not None:
         routed.remove(ANY_HOST)
         routed.update(proxy.dns.names)
@@ -64,6 +71,7 @@ def read_entrances(tables: Tables, resolver: Callable[[str], Resolved] = resolve
 
 
 def _is_public(host: str) -> bool:
+    """Return whether a host, or a wildcard such as *.example.com, could be a name in public DNS."""
     return is_single_host(host.removeprefix("*.")) and "." in host and not host.endswith(".localhost")
 
 
@@ -104,6 +112,8 @@ def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved |
     )
     if proxy.dns is None or not proxy.dns.covers(answer.name):  # Loggos does not manage this host's records.
         return entrance
+    # The cluster withdraws the records of a dead node, so visitors move to the other proxies once cached records have expired. If
+    # the name has no record of its own among the managed ones, that holds only through a wildcard record.
     return replace(
         entrance,
         failover_s=proxy.dns.withdrawal_s + proxy.dns.ttl_s,
@@ -113,7 +123,10 @@ def _entrance(tables: Tables, proxy: WorkloadSpec, host: str, answer: Resolved |
 
 
 def _owners(tables: Tables, proxy: WorkloadSpec) -> dict[str, int]:
-    """Return the node of each address at which a proxy listens. One that several nodes report, as behind one NAT, is left out."""
+    """Return the node for each address at which a proxy listens.
+
+    An address that several nodes report, as behind one NAT, is left out.
+    """
     nodes: dict[str, set[int]] = defaultdict(set)
     for row in tables.nodes:
         for address in (row.offer.host, *visitor_addresses(proxy, row.offer)):

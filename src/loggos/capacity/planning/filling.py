@@ -1,7 +1,11 @@
-"""Forecasts when each disk, volume and node's memory is full, and finds what grows in it. This is pure, and needs no numpy.
+"""Forecasts when each disk, volume and node's memory will be full, and finds what grows in it.
 
-trend.py finds steady growth in a series. Besides its totals, a node records its *parts*: the size of each thing that takes up
-disk or memory there. A part's series is named NODE/KIND/NAME, such as 2/topic/orders or 2/service/web.
+Capacity plans show the forecasts, and the cluster reports an urgent one as a *problem*, which is an alert to the operator. This
+module does no I/O, and needs no numpy.
+
+A *volume* is a directory that belongs to one replica of a service. A *trend* is steady growth that trend.py has found within a
+*window*, the last minutes to weeks of a series. Besides its totals, a node records its *parts*: the size of each thing that takes
+up disk or memory there. A part's series is named NODE/KIND/NAME, such as 2/topic/orders or 2/service/web.
 """
 
 from __future__ import annotations
@@ -25,16 +29,21 @@ Kind = Literal["disk", "memory", "volume"]
 
 FULL: Final[dict[Kind, float]] = {"disk": DISK_FULL, "memory": 0.9, "volume": 1.0}  # the share that counts as full
 NODE_METRICS: Final = ("disk", "disk_total", "memory", "memory_total", "task_memory", "reserved_memory", "task_cpu")
-EXPLAINED: Final = 0.5  # the share of the growth that the known parts must have, to be named as its cause
-NAMED: Final = 0.2  # the share of the growth from which a further part is named
-ENLARGED: Final = 1.05  # times an earlier size in the last hour, above which a present warning needs its evidence again
-HISTORY_MIN_S: Final = 10 * MINUTE_S  # from the first to the last block of the shortest window
-REACH_FACTOR: Final = 12  # times the history, beyond which no time is given; 20 minutes give a disk's warning of 4 hours
+EXPLAINED: Final = 0.5  # The recorded parts are named as the cause only if they explain this share of the growth.
+NAMED: Final = 0.2  # Besides the part that grew most, a part is named if it has this share of the growth.
+# A disk or memory counts as enlarged if its size has grown by this factor within the last hour. An existing warning must then
+# meet the stricter rules for a first warning again.
+ENLARGED: Final = 1.05
+HISTORY_MIN_S: Final = 10 * MINUTE_S  # A shorter history is too short for any trend.
+# A forecast reaches at most this many times the length of the history. So 20 minutes of history suffice to warn of a disk that
+# will be full in 4 hours.
+REACH_FACTOR: Final = 12
 REMEDIES: Final[dict[Kind, str]] = {
     "disk": "shorten the retention of topics, delete files, enlarge the disk, or add a node",
     "memory": "restart or limit what grows, or add memory or a node",
     "volume": "apply a larger `size`, enlarge its disk, or delete data",
 }
+# The cause that is named if the recorded parts do not explain the growth.
 OUTSIDE: Final = {
     "disk": "something outside Loggos, or a task's files outside its volumes",
     "memory": "something outside the tasks, such as another program or Loggos's own processes",
@@ -63,7 +72,7 @@ class Filling(msgspec.Struct, frozen=True):
 
     @property
     def subject(self) -> str:
-        """The subject of its problem."""
+        """The key under which its problem is reported: a volume's workload, or a text such as "disk/2"."""
         return self.name.partition("/")[0] or f"{self.kind}/{self.node}"
 
     @property
@@ -83,6 +92,7 @@ class Filling(msgspec.Struct, frozen=True):
             return "unknown: too little history" if self.history_s < HISTORY_MIN_S else "not in sight"
         if self.trend.until_s and FULL[self.kind] < 1:
             return f"over {FULL[self.kind]:.0%} full in {span(self.trend.until_s)}"
+        # `until_s` is 0 once the share in FULL has been passed. The time until no byte is left is shown then.
         free_bytes = max(self.size_bytes - self.used_bytes, 0)
         return f"full in {span(self.trend.until_s or free_bytes / self.trend.per_s)}"
 
@@ -120,11 +130,13 @@ def _node_filling(usage: Usage, kind: Kind, node: int, is_known: bool) -> Fillin
         return None
     size = sizes[times[-1]]
     limit = FULL[kind] * size
-    # A disk that shares a pool with others fills by shrinking, so its earlier use counts less what it has shrunk by since.
+    # A disk that shares a storage pool with others also fills by shrinking. So each earlier use is lowered by what the disk has
+    # shrunk since, which makes the shrinking look like growth.
     levels = {time_s: used[time_s] - max(sizes[time_s] - size, 0) for time_s in times}
     is_enlarged = any(size > ENLARGED * sizes[time_s] for time_s in times if time_s > times[-1] - HOUR_S)
     windows = MEMORY_WINDOWS if kind == "memory" else WINDOWS
     trend = earliest_trend(levels, limit, is_known=is_known and not is_enlarged, windows=windows)
+    # A short-term rise of memory is harmless if the tasks' own limits will stop it.
     if kind == "memory" and trend is not None and trend.window_s < DAY_S and _is_capped(usage, node, used, limit):
         trend = None
     history_s = times[-1] - times[0]
@@ -132,7 +144,7 @@ def _node_filling(usage: Usage, kind: Kind, node: int, is_known: bool) -> Fillin
 
 
 def _within_reach(trend: Trend | None, history_s: int) -> Trend | None:
-    """Return a trend, unless the history is too short for the time that it gives. A warning stays while its growth slows."""
+    """Return the trend, or None if it looks further ahead than the history supports. An urgent trend is always kept."""
     if trend is None or trend.is_urgent or trend.until_s <= REACH_FACTOR * history_s:
         return trend
     return None
@@ -159,7 +171,10 @@ def volume_keys(volume: VolumeView) -> list[Key]:
 
 
 def volume_fillings(usage: Usage, volumes: Iterable[VolumeView], known: Container[str] = ()) -> list[Filling]:
-    """Return each wanted volume that is measured. It is full at its `size`, or when its disk is."""
+    """Return the forecast for each measured volume that is still wanted. A volume is full at its `size`, or when its disk is.
+
+    `known` has the subjects of the problems that are already reported.
+    """
     fillings = []
     for volume in volumes:
         if volume.is_wanted and volume.used_bytes is not None and volume.free_bytes is not None:
@@ -172,14 +187,17 @@ def volume_fillings(usage: Usage, volumes: Iterable[VolumeView], known: Containe
 
 
 def _samples(usage: Usage, key: Key) -> dict[int, float]:
-    """Return a series by the middle of each step, with hours only where the recent samples do not reach."""
+    """Return a series' values by the middle time of each point. Hourly points are used only before the recent ones begin."""
     recent = usage.recent.get(key, [])
     older = [point for point in usage.hourly.get(key, ()) if not recent or point.time_s + HOUR_S <= recent[0].time_s]
     return {point.time_s + int(point.covered_s) // 2: point.mean for point in (*older, *recent)}
 
 
 def what_grows(filling: Filling, history: Points) -> str:
-    """Name what has grown in a node's disk or memory, from the series and its parts over the trend's window. "" is unknown."""
+    """Return in words which parts have grown in a node's disk or memory, or "" if that is unknown.
+
+    `history` has the node's total and its parts over the trend's window. At most three parts are named.
+    """
     node = str(filling.node)
     # Every node has this part, so its series shows when the parts were recorded.
     times = [point.time_s for point in history.get(Key("node", f"{node}/{NODE_LOGS}", PART), ())]
@@ -209,6 +227,7 @@ def what_grows(filling: Filling, history: Points) -> str:
 
 def _resource_of(part: str) -> str:
     """Return whether a part takes up the node's "memory" or its "disk", or "" if it is counted in neither."""
+    # A bucket's size is that of the whole cluster, and a separate volume is on another disk than the node's data.
     return {"service": "memory", "bucket": "", SEPARATE_VOLUME: ""}.get(part.partition("/")[0], "disk")
 
 
@@ -217,4 +236,5 @@ def _name(part: str) -> str:
     kind, _, name = part.partition("/")
     if kind == "output":
         return f"the log of {name or 'other tasks'}"
+    # A node records only its largest parts of each kind by name, and adds up the others under an empty name.
     return _NAMES.get(part) or (f"{kind} {name}" if name else f"the smaller {kind}s")

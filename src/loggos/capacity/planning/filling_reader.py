@@ -1,6 +1,8 @@
-"""Reads the history from which filling.py computes when a disk, a node's memory or a volume will be full.
+"""Fetches from the cluster the metrics from which filling.py forecasts when a disk, a node's memory or a volume will be full.
 
-A *part* is something that takes up a node's disk or memory, such as a volume. Its series belongs to the scope "node".
+Each forecast is a `Filling`. The metrics are recorded by the *agents*, one on each node. A *step* is the interval of one point in
+a series. A *part* is something that takes up a node's disk or memory, such as a volume or a topic. The agents record each part's
+size among the node's metrics, under the name NODE/KIND/NAME.
 """
 
 from __future__ import annotations
@@ -28,9 +30,9 @@ if TYPE_CHECKING:
 
 COARSE_S: Final = 2 * DAY_S  # the span that is read in steps of 5 minutes
 FINE_S: Final = 40 * MINUTE_S  # the span that is read in single minutes
-NAMES_MAX: Final = 100  # of one query, whose points are limited
-PART_STEPS: Final = 6  # of a trend's window, of which the first and the last are compared
-_ALL_NODES: Final = ("",)  # as the names to read; the query then has no names, and so selects all
+NAMES_MAX: Final = 100  # the most series names in one query, because the points of a response are limited
+PART_STEPS: Final = 6  # To find what has grown, a trend's period is read in this many steps, and the first and last are compared.
+_ALL_NODES: Final = ("",)  # makes one batch whose empty name is dropped; a query without names selects all nodes
 
 
 class _Cached(NamedTuple):
@@ -42,7 +44,10 @@ class _Cached(NamedTuple):
 
 
 class TrendHistory:
-    """Reads HISTORY_S in hours, COARSE_S in steps of 5 minutes, and FINE_S in minutes. It caches the first two between calls."""
+    """Reads a long history at three resolutions: HISTORY_S by the hour, COARSE_S by 5 minutes, and FINE_S by the minute.
+
+    The first two are cached between calls. The hours become `Usage.hourly`, and the other two are joined as `Usage.recent`.
+    """
 
     def __init__(self) -> None:
         self._cache: dict[int, _Cached] = {}  # by the length of a step
@@ -60,6 +65,7 @@ class TrendHistory:
         usage = Usage(api.send(PLAN_INPUTS()))
 
         def read(*, since_s: int, step_s: int, age_s_max: int) -> Points:
+            """Return the last `since_s` in steps of `step_s`, from the cache if its entry is younger than `age_s_max`."""
             now_s = usage.inputs.now_s
             cached = self._cache.pop(step_s, None)
             if cached is None or cached.names != names or not 0 <= now_s - cached.read_s < age_s_max:
@@ -70,6 +76,7 @@ class TrendHistory:
             return cached.points
 
         usage.hourly = read(since_s=HISTORY_S, step_s=HOUR_S, age_s_max=HOUR_S)
+        # The agents keep only about RECENT_SAMPLES single samples, which may cover less than FINE_S.
         fine_s = min(FINE_S, RECENT_SAMPLES * self._sample_s)
         # The fine points must reach back to where the cached coarse ones end.
         coarse = read(since_s=COARSE_S, step_s=5 * MINUTE_S, age_s_max=fine_s // 2)
@@ -98,7 +105,7 @@ def _joined(coarse: list[Point], fine: list[Point]) -> list[Point]:
 
 
 def _query(api: FleetClient, query: Query) -> History | None:
-    """Return the result of a query, or None if the agent is of a release that records no parts."""
+    """Return the result of a query, or None if the agent runs an earlier version of Loggos that lacks one of the metrics."""
     try:
         return api.send(HISTORY_QUERY.request(query))
     except AdminError as error:
@@ -112,7 +119,7 @@ def _points(history: History) -> Points:
 
 
 def explained(api: FleetClient, filling: Filling) -> Filling:
-    """Return a node's disk or memory with what grows in it. Raises what `FleetClient.send` raises."""
+    """Return the forecast for a node's disk or memory with `grows` set to the cause. Raises what `FleetClient.send` raises."""
     if filling.trend is None:
         return filling
     window_s = filling.trend.window_s

@@ -1,6 +1,8 @@
-"""Finds each routed service's *headroom*: the rate of requests that its replicas can take, compared with what they get.
+"""Finds a service's *headroom*: the rate of requests that its replicas can take, compared with the rate that they get.
 
-An agent's own answer is preferred. Without one, measure/estimate.py works it out from the history and the stored measurement.
+Capacity plans and commands use it. Only a *routed* service, which gets its requests through the cluster's proxy, has a headroom.
+A node's *agent* normally computes it. An agent of an earlier version of Loggos cannot, so `headrooms` then computes it here, from
+the recorded metrics and the stored result of the service's last load test (its *measurement*).
 """
 
 from __future__ import annotations
@@ -32,6 +34,8 @@ def read_headroom(api: FleetClient, name: str) -> Headroom:
 
 
 def _from_history(usage: Usage, name: str) -> Headroom:
+    """Compute a service's headroom from its last week: the recent single samples, and whole hours before they begin."""
+
     def steps(points: Points, step_s: int) -> list[Step]:
         return steps_of({metric: points.get(Key("service", name, metric), ()) for metric in METRICS}, step_s)
 
@@ -43,4 +47,5 @@ def _from_history(usage: Usage, name: str) -> Headroom:
     measurement = next((stored for stored in inputs.measurements if stored.service == name), None)
     measured = revisions.get(measurement.revision) if measurement else None
     replicas = replica_counts(inputs.tables)[name]
+    # A revision is one version of the service's specification. The measurement may be of an earlier one than the latest.
     return headroom_of(revisions[max(revisions)], replicas, earlier + recent, measurement, measured.spec if measured else None)

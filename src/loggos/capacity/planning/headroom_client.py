@@ -1,6 +1,6 @@
-"""Asks an agent for a service's headroom: how much more load the service can take.
+"""Asks a node's agent, which serves the fleet's API, for a service's headroom: how much more load the service can take.
 
-Every command of `loggos fleet` imports this module, so it must stay light.
+Every command of `loggos fleet` imports this module, so it must import nothing that slows their start.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-RETRY_S: Final = 10.0  # long enough to find another agent
-# The agent is of an earlier release, the service has been removed, or an update has removed its routes.
+RETRY_S: Final = 10.0  # A request is retried for this long, which is enough to reach another node's agent.
+# These errors mean, in this order: the agent runs an earlier version of Loggos, the service has been removed, or an update has
+# removed the service's routes, so that it gets no requests.
 _NO_HEADROOM: Final = (ErrorCode.UNKNOWN_ENDPOINT, ErrorCode.NOT_FOUND, ErrorCode.INVALID)
 
 

@@ -1,7 +1,8 @@
-"""Recognises a leak in the memory of a service's busiest replica, and other growth.
+"""Recognises a memory leak in the recorded metrics of a service's busiest replica, for the advice on its reservation.
 
-The history is cut into *runs* at each out-of-memory kill, and wherever a restart frees memory. A leak is a steady trend
-(trend.py) in the present run that does not level off. While that run is too young to show one, the previous run stands for it.
+The history is cut into *runs*, the lifetimes of a process: at each out-of-memory kill, and wherever a restart frees memory. A
+leak is a *trend* (steady growth towards the memory limit, which trend.py finds) in the present run that does not level off. While
+the present run is too young to show a trend, the previous run stands for it. A *problem* is an alert to the operator.
 """
 
 from __future__ import annotations
@@ -18,19 +19,26 @@ from loggos.base.sizes import format_size
 from loggos.capacity.planning.trend import DAY_S, HOUR_S, Trend, earliest_trend
 from loggos.fleet.history.merge import Point
 
-FALL: Final = 0.9  # Memory must fall below this share at a restart. Otherwise another replica than the busiest has restarted.
-RUN_S_MIN: Final = 600  # the shortest window of a trend; the times of a shorter run are stretched to this
-RUN_SAMPLES_MIN: Final = 10
-LOOK_BACK_WINDOWS: Final = 10  # times the trend's window, over which the growth must not level off
-LEVELLING: Final = 0.7  # growth levels off if its last third is less than this share of its middle third
-RISE_MIN: Final = 1.15  # the factor by which a leak has raised the memory at least; real services drift by a few percent a week
-NEW_HIGH: Final = 1.05  # times the earlier peak, above which memory counts as growing
+# A restart ends a run only if memory falls below this share of its level. Otherwise the replica that has restarted was not the
+# busiest.
+FALL: Final = 0.9
+# A trend needs samples over at least this many seconds. The times of a shorter run are stretched to this length, so that a fast
+# leak is found too.
+RUN_S_MIN: Final = 600
+RUN_SAMPLES_MIN: Final = 10  # A run with fewer samples shows no trend.
+LOOK_BACK_WINDOWS: Final = 10  # The test for levelling off looks back at most this many times the trend's period.
+LEVELLING: Final = 0.7  # Growth levels off if its rate in the last third is below this share of that in the middle third.
+RISE_MIN: Final = 1.15  # A leak must have raised memory by this factor, since real services drift by a few percent a week.
+NEW_HIGH: Final = 1.05  # Memory counts as growing if it has lately exceeded its earlier peak by this factor.
 
 Run = list[Point]
 
 
 class Leak(msgspec.Struct, frozen=True):
-    """Steady growth, at which a replica reaches its limit in `kill_in_s`. If `is_near`, that is a problem."""
+    """Steady growth, at which a replica reaches its limit in `kill_in_s`.
+
+    `is_near` says that this is soon enough for an alert.
+    """
 
     bytes_per_hour: int
     kill_in_s: int
@@ -53,6 +61,8 @@ def find_leak(series: Mapping[str, Sequence[Point]], limit: int, *, is_known: bo
         return None
     level = present[-1].mean if present else previous[0].mean  # A run that has just begun starts where the previous one did.
     if trend := _steady(present, limit, is_known):
+        # A service whose last run ended without a kill, and is not much above that run's level, will probably be restarted in
+        # time again.
         is_restarted_in_time = bool(previous) and not was_killed and level <= previous[-1].max / FALL
         is_urgent = trend.is_urgent and not is_restarted_in_time and _span_s(present) >= RUN_S_MIN
         is_killed_again_soon = was_killed and trend.until_s <= DAY_S
@@ -62,15 +72,16 @@ def find_leak(series: Mapping[str, Sequence[Point]], limit: int, *, is_known: bo
     trend = _steady(previous, limit, is_known=False) if _span_s(present) <= _span_s(previous) else None
     if trend is None:
         return None
+    # The leak is taken to be gone if the present run, after a quarter of the previous run's length, grows at under half the rate.
     is_long_enough_to_tell = _span_s(present) > _span_s(previous) / 4
-    if is_long_enough_to_tell and level - present[0].mean < trend.per_s * _span_s(present) / 2:  # It grows far more slowly.
+    if is_long_enough_to_tell and level - present[0].mean < trend.per_s * _span_s(present) / 2:
         return None
     until_s = round(max(limit - level, 0) / trend.per_s)
     return Leak(round(trend.per_s * HOUR_S), until_s, is_near=was_killed and until_s <= DAY_S)
 
 
 def is_growing(memory: Sequence[Point], limit: int) -> bool:
-    """Return whether memory heads for `limit`, or has lately been higher than ever."""
+    """Return whether memory heads for `limit` (in bytes), or has reached a new high in the last quarter of its points."""
     last_quarter_at = len(memory) - len(memory) // 4
     earlier_high = max((point.max for point in memory[:last_quarter_at]), default=0)
     late_high = max((point.max for point in memory[last_quarter_at:]), default=0)
@@ -80,7 +91,10 @@ def is_growing(memory: Sequence[Point], limit: int) -> bool:
 
 
 def _runs(series: Mapping[str, Sequence[Point]], kills: set[int]) -> list[tuple[Run, bool]]:
-    """Return each run, and whether a kill has ended it. The step between two runs belongs to neither."""
+    """Return each run, oldest first, and whether a kill has ended it. The last run is the present one, and may be empty.
+
+    `kills` has the times of the points with an out-of-memory kill. The point between two runs belongs to neither.
+    """
     restarts = {point.time_s for point in series.get("restarts", ()) if point.max}
     # The kernel's peak of a replica falls only if the replica is replaced.
     replaced = {later.time_s for point, later in pairwise(series.get("replica_peak", ())) if later.mean < FALL * point.max}
@@ -88,6 +102,7 @@ def _runs(series: Mapping[str, Sequence[Point]], kills: set[int]) -> list[tuple[
     runs = []
     run: Run = []
     for at, point in enumerate(memory):
+        # The mean of the point with the restart still includes the old process, so the fall may show only in the next point.
         has_fallen = bool(run) and min(later.mean for later in memory[at : at + 2]) < FALL * run[-1].mean
         has_restarted = point.time_s in restarts or point.time_s in replaced
         if point.time_s in kills or (has_fallen and has_restarted):
@@ -118,6 +133,7 @@ def _steady(run: Run, limit: int, is_known: bool) -> Trend | None:
     levels_off = last_per_s < LEVELLING * middle_per_s
     if levels_off or run[-1].mean < RISE_MIN * median(first_levels):
         return None
+    # Undo the stretching of the times.
     return Trend(trend.window_s, trend.per_s * stretch, round(trend.until_s / stretch), trend.is_urgent)
 
 

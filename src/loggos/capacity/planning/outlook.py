@@ -1,6 +1,11 @@
-"""Puts two parts of a capacity plan into sentences and table rows, for the plan's report and the console.
+"""Puts two parts of a capacity plan into sentences and table rows, for the plan's report and the web console.
 
-They are the forecasts of when disks and memory are full (filling.py), and the costs (prices.py). This needs no numpy.
+- A `Filling` is the forecast of when a disk, a volume or a node's memory will be full. It has a `trend` if it grows steadily.
+- A `Spending` divides the nodes' monthly prices among the applications. What no application is charged for is *idle*.
+- A `Removal`, which is a part of the spending, says whether the cluster could do without a node, so that it *could go*.
+
+A removal's `verdict` is "survives" if everything would keep serving without the node, or else "fails" or "unknown". Its
+`next_loss` is the same verdict for the failure of one more node afterwards, or None if that was not examined.
 """
 
 from __future__ import annotations
@@ -37,7 +42,7 @@ def filling_sentence(filling: Filling) -> str:
 
 
 def urgent_sentences(fillings: Sequence[Filling]) -> list[str]:
-    """Return a sentence on what is full first, if that is a problem."""
+    """Return a sentence on the first forecast that is urgent, or an empty list. `fillings` are sorted by when they are full."""
     return [filling_sentence(filling) for filling in fillings if filling.is_urgent][:1]
 
 

@@ -1,4 +1,4 @@
-"""The sections of a plan's report on the time until full and on costs."""
+"""Builds the sections of a capacity plan's report on when disks and memory will be full, and on what the nodes cost."""
 
 from __future__ import annotations
 
@@ -11,9 +11,13 @@ from loggos.planner.report.blocks import Block, BulletList, Paragraph, Section, 
 
 
 def outlook_sections(fillings: Sequence[Filling], spent: Spending | None) -> Iterator[Section]:
-    """Yield the sections that have something to show."""
+    """Yield up to three sections: the time until full, the cost of each application, and whether a machine could be removed.
+
+    `fillings` has a forecast for each disk, volume and node's memory. `spent` is None if no node has a price.
+    """
     blocks: list[Block]
     if fillings:
+        # The last argument of a Table lists the columns, besides the first, that hold text instead of numbers.
         blocks = [Table(outlook.FILLING_COLUMNS, list(map(outlook.filling_row, fillings)), (3,))]
         if growing := [outlook.filling_sentence(each) for each in fillings if each.trend]:
             blocks.append(BulletList(growing))

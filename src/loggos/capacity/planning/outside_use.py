@@ -1,7 +1,8 @@
-"""Works out how much of each node's offer is taken by programs outside Loggos, and by the host of a virtual machine.
+"""Works out how much of each node's CPU and memory is taken by programs outside Loggos, and by the host of a virtual machine.
 
-A node's *offer* is the CPU and the memory that it makes available to tasks. The outside use is that of a usual hour, or that of
-the last minutes if it is higher. So an hour of upgrading packages does not distort a week's plans.
+Capacity plans subtract this *outside use* from the node's *offer*: the CPU and the memory that the node makes available to the
+cluster's tasks. The outside use is that of a median hour, or that of the last minutes if it is higher. So an hour of upgrading
+packages does not distort a week's plans.
 """
 
 from __future__ import annotations
@@ -14,18 +15,21 @@ from loggos.capacity.planning.usage import OUTSIDE_METRICS, Usage
 from loggos.fleet.agent.offer import Capacity
 from loggos.fleet.history.series import Key
 
-NEGLIGIBLE_SHARE: Final = 0.05  # of an offer; the operating system's own services take less
+NEGLIGIBLE_SHARE: Final = 0.05  # Outside use below this share of an offer is ignored; the system's own services take less.
 _MIB: Final = 1 << 20
 
 
 def taken_from_offers(usage: Usage) -> dict[int, Use]:
-    """Return what tasks cannot get of each node's offer. Nodes of which they can get all are left out."""
+    """Return, by node, the part of its offer that outside use takes. Nodes where that is negligible are left out."""
     taken = {}
     for row in usage.inputs.tables.nodes:
         offer = row.offer
+        # CPU is in cores, and memory in bytes. "Foreign" is the use by other programs, and `steal` is the CPU that the host
+        # withholds.
         cpu_total, foreign_cpu, steal, memory_total, foreign_memory = (
             _level(usage, Key("node", str(row.node), metric)) for metric in OUTSIDE_METRICS
         )
+        # The most that the node could offer is the whole machine, less a reserve that no task gets.
         for_tasks = Capacity(round(1000 * cpu_total), round(memory_total / _MIB)).less_reservation()
         use = Use(
             _taken(1000 * (foreign_cpu + steal), offer.cpu_milli, for_tasks.cpu_milli),

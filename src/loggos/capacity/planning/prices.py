@@ -1,7 +1,10 @@
-"""Divides the nodes' monthly prices among the applications, and asks the what-if engine whether a machine could go.
+"""Divides the nodes' monthly prices among the applications, and finds whether a machine could be removed, for `loggos plan`.
 
-Half of a node's price is for the CPU that it offers, and half for the memory. A task is charged what it reserves, or its mean
-use if that is more. The rest is idle. This is pure, and needs no numpy.
+Half of a node's price is for the CPU that it offers to tasks, and half for the memory. A *task* is one replica of a service, or
+one run of a batch job. It is charged what it reserves, or its mean use if that is more. The rest of the price is *idle*.
+
+The *what-if engine* predicts what the loss or removal of nodes would do. Its *verdict* is "survives", "fails" or "unknown". This
+module does no I/O, and needs no numpy.
 """
 
 from __future__ import annotations
@@ -28,7 +31,10 @@ from loggos.fleet.state.table_rows import FleetNode
 
 LABEL: Final = "price"  # the label of a node that holds its monthly price
 EVERY_NODE: Final = 0  # in place of a node's id, for a price that applies to all
-CANDIDATES_MAX: Final = 10  # the most expensive nodes; each takes a what-if for every other node
+# Only this many of the most expensive nodes are examined for removal, because each needs a prediction for the loss of every other
+# node.
+CANDIDATES_MAX: Final = 10
+# Matches a decimal number, such as 40, 39.90 or .5, with an optional currency sign before or after it.
 _AMOUNT: Final = re.compile(r"[$€£]?\s*(\d{1,9}(?:\.\d*)?|\.\d+)\s*[$€£]?", re.ASCII)
 
 
@@ -41,17 +47,14 @@ class ApplicationCost(msgspec.Struct, frozen=True):
 
 
 class Removal(msgspec.Struct, frozen=True):
-    """Whether everything keeps serving without a node, and if so, whether the others survive the loss of another.
-
-    `why` explains the first of these that is not "survives". With `reduces_replication`, `members remove` needs that option.
-    """
+    """The verdict on removing a node that costs `price` a month."""
 
     node: int
     price: float
-    verdict: Verdict
-    next_loss: Verdict | None
-    why: str
-    reduces_replication: bool = False
+    verdict: Verdict  # whether everything keeps serving without the node
+    next_loss: Verdict | None  # whether the other nodes then survive one more loss; None unless `verdict` is "survives"
+    why: str  # explains the first of the two verdicts that is not "survives"
+    reduces_replication: bool = False  # Too few nodes would remain for all replicas of some data.
 
 
 class Spending(msgspec.Struct, frozen=True):
@@ -64,15 +67,15 @@ class Spending(msgspec.Struct, frozen=True):
     applications: list[ApplicationCost]
     idle: float
     removals: list[Removal]
-    unpriced: list[int]
+    unpriced: list[int]  # the nodes that have no price
     history_s: int = 0
 
 
 class _History(NamedTuple):
     """How much of a workload's use in the last week was recorded."""
 
-    is_whole_day: bool  # it is that long, and has every hour of the day, so that it includes the daily peak
-    seen_s: int
+    is_whole_day: bool  # The record covers 24 hours and every hour of the day, so it includes the daily peak.
+    seen_s: int  # the recorded time
 
 
 class _Amounts(NamedTuple):
@@ -89,10 +92,12 @@ def parse_amount(text: str) -> float | None:
 
 
 def parse_prices(texts: Iterable[str]) -> dict[int, float]:
-    """Return the prices in "40", which is that of EVERY_NODE, and in "1=40" or "1=40,2=25". Raises InputError."""
+    """Return the prices by node from the values of --price: "1=40", "1=40,2=25", or "40" for EVERY_NODE. Raises InputError."""
     prices: dict[int, float] = {}
     for text in texts:
+        # Split only at a comma that NODE= follows, so that "39,90" is rejected instead of being read as two prices.
         for part in re.split(r",(?=[^,]*=)", text):
+            # Group 1 is the optional node, written as "2=", "node 2=" or "node/2=". Group 2 is the amount.
             found = re.fullmatch(r"\s*(?:(?:node[ /]?)?([1-9]\d{0,8})\s*=)?(.*)", part, re.ASCII)
             amount = parse_amount(found[2]) if found else None
             if found is None or amount is None:
@@ -105,7 +110,10 @@ def parse_prices(texts: Iterable[str]) -> dict[int, float]:
 
 
 def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | None = None) -> Spending | None:
-    """Return the costs, or None if no node has a price. `given` goes before the labels. Raises InputError for an unknown node."""
+    """Return the costs, or None if no node has a price. Raises InputError for an unknown node.
+
+    `usage` has the recorded metrics. `given` has the prices from the command line, which override the nodes' labels.
+    """
     given = given or {}
     rows = {row.node: row for row in state.tables.nodes}
     nodes = sorted({*rows, *(member.node for member in state.members)})
@@ -113,7 +121,7 @@ def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | Non
     if not prices:
         return None
 
-    charged: dict[str, float] = defaultdict(float)  # by application, like the next
+    charged: dict[str, float] = defaultdict(float)  # Both sums are by application.
     unused: dict[str, float] = defaultdict(float)
     for node in sorted(prices.keys() & rows.keys()):
         for name, share, unused_share in _shares(usage, rows[node]):
@@ -129,6 +137,7 @@ def spending(usage: Usage, state: ClusterState, given: Mapping[int, float] | Non
     by_price = sorted(prices, key=lambda node: (-prices[node], -node))
     candidates = by_price[:CANDIDATES_MAX] if len(nodes) > 1 else []
     histories = _histories(usage)
+    # These workloads have too short a history to show their daily peak, so no removal can be called safe.
     brief = [name for name, history in histories.items() if not history.is_whole_day]
     return Spending(
         total=total_cents / 100,
@@ -163,6 +172,7 @@ def _histories(usage: Usage) -> dict[str, _History]:
 
 
 def _history(usage: Usage, keys: Iterable[Key]) -> _History:
+    """Return how much of the last week any of the series `keys` covers. Hours with hardly any samples do not count."""
     covered_s: dict[int, float] = defaultdict(float)  # by hour
     for key in keys:
         for point in usage.hourly.get(key, ()):
@@ -217,7 +227,7 @@ def _charge(spec: WorkloadSpec, used: _Amounts | None) -> _Amounts:
 def _mean_use(usage: Usage, spec: WorkloadSpec) -> _Amounts | None:
     """Return the cores and the bytes that a replica has used on average in the last week, or None if that is unknown.
 
-    Only the hours count in which one was mostly ready, because the others have its use but no replica to divide it by.
+    Only hours in which a replica was ready for half of the time count. The others have some use, but no replica to divide it by.
     """
     cpu, memory, replicas = (usage.hourly.get(Key("service", spec.name, metric), ()) for metric in ("cpu", "memory", "replicas"))
     hours = {point.time_s for point in replicas if point.mean >= 0.5 and point.time_s >= usage.inputs.now_s - RECENT_S}
@@ -228,11 +238,15 @@ def _mean_use(usage: Usage, spec: WorkloadSpec) -> _Amounts | None:
 
 
 def _removal(state: ClusterState, node: int, price: float, remaining: int, brief: Sequence[str]) -> Removal:
-    """Judge the removal of a node. `brief` names the workloads whose history lacks a whole day."""
+    """Judge the removal of a node, after which `remaining` nodes are left.
+
+    `brief` names the workloads with under a day of history.
+    """
     scenario = Scenario(without=(node,), is_removal=True)
     impact = what_if(state, scenario)
     if impact.verdict != "survives":
         return Removal(node, price, impact.verdict, None, outcome(impact))
+    # A removal is permanent, so lost data or a service with fewer replicas counts as a failure too.
     if impact.lost or any(effect.fate == "degraded" for effect in impact.effects):
         why = "; ".join(f"{loss.what} would be lost" for loss in impact.lost) or outcome(impact)
         return Removal(node, price, "fails", None, why)
@@ -249,6 +263,8 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int, brief
     elif verdicts == {"survives"}:
         next_loss = "survives"
     why = "" if next_loss == "survives" else losses_sentence(losses, remaining)
+    # Each entry is a group of partitions or blocks on the same nodes. Groups that hold tasks' logs are left out, because a
+    # removal reduces their replicas without the option --reduce-replication.
     data = [copies for copies in state.holdings.copies if not copies.holds_logs] if state.holdings else []
     reduces_replication = any(len(copies.holders) + copies.missing > remaining for copies in data)
     return Removal(node, price, "survives", next_loss, why, reduces_replication)

@@ -1,6 +1,7 @@
-"""Asks an agent for the use and the limits of all resources, such as a node's CPU or a workload's memory.
+"""Asks a node's agent, which serves the fleet's API, for the use and the limits of all resources in the cluster.
 
-Commands of `loggos fleet` import this module, so it must stay light.
+A resource is, for example, a node's CPU or a service's memory. Commands of `loggos fleet` import this module, so it must import
+nothing that slows their start.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def ask_resources(api: FleetClient) -> Resources | None:
-    """Return the resources, or None if the agent is of an earlier release. Raises what `FleetClient.send` raises."""
+    """Return the resources, or None if the agent's version of Loggos cannot report them. Raises AdminError for other failures."""
     try:
         return api.send(RESOURCES_CURRENT())
     except AdminError as error:

@@ -1,4 +1,7 @@
-"""Parses the parts of a scenario that the command line and the console take as text."""
+"""Parses the options of `loggos plan what-if`, which the web console accepts as text too.
+
+They describe a *scenario* whose effect on the cluster is to be predicted: a multiple of the load, lost nodes, and added nodes.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,8 @@ from loggos.base.errors import InputError
 from loggos.capacity.impact.inputs import ADDED_MAX, NodeSize
 from loggos.fleet.fleet_file.values import parse_cpu, parse_memory
 
-LOAD_MAX: Final = 1000
-DIGITS_MAX: Final = 9  # of a node's id, or of a number of nodes
+LOAD_MAX: Final = 1000  # the highest multiple of the load
+DIGITS_MAX: Final = 9  # the most digits in a node's id, or in a number of nodes
 
 
 def parse_load(text: str) -> float:
@@ -34,7 +37,10 @@ def parse_nodes(texts: Iterable[str]) -> tuple[int, ...]:
 
 
 def parse_added(text: str) -> tuple[NodeSize, ...]:
-    """Return the nodes in "2", which are like the largest node, or the node in "cpu=4,memory=8GiB". Raises InputError."""
+    """Return the sizes of the nodes to add, from a count such as "2" or one size such as "cpu=4,memory=8GiB".
+
+    A size of 0, which is the default, stands for as much as the cluster's largest node offers. Raises InputError.
+    """
     if text.strip().isdecimal() and len(text) <= DIGITS_MAX and 0 < int(text) <= ADDED_MAX:
         return (NodeSize(),) * int(text)
     pairs = {key.strip(): value.strip() for key, _, value in (part.partition("=") for part in text.split(","))}

@@ -1,8 +1,11 @@
 """Compares what a workload reserves with what its busiest replica used, and recommends `cpu` and `memory`.
 
+A *workload* is a service, or a batch task that has *runs*. Its memory reservation is also its limit. A *managed* workload is one
+that Loggos configures itself, such as a database. Capacity plans show the advice, and nothing applies it automatically.
+
 Too little CPU only slows a replica down, so CPU follows a percentile. Too little memory kills it, so memory follows the peak.
 Raising a reservation needs only use that is certain. Lowering one needs a whole day of history, and allows for the most that may
-have been used. The reasons are in docs/decisions/capacity.md.
+have been used. The history is a series of points for each metric, one point for each *step* of time.
 
 The history has two series of memory. `replica_memory` is what the replica certainly used. `replica_peak` is the kernel's peak,
 which may include page cache, and so is only a *ceiling* on the use.
@@ -30,26 +33,27 @@ from loggos.fleet.rules.constraints import admits
 from loggos.fleet.specs.workloads import RELEASE, Kind, Signal, WorkloadSpec, scoped
 from loggos.fleet.state.table_rows import FleetNode
 
-PERCENTILE: Final = 95
-MARGIN: Final = 1.3  # leaves a replica at its peak below the share of its limit that raises a warning
+PERCENTILE: Final = 95  # The advice on CPU follows this percentile of the use.
+MARGIN: Final = 1.3  # The need is this multiple of the use, so that a replica at its peak raises no warning about its limit.
 TOLERATED_MIN: Final = 0.92  # A reservation between these multiples of the need stays, so that the advice settles.
 TOLERATED_MAX: Final = 2.0
-CPU_STEP_MILLI: Final = 50
+CPU_STEP_MILLI: Final = 50  # The advice is rounded up to a multiple of this, or of MEMORY_STEP_MIB.
 MEMORY_STEP_MIB: Final = 32
 MEMORY_MIB_MIN: Final = 64
-SERVICE_SAMPLES_MIN: Final = 6
-BRIEF_SAMPLES: Final = 3  # a service's busiest samples, which the advice ignores because they may be the end of its start
-RUNS_MIN: Final = 3  # of a batch task, before anything is lowered
-HIDDEN_SHARE: Final = 0.98  # of the limit; a ceiling that is this high only says that the peak is not known
-THROTTLED_MAX: Final = 0.1  # the share of the time at the `cpu_limit`, above which the advice is to raise that
-THROTTLED_STEPS: Final = 12  # only the last ones count, because `cpu_limit` may have been raised
+SERVICE_SAMPLES_MIN: Final = 6  # A service with fewer points gets no advice.
+BRIEF_SAMPLES: Final = 3  # The advice ignores this many of a service's busiest points, which may come from its start.
+RUNS_MIN: Final = 3  # A batch task needs this many runs before anything is lowered.
+HIDDEN_SHARE: Final = 0.98  # A ceiling above this share of the limit may be all page cache, so the true peak is unknown.
+THROTTLED_MAX: Final = 0.1  # If a replica is at its `cpu_limit` for over this share of the time, the advice is to raise it.
+THROTTLED_STEPS: Final = 12  # Only this many of the latest points count for throttling, since `cpu_limit` may have been raised.
 METHOD: Final = (
     f"Use is that of the busiest replica within a week, without the page cache. The advice adds {MARGIN - 1:.0%} to the"
     f" {PERCENTILE}th percentile of CPU and to the kernel's peak of memory, and doubles memory after an out-of-memory kill."
     " It lowers nothing before it has seen the present code for a whole day."
 )
 _MIB: Final = 1 << 20
-_OWN_LIMIT: Final = re.compile("maxmemory|-Xmx|max.old.space.size|GOMEMLIMIT")  # of Redis, Java, Node.js and Go
+# Matches the options with which Redis, Java, Node.js and Go limit their own memory.
+_OWN_LIMIT: Final = re.compile("maxmemory|-Xmx|max.old.space.size|GOMEMLIMIT")
 
 ByMetric = Mapping[str, Sequence[Point]]
 
@@ -193,6 +197,7 @@ def sizing_of(
         sizing.peak_cpu_milli = round(1000 * max(point.max for point in cpu))
         means = sorted(round(1000 * point.mean) for point in cpu)
         sizing.percentile_cpu_milli = means[ceil(len(cpu) * PERCENTILE / 100) - 1]
+        # A batch task's busiest point counts. A service's busiest few do not.
         lasting_milli = means[-1] if spec.kind is Kind.TASK else max(means[:-BRIEF_SAMPLES], default=0)
         if is_enough:
             _advise_cpu(sizing, spec, min(sizing.percentile_cpu_milli, lasting_milli), unseen)
@@ -207,7 +212,10 @@ def sizing_of(
 
 
 def leak_of(spec: WorkloadSpec, series: ByMetric, setting: Setting, *, is_known: bool = False) -> Leak | None:
-    """Return the leak of a service's present code. A batch task may grow until it ends, and a database fills its buffers."""
+    """Return the memory leak of a service's present code, or None. `is_known` says that the leak is already reported.
+
+    A batch task never has a leak, because it may grow until it ends.
+    """
     joined = {}  # each series since the code changed, with the latest single samples in place of the steps that they cover
     start_s = min((points[0].time_s for points in setting.recent.values() if points), default=None)
     for metric, points in series.items():
@@ -217,13 +225,17 @@ def leak_of(spec: WorkloadSpec, series: ByMetric, setting: Setting, *, is_known:
     levels = [point.mean for point in joined.get("replica_memory", ())]
     if spec.kind is Kind.TASK or not levels:
         return None
-    if max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:  # A database's buffers may explain so much.
+    # A database fills `cache_share` of its memory with buffers over time, so growth of under twice that much is no leak.
+    if max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:
         return None
     return find_leak(joined, limit, is_known=is_known)
 
 
 def _is_release(spec: WorkloadSpec) -> bool:
-    """Return whether it is a release command, of which one run says little about the next."""
+    """Return whether the workload is a release command, which runs once for each deployment, as for migrations.
+
+    One run of such a command says little about the next.
+    """
     return bool(spec.application) and spec.name == scoped(spec.application, RELEASE)
 
 
@@ -232,7 +244,10 @@ def _highest_mib(points: Sequence[Point]) -> int:
 
 
 def _too_little_seen(spec: WorkloadSpec, series: ByMetric, step_s: int, missing: Sequence[int], setting: Setting) -> str:
-    """Return what must be seen before anything is lowered, or "". Only steps with the kernel's peak count."""
+    """Return in words which history is still needed before a reservation may be lowered, or "" if there is enough.
+
+    `missing` has the nodes whose history could not be read. Only points with the kernel's peak of memory count.
+    """
     if missing:
         return "the history of every node"
     seen = [point for point in series.get("replica_peak", ()) if point.time_s >= setting.code_since_s]
@@ -250,7 +265,10 @@ def _too_little_seen(spec: WorkloadSpec, series: ByMetric, step_s: int, missing:
 
 
 def _has_every_due_hour(spec: WorkloadSpec, seen: Sequence[Point]) -> bool:
-    """Return whether a run was seen in each hour in which one was due on the last day, or in the hour after."""
+    """Return whether the task was seen in each hour of the day in which its cron schedule was due on the last day.
+
+    A run that was seen in the following hour counts too.
+    """
     if not spec.cron:
         return True
     hours = {(point.time_s // HOUR_S - late) % 24 for point in seen for late in (0, 1)}
@@ -264,6 +282,7 @@ def _has_every_due_hour(spec: WorkloadSpec, seen: Sequence[Point]) -> bool:
 
 def _advise_cpu(sizing: Sizing, spec: WorkloadSpec, used_milli: int, unseen: str) -> None:
     """Set the recommended CPU of `sizing`. `unseen` is what must be seen before it is lowered, or ""."""
+    # A service that autoscales on CPU is advised to reserve at least the use per replica at which the autoscaler aims.
     target = spec.autoscale.target if spec.autoscale and spec.autoscale.signal is Signal.CPU else 0
     milli = _settled(sizing.cpu_milli, max(MARGIN * used_milli, target, 1), CPU_STEP_MILLI)
     if _is_release(spec):
@@ -288,10 +307,12 @@ def _advise_memory(sizing: Sizing, spec: WorkloadSpec, series: ByMetric, setting
     mib = _settled(sizing.memory_mib, need_mib, MEMORY_STEP_MIB)
     if mib > sizing.memory_mib:
         if share := managed_of(spec).growing_share(spec):  # A database's buffers take this share of any added memory.
+            # This solves memory = MARGIN * (use + share * memory) for the memory.
             with_buffers_mib = MARGIN * _highest_mib(memory) / (1 - MARGIN * share)
             mib = _settled(sizing.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
         sizing.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
         return
+    # Never lower the memory of a workload that was killed, that sizes itself by its reservation, or that is a release command.
     if mib == sizing.memory_mib or kills or managed_of(spec).memory_variable or _is_release(spec):
         return
 
@@ -319,6 +340,7 @@ def _fit_to_a_node(sizing: Sizing, spec: WorkloadSpec, nodes: Sequence[FleetNode
         return
     present = _Size(sizing.memory_mib, sizing.cpu_milli)
     wanted = _Size(sizing.recommended_memory_mib or present.memory_mib, sizing.recommended_cpu_milli or present.cpu_milli)
+    # A node is of use only if it offers at least the present reservation, or the advised one where that is lower.
     least = _Size(min(wanted.memory_mib, present.memory_mib), min(wanted.cpu_milli, present.cpu_milli))
     offers = [node.offer for node in nodes if admits(node, spec) and node.offer.gpus >= spec.resources.gpus]
     capped = [_Size(min(wanted.memory_mib, offer.memory_mib), min(wanted.cpu_milli, offer.cpu_milli)) for offer in offers]

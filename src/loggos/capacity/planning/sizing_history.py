@@ -1,6 +1,9 @@
-"""Reads the history from which sizing.py advises how much CPU and memory one workload should reserve.
+"""Fetches the recorded metrics from which sizing.py advises how much CPU and memory one workload should reserve.
 
-Every call here needs only the right to view that workload.
+A *workload* is a service or a batch task, and a *revision* is one version of its specification. Each node's *agent* records the
+metrics, as single samples for the last hours and in longer *steps* before. The advice also needs to know since when the workload
+has run its present program, because the use of earlier code says little. Every call here needs only the right to view the
+workload.
 """
 
 from __future__ import annotations
@@ -24,17 +27,22 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-WEEK_S: Final = 7 * DAY_S  # as long as steps of 5 minutes are kept
+WEEK_S: Final = 7 * DAY_S  # The agents keep steps of 5 minutes for this long.
 _METRICS: Final = (*SIZING_METRICS, "restarts")
-_RELEASED_METRICS: Final = ("replica_cpu", "replica_memory", "throttled", "oom_kills", "restarts")  # that older agents know
+# The metrics that agents of earlier releases of Loggos know too.
+_RELEASED_METRICS: Final = ("replica_cpu", "replica_memory", "throttled", "oom_kills", "restarts")
 # A revision runs another program if one of its differences is in a setting whose name begins like one of these.
 _PROGRAM_SETTINGS: Final = ("command", "code", "build", "image", "requirements", "variable", "settings", "PostgreSQL")
-# Matches the entries of a workload's history that can bring back an earlier revision. An entry has only text.
+# Matches the entries in a workload's log of changes that can bring back an earlier revision: a revert of the workload, the revert
+# after a failed release, and a release that assigns a revision. An entry has only its text to recognise it by.
 _CHANGES_REVISION: Final = re.compile("reverted from|returns to|gives it")
 
 
 class SizingHistory(NamedTuple):
-    """A workload's points by metric, in steps of `step_s`. They lack the share of the `missing` nodes."""
+    """A workload's points by metric, in steps of `step_s`. They lack the data of the `missing` nodes, which did not respond.
+
+    `setting` has the other inputs of the advice: when the program last changed, the nodes, and the latest single samples.
+    """
 
     series: ByMetric
     step_s: int
@@ -66,7 +74,10 @@ def read_history(api: FleetClient, spec: WorkloadSpec, *, with_nodes: bool = Fal
 
 
 def code_since_s(revisions: Sequence[RevisionDetails], changes: Sequence[ChangeView]) -> int:
-    """Return since when a workload has run the same program. A change of its resources or replicas does not count."""
+    """Return the Unix time since which a workload has run the same program.
+
+    A change of its resources or replicas does not count.
+    """
     times_ms = [revision.wall_ms for revision in revisions if _may_change_program(revision)]
     created_ms = {revision.wall_ms for revision in revisions}
     for change in changes:
@@ -83,6 +94,7 @@ def _may_change_program(revision: RevisionDetails) -> bool:
 
 
 def _query(api: FleetClient, name: str, since_s: int) -> History:
+    """Return a workload's metrics for the last `since_s`. If the agent rejects a metric, ask again for the older set."""
     try:
         return api.send(HISTORY_QUERY(scope="service", names=(name,), metrics=_METRICS, since_s=since_s))
     except AdminError as error:

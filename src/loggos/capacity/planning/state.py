@@ -1,4 +1,7 @@
-"""Gathers what the what-if engine in capacity/impact/ needs to know about a cluster.
+"""Gathers a cluster's state for the what-if engine, which predicts the effect of a lost node or a higher load (`loggos plan`).
+
+The input is a `Usage`, with the cluster's nodes and tasks and their recorded metrics, and the `Holdings`, which say on which
+nodes the replicas of the data are. The result is a `ClusterState`.
 
 The engine plans for busy times, so the use of a service is that of its busiest hour in the last week. Its use in the latest
 minutes counts like one more hour.
@@ -25,10 +28,11 @@ if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
     from loggos.client.fleet.api import FleetClient
 
-COVERED_MIN_S: Final = 60  # an hour needs samples for this long, or the start of a replica would pass for its usual use
+COVERED_MIN_S: Final = 60  # An hour needs samples for this long, or the start of a replica would pass for its usual use.
 LATEST_MIN_S: Final = 20  # the latest minutes need samples for this long, so that their median leaves out a start
 _MIB: Final = 1 << 20
-OWN_CONNECTIONS: Final = 4  # to a database: two of Patroni, the probe's, and that of its test commit
+# The connections that Loggos itself keeps to a PostgreSQL: two of Patroni, one of the health probe, and one for test commits.
+OWN_CONNECTIONS: Final = 4
 
 ByTime = dict[int, float]  # values by Unix time in seconds
 
@@ -39,7 +43,7 @@ def read_state(fleet: FleetClient, admin: Callable[[], AdminClient]) -> ClusterS
 
 
 def read_holdings(admin: Callable[[], AdminClient]) -> Holdings | None:
-    """Return where the data is, or None if the nodes are older, have no admin port, or do not let the user describe them."""
+    """Return which nodes hold the data. Return None if the nodes are too old, have no admin port, or refuse this user."""
     try:
         return admin().send(MEMBERS_HOLDINGS())
     except (LoggosError, OSError):
@@ -50,6 +54,7 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
     """Return the state of a cluster, with each service's use in its busiest hour of the last week, or in the latest minutes."""
     inputs = usage.inputs
     use = {name: busiest for name in services_of(inputs.tables) if (busiest := _busiest_use(usage, name))}
+    # A standing says whether a service meets its availability and latency objective. `burn` is set if it misses it gravely.
     missed = [standing for standing in usage.standings if standing.state == "missed"]
     return ClusterState(
         tables=inputs.tables,
@@ -57,9 +62,9 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
         holdings=holdings,
         use=use,
         batch=_batch_use(usage, use),
-        headrooms=headrooms(usage),
+        headrooms=headrooms(usage),  # the requests that each service can take, compared with those that it gets
         misses={standing.service: Miss(standing.summary, is_grave=bool(standing.burn)) for standing in missed},
-        taken=taken_from_offers(usage),
+        taken=taken_from_offers(usage),  # the CPU and memory that programs outside Loggos use on each node
         connections=_connections(usage),
         is_current=inputs.is_current,
         missing=tuple(usage.missing),
@@ -68,7 +73,7 @@ def state_of(usage: Usage, holdings: Holdings | None = None) -> ClusterState:
 
 
 def with_entrances(state: ClusterState) -> ClusterState:
-    """Return the state with where its routes' hosts lead. This asks DNS, for a bounded time."""
+    """Return the state with its *entrances*: the nodes to which DNS sends the visitors of each host name. This queries DNS."""
     return replace(state, entrances=read_entrances(state.tables))
 
 
@@ -89,7 +94,7 @@ def _busiest_use(usage: Usage, name: str) -> Use | None:
 
 
 def _batch_use(usage: Usage, services: dict[str, Use]) -> Use:
-    """Return what all tasks together have used beyond the use of the `services`."""
+    """Return the use of the batch tasks, which is what all tasks together have used beyond the use of the `services`."""
     services_milli = sum(use.cpu_milli for use in services.values())
     services_mib = sum(use.memory_mib * use.replicas for use in services.values())
     batch_milli = 1000 * _of_all_tasks(usage, "task_cpu") - services_milli
@@ -98,7 +103,10 @@ def _batch_use(usage: Usage, services: dict[str, Use]) -> Use:
 
 
 def _connections(usage: Usage) -> dict[str, ConnectionUse]:
-    """Return the use of each database's connections, if those of a service were measured."""
+    """Return for each database the connections of one replica of each service that uses it, and the number of all others.
+
+    A database is left out if no service's connections to it were measured.
+    """
     by_database = {}
     for database, services in database_users(usage.inputs.tables).items():
         total = _use(usage, database, "connections")
@@ -119,8 +127,8 @@ def _connections(usage: Usage) -> dict[str, ConnectionUse]:
 def _replica_connections(measured: ByTime, replicas: ByTime, total: ByTime) -> ByTime:
     """Return the connections of one replica of a service to a database that has `total` connections.
 
-    What is `measured` are the connections to the database to which a replica has the most, which may be another database. So
-    the result is limited to an equal share of the total.
+    The metric `measured` is a replica's highest count to any single database, which may be a different database. The result is
+    therefore limited to `total` divided by the service's `replicas`.
     """
     connections = {}
     for time_s, count in measured.items():
@@ -137,7 +145,10 @@ def _hours(usage: Usage, key: Key) -> ByTime:
 
 
 def _use(usage: Usage, name: str, metric: str) -> ByTime:
-    """Return a service's hourly means, and its latest use. The mean of the present hour hides a service that began late in it."""
+    """Return the hourly means of a service's metric, with the median of the latest minutes as a further entry.
+
+    That entry is needed because the mean of the present hour hides a service that began late in the hour.
+    """
     now_s = usage.inputs.now_s
     times_with_replicas = {point.time_s for point in usage.recent.get(Key("service", name, "replicas"), ()) if point.mean}
     points = usage.recent.get(Key("service", name, metric), ())

@@ -1,6 +1,11 @@
-"""Shortens a cluster's capacity plan to one screen: the verdict, what to do, the outlook, and each caveat once.
+"""Shortens a cluster's capacity plan to one screen for `loggos plan`: the verdict, what to do, the outlook, and the caveats.
 
-Every list has a bound, so the length does not grow with the number of nodes or workloads. report.py has all details.
+The *verdict* says whether the cluster copes with today's load and with the loss of any one node. It comes from `plan.today`,
+whose first entry is the prediction with all nodes, and whose further entries each lack one node. `plan.at_load` is the prediction
+for `plan.load_factor` times the load. A *step* is one line under "What to do". A `Filling` forecasts when a disk, volume or
+memory is full, and a `Sizing` is the advice on the CPU and memory that a workload reserves.
+
+Every list has a bound, so the length does not grow with the number of nodes or workloads. The full report has all details.
 """
 
 from __future__ import annotations
@@ -20,9 +25,9 @@ from loggos.capacity.planning.report import QUESTION, TITLE, forecast_sentences,
 from loggos.capacity.planning.sizing import Sizing
 from loggos.planner.report.blocks import BulletList, Document, Section, Tiles
 
-NAMES_MAX: Final = 3  # in one sentence; the rest are counted
-LINES_MAX: Final = 3  # of one kind, such as advice on reservations; the rest are counted
-SAFE_NODES: Final = 3  # the fewest with which a database survives the loss of one
+NAMES_MAX: Final = 3  # the most names in one sentence; further ones are only counted
+LINES_MAX: Final = 3  # the most lines of one kind, such as advice on reservations; further ones are only counted
+SAFE_NODES: Final = 3  # the fewest nodes with which a database survives the loss of one
 
 
 def summary(plan: ClusterPlan) -> Document:
@@ -76,7 +81,10 @@ def _next_filling(fillings: Sequence[Filling]) -> list[str]:
 
 
 def _loss_steps(plan: ClusterPlan) -> list[str]:
-    """Return what helps against the loss of a node. The verdict has named what helps if replicas find no place."""
+    """Return what would let the cluster survive the loss of a node, or nothing if it does already.
+
+    A lack of free CPU or memory on the other nodes is not covered here, because the verdict names its remedy.
+    """
     present, *losses = plan.today
     failed = [loss for loss in losses if not loss.fits]
     if not failed:
@@ -100,7 +108,10 @@ def _needs(plan: ClusterPlan) -> list[str]:
 
 
 def _load_sentences(plan: ClusterPlan, verdict: str) -> list[str]:
-    """Return whether the cluster takes the higher load, without the reasons that `verdict` or the needs have given."""
+    """Return a sentence on whether the cluster takes the higher load. A reason that `verdict` gives is not repeated.
+
+    Return nothing if no service's load was examined, or if `_needs` already says what that load needs.
+    """
     if plan.at_load is None or not plan.at_load.needs or need_sentences(plan.at_load):
         return []
     impact = plan.at_load.impact
@@ -131,7 +142,7 @@ def _sizing_steps(sizes: Sequence[Sizing]) -> list[str]:
 
 
 def _sizing_caveats(sizes: Sequence[Sizing]) -> list[str]:
-    """Return each caveat with its workloads. The rarest comes first, because it says most about them."""
+    """Return each caveat with its workloads. The caveat with the fewest workloads comes first, as the most specific."""
     workloads: dict[str, list[str]] = defaultdict(list)
     for sizing in sizes:
         if sizing.caveat:
@@ -150,6 +161,7 @@ def _bounded(lines: Sequence[str], noun: str, suffix: str = "") -> list[str]:
 
 
 def _named(names: Sequence[str]) -> str:
+    """Return the names as "a, b and c", or as "a, b and 5 more" if they are too many."""
     if len(names) > NAMES_MAX:
         return f"{', '.join(names[: NAMES_MAX - 1])} and {len(names) - NAMES_MAX + 1} more"
     *others, last = names

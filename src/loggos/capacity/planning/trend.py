@@ -1,13 +1,16 @@
-"""Finds steady growth in a series, and the time until it reaches a limit. This is pure, and needs no numpy.
+"""Finds steady growth in a series, such as a disk's use, and the time until it reaches a limit. This module does no I/O.
+
+The forecasts of full disks and the search for memory leaks use it. A trend is *urgent* if it should raise a warning. It is
+*known* if the previous call found it urgent. The rules are then more lenient, so that a warning does not come and go.
 
 The series is examined in several *windows*, from minutes to weeks. Each ends at the latest sample, and is divided into *blocks*.
 Its rate is the median change from one block's median to the next. These rules keep false alarms out:
 
 - A single jump changes at most two of those differences. Growth must show in more of them, including the last, and in the peaks.
 - The rate must be well above the usual falls from block to block, which measure the noise.
-- A rise does not count if similar ones were given back before they reached the limit, as with retention or a nightly backup. Such
-  a rise and its fall are a *tooth*, as in a sawtooth.
-- A short window is not continued far. Nor is growth that levels off, or a history that is too short to show a daily cycle.
+- A rise does not count if similar ones fell again before they reached the limit, as with retention or a nightly backup. Such a
+  rise and its fall are a *tooth*, as in a sawtooth.
+- A short window is not extrapolated far. Nor is growth that levels off, or a history that is too short to show a daily cycle.
 - A node's memory also grows while processes start and warm up, which ends by itself. MEMORY_WINDOWS therefore reach less far.
 """
 
@@ -28,14 +31,14 @@ DAY_S: Final = 86_400
 WEEK_S: Final = 7 * DAY_S
 
 Samples = Mapping[int, float]  # by Unix time; the intervals may differ
-BLOCKS_MIN: Final = 3  # with samples in a window; besides, at most a quarter of its blocks may be missing
-STEADY_SHARE: Final = 0.25  # of the median rate, which the other signs of growth must reach
+BLOCKS_MIN: Final = 3  # A window needs samples in this many blocks, and may lack at most a quarter of its blocks.
+STEADY_SHARE: Final = 0.25  # Growth is steady if the last block, the peaks and most blocks reach this share of the median rate.
 
 
 class Window(NamedTuple):
-    """The last `blocks` times `block_s`. Its trend is urgent if it reaches the limit within `warning_s`.
+    """The last `blocks` blocks of `block_s` each. A trend in it is urgent if it reaches the limit within `warning_s`.
 
-    It says nothing about a time beyond `reach_factor` times `warning_s`.
+    A trend that needs longer than `reach_factor` times `warning_s` is not reported at all.
     """
 
     block_s: int
@@ -44,6 +47,7 @@ class Window(NamedTuple):
     reach_factor: int = 10
 
 
+# Each row has the length of a block, the number of blocks, and the warning time. Longer windows warn further ahead.
 WINDOWS: Final = (
     Window(2 * MINUTE_S, 6, 30 * MINUTE_S),
     Window(6 * MINUTE_S, 5, 4 * HOUR_S),
@@ -51,10 +55,11 @@ WINDOWS: Final = (
     Window(HOUR_S, 4, 8 * HOUR_S),
     Window(3 * HOUR_S, 6, DAY_S),
     Window(DAY_S, 3, 6 * DAY_S),
-    Window(DAY_S, 7, 14 * DAY_S),  # the time to add a disk or a machine
+    Window(DAY_S, 7, 14 * DAY_S),  # Two weeks leave time to add a disk or a machine.
     Window(WEEK_S, 4, 14 * DAY_S),
 )
-MEMORY_WINDOWS: Final = (  # those below a day look at most twice their length ahead, as the planner's forecasts do
+# For memory, a window that is shorter than a day looks at most twice its own length ahead.
+MEMORY_WINDOWS: Final = (
     Window(2 * MINUTE_S, 6, 24 * MINUTE_S, reach_factor=1),
     Window(6 * MINUTE_S, 5, HOUR_S, reach_factor=1),
     Window(20 * MINUTE_S, 5, 200 * MINUTE_S, reach_factor=1),
@@ -63,14 +68,14 @@ MEMORY_WINDOWS: Final = (  # those below a day look at most twice their length a
     *(window for window in WINDOWS if window.block_s >= DAY_S),
 )
 HISTORY_S: Final = 5 * WEEK_S  # older samples are not used
-CLEAR_FACTOR: Final = 4  # times `warning_s`; a warning ends only beyond this, or beyond CLEAR_S
+CLEAR_FACTOR: Final = 4  # A known trend stays urgent until the limit is this many times `warning_s` away, or CLEAR_S.
 CLEAR_S: Final = 28 * DAY_S
-YOUNG_S: Final = 2 * DAY_S  # of history; in less, a daily cycle looks like growth
+YOUNG_S: Final = 2 * DAY_S  # In a history that is shorter than this, a daily cycle looks like growth.
 YOUNG_WARNING_S: Final = 5 * HOUR_S  # With such a history, only a limit that is reached within this time is urgent.
-RISE_MIN: Final = 0.005  # of the limit, within a window
-NOISE_FACTOR: Final = 4  # times the upper quartile of the falls
-NOISE_BLOCKS: Final = 48  # the latest blocks, in which those falls are measured
-CELLS: Final = 24  # of a block; each counts once, however often it was sampled
+RISE_MIN: Final = 0.005  # Within a window, the series must rise by this share of the limit.
+NOISE_FACTOR: Final = 4  # A rate must be this many times the upper quartile of the falls from block to block.
+NOISE_BLOCKS: Final = 48  # The falls are measured in this many of the latest blocks.
+CELLS: Final = 24  # A block is divided into this many *cells* of one sample each, so that densely sampled times weigh no more.
 TOOTH_MARGIN: Final = 1.3  # a rise may be this much higher than the earlier ones that it resembles
 
 
@@ -135,6 +140,7 @@ def _trend(samples: Sequence[tuple[int, float]], limit: float, window: Window, i
     warning_s = min(CLEAR_FACTOR * window.warning_s, CLEAR_S) if is_known else window.warning_s
     if until_s > max(window.reach_factor * window.warning_s, warning_s):
         return None
+    # Noise and earlier teeth are looked for in a longer past. Eight days include the same time of the previous week.
     past = _blocks(samples, window.block_s, HISTORY_S if window.block_s >= DAY_S else WEEK_S + DAY_S)
     if _is_noise(past, per_s, is_known) or _recurs(past, per_s, limit, window, is_known):
         return None
@@ -147,11 +153,13 @@ def _trend(samples: Sequence[tuple[int, float]], limit: float, window: Window, i
 
 
 def _is_freed(blocks: Sequence[_Block], latest: float, window: Window) -> bool:
-    """Return whether the `latest` value shows that a rise has been given back. In a window of days, it never does."""
+    """Return whether the `latest` value has fallen so far that the window's rise is undone. Windows of days ignore one value."""
     if window.block_s >= DAY_S:
         return False
     rise = blocks[-1].middle - blocks[0].middle
-    kept_share = 0.5 if window.block_s <= HOUR_S else 0  # A longer window may hold a cleanup that does not keep up.
+    # With short blocks, losing half of the rise suffices. With longer blocks all of it must go, because the window may include a
+    # periodic cleanup that does not keep up.
+    kept_share = 0.5 if window.block_s <= HOUR_S else 0
     return latest <= blocks[0].middle + kept_share * rise
 
 
@@ -175,9 +183,11 @@ def _is_noise(past: Sequence[_Block], per_s: float, is_known: bool) -> bool:
 
 
 def _levels_off(blocks: Sequence[_Block], room: float) -> bool:
-    """Return whether growth would add less than `room`, if it kept slowing as from the first half to the second."""
+    """Return whether growth would end before it adds `room`, if it kept slowing as from the window's first half to the second."""
     early, late = _rates([blocks[0], blocks[len(blocks) // 2], blocks[-1]])
-    return early * late * (blocks[-1].time_s - blocks[0].time_s) / 2 < (early - late) * room  # the sum of a geometric series
+    # If each further half window grows late / early times as fast as the one before, the remaining growth is a geometric series
+    # with the sum early * late * half_window / (early - late). Multiplying by (early - late) avoids the division.
+    return early * late * (blocks[-1].time_s - blocks[0].time_s) / 2 < (early - late) * room
 
 
 def _is_steady(blocks: Sequence[_Block], per_s_min: float) -> bool:
@@ -188,6 +198,7 @@ def _is_steady(blocks: Sequence[_Block], per_s_min: float) -> bool:
     if len(blocks) == 3:  # a jump within the second block would show in both rates
         signs.append(max(second.low - first.low, last.high - second.high) / (last.time_s - second.time_s))
     pauses = sum(rate < per_s_min for rate in rates)
+    # One pause is tolerated from 6 rates on, and one more for every further 3.
     pauses_max = max(len(rates) - 3, 0) // 3
     return min(signs) >= per_s_min and pauses <= pauses_max
 
@@ -214,7 +225,11 @@ def _rates(blocks: Sequence[_Block]) -> list[float]:
 
 
 def _level(blocks: Sequence[_Block], latest: float, window: Window) -> float:
-    """Return the level from which a trend continues. Over days that is the usual peak, less what has just been freed."""
+    """Return the level from which a trend is extrapolated.
+
+    With short blocks that is the `latest` value. With blocks of days it is the usual peak of a block, since the peak reaches the
+    limit first. That is lowered if `latest` is further below it than a block's usual range, because space has then been freed.
+    """
     if window.block_s < DAY_S:
         return latest
     peak = blocks[-1].middle + median(block.high - block.middle for block in blocks)
@@ -222,12 +237,17 @@ def _level(blocks: Sequence[_Block], latest: float, window: Window) -> float:
 
 
 def _recurs(past: Sequence[_Block], per_s: float, limit: float, window: Window, is_known: bool) -> bool:
-    """Return whether the present rise resembles two earlier ones, or one at this time of the previous day or week."""
+    """Return whether the present rise is probably a tooth, which will fall again before it reaches the limit.
+
+    That is so if it resembles two earlier teeth, or one tooth at this time of the previous day or week.
+    """
     window_s = window.block_s * window.blocks
     *earlier, present = _teeth(past, per_s * window.block_s)
     floor = present.floor
-    if is_known and earlier and floor > earlier[-1].floor + earlier[-1].height / 4:  # too little was given back
+    # If the last fall undid less than three quarters of its tooth, the series grows in spite of its teeth.
+    if is_known and earlier and floor > earlier[-1].floor + earlier[-1].height / 4:
         return False
+    # A similar tooth was at least half as steep, about as high, and would stay below the limit if it began at the present floor.
     similar = [
         tooth
         for tooth in earlier
@@ -238,7 +258,7 @@ def _recurs(past: Sequence[_Block], per_s: float, limit: float, window: Window, 
 
 
 def _teeth(blocks: Sequence[_Block], fall_min: float) -> Iterator[_Tooth]:
-    """Yield each rise of which half, and at least `fall_min`, was given back, and last the present rise."""
+    """Yield each rise that was followed by a fall of half its height and of at least `fall_min`. Yield the present rise last."""
     trough = peak = blocks[0]
     steepest = 0.0
     for block, rate in zip(blocks[1:], _rates(blocks), strict=True):

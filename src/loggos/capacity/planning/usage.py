@@ -1,4 +1,8 @@
-"""Reads what a capacity plan is made from: the fleet's tables, and the history of what its nodes and services have used."""
+"""Fetches the inputs of a capacity plan: the fleet's tables, and the recorded metrics of its nodes and services.
+
+The *fleet* is the part of Loggos that runs services on the nodes. Its *tables* list the nodes, the tasks (such as replicas) and
+the revisions of each service's specification. Each node's *agent* records the metrics, and serves the API that is called here.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +36,9 @@ if TYPE_CHECKING:
 
 HOUR_S: Final = 3_600
 NODE_METRICS: Final = ("task_cpu", "task_memory", "disk", "disk_total")
-# What programs outside Loggos, and the host of a virtual machine, take from a node. They are read for OUTSIDE_S.
+# The metrics of what other programs ("foreign") and the host of a virtual machine ("steal") take from a node, and its totals.
 OUTSIDE_METRICS: Final = ("cpu_total", "foreign_cpu", "steal", "memory_total", "foreign_memory")
-OUTSIDE_S: Final = 7 * DAY_S
+OUTSIDE_S: Final = 7 * DAY_S  # OUTSIDE_METRICS are read for this span.
 WHOLE_HISTORY_S: Final = HISTORY_DAYS * DAY_S
 SERVICE_METRICS: Final = ("cpu", "memory", "replicas", "requests", "in_flight")
 RECENT_METRICS: Final = (*SERVICE_METRICS, "errors", "latency_p50", "latency_p99")
@@ -47,20 +51,18 @@ Points = dict[Key, list[Point]]
 
 @dataclass(slots=True)
 class Usage:
-    """The state of the fleet, and its history: all of it by the hour, and the `recent` samples, one every `sample_s`.
+    """The state of the fleet, and its recorded metrics."""
 
-    `missing` says for each node whose share of the history could not be read why that is. `headrooms` and `standings` come from
-    the agent; an agent of Loggos 0.15 has none.
-    """
-
-    inputs: PlanInputs
-    hourly: Points = field(default_factory=dict)
-    recent: Points = field(default_factory=dict)
-    sample_s: int = 10
-    missing: dict[int, str] = field(default_factory=dict)
+    inputs: PlanInputs  # the fleet's tables, the cluster's members and the present time
+    hourly: Points = field(default_factory=dict)  # the whole history, with one point an hour
+    recent: Points = field(default_factory=dict)  # the latest single samples
+    sample_s: int = 10  # the interval between two samples
+    missing: dict[int, str] = field(default_factory=dict)  # by node, why its part of the history could not be read
+    # By service, the requests that it can take compared with those that it gets. An agent of Loggos 0.15 does not report these.
     headrooms: dict[str, Headroom] = field(default_factory=dict)
+    # Whether each service meets its availability and latency objective. An agent of Loggos 0.15 does not report these.
     standings: list[Standing] = field(default_factory=list)
-    resources: Resources = field(default_factory=Resources)
+    resources: Resources = field(default_factory=Resources)  # the present use and limits of CPU, memory and the like
 
 
 def services_of(tables: Tables) -> dict[str, WorkloadSpec]:
@@ -112,6 +114,7 @@ def _read_points(api: FleetClient, usage: Usage, query: Query) -> Points:
 
 
 def _add_nodes(api: FleetClient, usage: Usage) -> None:
+    """Add the nodes' metrics to `usage`."""
     usage.hourly |= _read_points(api, usage, Query("node", metrics=NODE_METRICS, since_s=WHOLE_HISTORY_S, step_s=HOUR_S))
     try:
         usage.hourly |= _read_points(api, usage, Query("node", metrics=OUTSIDE_METRICS, since_s=OUTSIDE_S, step_s=HOUR_S))
@@ -122,6 +125,7 @@ def _add_nodes(api: FleetClient, usage: Usage) -> None:
 
 
 def _read_standings(api: FleetClient) -> list[Standing]:
+    """Return whether each service meets its objective, or an empty list if the agent is too old to report that."""
     try:
         return api.send(OBJECTIVES_STANDING(), retry_s=RETRY_S).services
     except AdminError as error:
@@ -131,11 +135,13 @@ def _read_standings(api: FleetClient) -> list[Standing]:
 
 
 def _add_service(api: FleetClient, usage: Usage, name: str, *, has_routes: bool) -> None:
+    """Add a service's metrics to `usage`. A service that `has_routes` gets visitors' requests, and so has a headroom too."""
     headroom = ask_headroom(api, name) if has_routes else None
     if headroom is not None:
         usage.headrooms[name] = headroom
     usage.hourly |= _read_points(api, usage, Query("service", (name,), SERVICE_METRICS, since_s=WHOLE_HISTORY_S, step_s=HOUR_S))
     has_requests = Key("service", name, "requests") in usage.hourly
+    # Estimating a capacity from requests needs all single samples. Otherwise the latest minutes suffice.
     since_s = RECENT_SAMPLES * usage.sample_s if has_requests else LATEST_S
     usage.recent |= _read_points(api, usage, Query("service", (name,), RECENT_METRICS, since_s=since_s))
 
@@ -147,7 +153,7 @@ def _add_connections(api: FleetClient, usage: Usage, names: tuple[str, ...]) -> 
 
 
 def read_sizing(api: FleetClient, spec: WorkloadSpec) -> Sizing:
-    """Return the advice on a workload's reservation. Raises what `FleetClient.send` raises."""
+    """Return the advice on the CPU and memory that a workload should reserve. Raises what `FleetClient.send` raises."""
     history = read_history(api, spec, with_nodes=True)
     return sizing_of(spec, history.series, history.step_s, history.missing, history.setting)
 

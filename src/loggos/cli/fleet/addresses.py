@@ -1,4 +1,8 @@
-"""Tells the user where the proxy serves what was deployed."""
+"""Prints, after a deployment, at which addresses the deployed services can be reached.
+
+A *route* is a host name with an optional path, by which the cluster's reverse proxy sends requests to a service. The proxy is
+itself a service, named PROXY, whose *tasks* are its replicas on the nodes.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def show_routes(api: FleetClient, routes: Sequence[str]) -> Details | None:
-    """Print where the routes are served, and return the proxy's details, or None if the user may not view them."""
+    """Print where the routes are served. Return the proxy's details, or None if they cannot be read, as for lack of rights."""
     hosts = ", ".join(routes)
     proxy = None
     try:
@@ -45,6 +49,8 @@ def show_routes(api: FleetClient, routes: Sequence[str]) -> Details | None:
 def site_url(proxy: Details, routes: Sequence[str]) -> str:
     """Return the URL of the route with the shortest path, or "" if no proxy is ready or a browser can open no route."""
     ready_proxies = [task for task in proxy.tasks if task.state == "ready"]
+    # A browser can open a route for any host, or for one named host. It cannot open a wildcard, or a TCP route, which has no
+    # host.
     pages = [route for route in map(split_route, routes) if route.host == ANY_HOST or (route.host and not route.is_wildcard)]
     if not ready_proxies or not pages:
         return ""

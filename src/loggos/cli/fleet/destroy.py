@@ -1,7 +1,9 @@
-"""`loggos fleet destroy`, and the question that precedes a removal on a terminal.
+"""`loggos fleet destroy`, which deletes an application with all its data, and the confirmation of `--remove`, which keeps data.
 
-Both show an *inventory*, in which the cluster lists what a removal would delete (`goes`) and what it would leave (`stays`). While
-the live nodes are destroying an application, its inventory `is_busy` and lists nothing.
+An *application* is a group of *workloads* (services and batch tasks) that are deployed together. Their names begin with "APP.".
+Both commands show an *inventory*, in which the cluster lists what a removal would delete (`goes`) and what it would leave
+(`stays`). While the live nodes are destroying an application, its inventory `is_busy` and lists nothing. `down_nodes` are the
+nodes that are down, and so have yet to delete their part.
 """
 
 from __future__ import annotations
@@ -40,6 +42,7 @@ def should_ask(yes: bool) -> bool:
 
 
 def _inventory(api: FleetClient, name: str, *, is_destroyed: bool) -> Inventory:
+    """Return what a removal of `name` would delete and leave: by `fleet destroy` if `is_destroyed`, and else by `--remove`."""
     return api.send(APP_INVENTORY(name=name, is_destroyed=is_destroyed), retry_s=OUTAGE_S)
 
 
@@ -52,7 +55,7 @@ def inventory_lines(inventory: Inventory) -> Iterator[str]:
 
 
 def data_of(api: FleetClient, workload: str) -> list[Item]:
-    """Return the volumes and the archive of a workload, which need not exist any more, as far as the cluster can list them."""
+    """Return the volumes and the database archive of a workload, which may have been removed, or [] if they cannot be listed."""
     with suppress(AdminError):  # The caller then asks its question without this list.
         return [each for each in _inventory(api, workload, is_destroyed=False).stays if each.kind in ("volume", "archive")]
     return []
@@ -62,7 +65,7 @@ def confirm_removal(api: FleetClient, names: Sequence[str]) -> None:
     """List what `--remove` deletes and leaves of workloads and of applications ("APP."), and ask. Raises CommandError."""
     try:
         inventories = [_inventory(api, name, is_destroyed=False) for name in names]
-    except AdminError as error:  # from an earlier version, or while Loggos files is down
+    except AdminError as error:  # The nodes run an earlier version, or the cluster's file store is down.
         confirm(f"This removes {', '.join(name.removesuffix('.') for name in names)}. What goes cannot be listed: {error}")
         return
     goes = dict.fromkeys(item for inventory in inventories for item in inventory.goes)
@@ -107,6 +110,7 @@ def destroy(
 
 
 def _require_typed_name(name: str, inventory: Inventory) -> None:
+    """Show the inventory, and raise an error unless the user types the application's name on a terminal."""
     with redirect_stdout(sys.stderr):  # standard output may be JSON
         print(*inventory_lines(inventory), sep="\n", flush=True)
         if not should_ask(yes=False):
@@ -116,18 +120,22 @@ def _require_typed_name(name: str, inventory: Inventory) -> None:
 
 
 def _await_end(api: FleetClient, name: str, timeout_s: float) -> Inventory:
-    """Return what is left once only nodes that are down have anything. Raises CommandError after `timeout_s`."""
+    """Wait until only nodes that are down have data of the application, and return the inventory of what is left.
+
+    Raises CommandError after `timeout_s`, unless that is 0, or if the application has been deployed again meanwhile.
+    """
     deadline_s = time.monotonic() + (timeout_s or float("inf"))
     shown_failure = ""
     while True:
         try:
             left = _inventory(api, prefix_of(name), is_destroyed=True)
         except AdminError as error:
-            if error.status != HTTPStatus.BAD_GATEWAY:  # which means that a service behind the agent has failed
+            # 502 means that a service which the node had to ask has failed, so keep polling.
+            if error.status != HTTPStatus.BAD_GATEWAY:
                 raise
             left = Inventory(is_busy=True, failure=str(error))
         for item in left.goes:
-            if item.kind != "volume":  # Only volumes can be left of a destroyed application, so this is of a later one.
+            if item.kind != "volume":  # Only volumes can remain, so any other item is from a later deployment.
                 raise CommandError(Situation.NEGATIVE_RESULT, f"{name} was destroyed, but is in use again: it has the {item}")
         if not left.is_busy and all(volume.node in left.down_nodes for volume in left.goes):
             return left
@@ -141,7 +149,7 @@ def _await_end(api: FleetClient, name: str, timeout_s: float) -> Inventory:
 
 
 def _report(name: str, before: Inventory, after: Inventory | None, *, is_started: bool, as_json: bool) -> None:
-    """Print the result. `after` is None if the command has not waited for the removal."""
+    """Print the result from the inventories `before` and `after` the removal. `after` is None if the command has not waited."""
     down_nodes = after.down_nodes if after else ()
     left = after.goes if after else ()
     if not is_started:

@@ -1,7 +1,8 @@
-"""`loggos fleet promote` and `expire`: release what an environment has run, and remove a preview before its time.
+"""`loggos fleet promote`, which deploys what an environment has run, and `loggos fleet expire`, which removes a preview early.
 
-An environment, such as staging, is a separate application that is deployed from the same fleet file as its base application. A
-preview is an environment for one branch, which expires.
+A *fleet file* (fleet.toml) describes an application, and a *release* is one numbered deployment of it. An *environment*, such as
+staging, is a separate application that is deployed from the same fleet file as its *base* application. A *preview* is an
+environment for one git branch, which expires.
 """
 
 from __future__ import annotations
@@ -51,9 +52,11 @@ def promote(
     if not environment or to in ("", environment):
         raise InputError("name an environment, and another one or none with --to")
     source = read_chosen(file, environment)
+    # The file's settings for the whole cluster, such as those of the proxy, are left out of a promotion.
     target = without_shared_tables(read_chosen(file, to), options.as_json)
     name = source.application
     with fleet_client(options.cluster) as api:
+        # 0 asks for the last release that has succeeded.
         promoted = api.send_through_election(APP_PROMOTABLE(application=name, release=release or 0))
         number = promoted.number
         if promoted.is_withdrawn:
@@ -82,7 +85,7 @@ def expire(
     with fleet_client(options.cluster) as api:
         applications = api.send_through_election(APP_LIST()).applications
     for application in applications:
-        environment = application.environment  # Its branch is "" unless it is a preview.
+        environment = application.environment  # Only a preview's environment has a branch.
         if branch and environment and environment.base == base and environment.branch == branch:
             destroy(options, application.name, confirmed=application.name)
             return

@@ -1,8 +1,10 @@
-"""Reads a cluster's state for the what-if engine (capacity/impact/), and prints its answer.
+"""Reads a cluster's state for the what-if engine, and prints the engine's prediction.
 
-The question is a *scenario*, such as the loss of some nodes or a higher load. The answer has its *impact* on each workload, the
-replicas that each service *needs* for the load, and the impact of the further *loss* of each single node. *Holdings* are the
-cluster's members and the data that they store, which the admin API reports.
+`loggos plan what-if` and `loggos members remove --dry-run` use this module. The question is a *scenario*, such as the loss of
+some nodes or a higher load. The answer has the scenario's *impact*, with the *fate* of each workload (such as "stops"). It also
+has the replicas that each service *needs* for the load, and the impact of the further *loss* of each single node.
+
+The *fleet* is the optional part of Loggos that runs workloads. *Holdings* are the cluster's members and the data that they store.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.placement.tables import Tables
 from loggos.protocols.api.members import MemberView
 
-LIMITS_SHOWN: Final = 5
+LIMITS_SHOWN: Final = 5  # the most lines in the section "Limits", which shows how full the scarcest resources would be
 _HEADINGS: Final = {  # by the fate of a workload, in the order in which they are printed
     "stops": "Stops",
     "read-only": "Takes no writes",
@@ -41,7 +43,7 @@ _HEADINGS: Final = {  # by the fate of a workload, in the order in which they ar
 
 
 def admin_client(cluster: ClusterChoice) -> AdminClient:
-    """Return a client of the admin API of the cluster that `fleet_client` connects to."""
+    """Return a client of the chosen cluster's admin API, which reports the holdings."""
     target = cluster.managed
     return AdminClient(admin_addresses(target, target.profile), target.profile)
 
@@ -50,12 +52,14 @@ def read_any_cluster(fleet: FleetClient, holdings: Holdings | None) -> ClusterSt
     """Return the state of a cluster, which need not run the fleet. Raises what `FleetClient.send` raises."""
     if holdings is not None and not holdings.has_fleet:
         return ClusterState(Tables((), (), ()), holdings.members, holdings)
+    # Entrances are the nodes to which DNS sends the visitors of each host name.
     return with_entrances(state_of(read_usage(fleet), holdings))
 
 
 def show_removal(api: AdminClient, members: Sequence[MemberView], node: int, *, as_json: bool) -> bool:
     """Print what the cluster would be like once a node has been drained and removed. Return False if something fails."""
     holdings = read_holdings(lambda: api)
+    # A client names a cluster by the addresses of its nodes' ZooKeeper ports.
     cluster = ",".join(member.zookeeper for member in members if member.zookeeper)
     try:
         with FleetClient(cluster, api.profile) as fleet:
@@ -92,6 +96,7 @@ def answer_lines(result: Answer, scenario: Scenario, nodes: int) -> Iterator[str
         *wording.need_sentences(result),
         wording.binding_sentence(impact, scenario.load),
     ]
+    # A single node has no further losses to examine, but the output must still say that its loss is not survived.
     if result.losses or nodes == 1:
         sentences.append(wording.losses_sentence(result.losses, nodes))
     yield styled(_question(scenario), bold=True)
@@ -112,7 +117,7 @@ def answer_lines(result: Answer, scenario: Scenario, nodes: int) -> Iterator[str
 
 
 def _question(scenario: Scenario) -> str:
-    """Return the heading, which says in words what was asked."""
+    """Return the heading, which says in words what was asked. The *busy load* is each service's load at its busy times."""
     clauses = []
     if scenario.added:
         clauses.append(f"with {len(scenario.added)} more {'nodes' if len(scenario.added) > 1 else 'node'}")
@@ -127,7 +132,7 @@ def _question(scenario: Scenario) -> str:
 
 
 def _effects(impact: Impact) -> Iterator[str]:
-    """Yield a section for each fate. The workloads that need no explanation share its last line."""
+    """Yield a section for each fate, with a line for each workload that has a reason, and one line that names all others."""
     for fate, heading in _HEADINGS.items():
         effects = [effect for effect in impact.effects if effect.fate == fate]
         lines = [f"{effect.name}: {effect.why}" for effect in effects if effect.why]

@@ -1,4 +1,9 @@
-"""`loggos fleet local`: run the working copy in the terminal, with its databases and bucket on a local node."""
+"""The command `loggos fleet local`, which runs a project's services from its source folder in the terminal, for development.
+
+The project's *fleet file* (fleet.toml) describes the services, and the databases and the S3 bucket that they need. A Loggos node
+on this machine provides those. The *release command* is the file's step before each deployment, such as a migration. This module
+only declares the options. The implementation is imported on use, so that other commands start without loading it.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,12 @@
-"""The steps of `loggos fleet local`, and what it prints. local/working_copy/ has their parts.
+"""Implements `loggos fleet local`, which runs a project's services from its source folder in the terminal, for development.
 
-The command starts a local node for the project, which runs the fleet file's databases and the proxy. The project's own services
-run as children of this command, from the working copy, and restart after each edit. For each of its workloads, the node runs an
-idle *stand-in*. The command copies the stand-in's variables, so a service gets the addresses that it would get in a cluster.
+The project's *fleet file* describes its *workloads*: services, batch tasks and databases. It may have a *release command*, such
+as a migration, which runs before the services start. A service with a *route* gets HTTP requests through Loggos's reverse proxy.
+
+The command starts a local Loggos node for the project, which runs the databases and the proxy. The project's own services run as
+children of this command, and restart after each edit. For each of those workloads, the node runs an idle placeholder process, a
+*stand-in*. The command copies the stand-in's environment variables, so a service gets the addresses that it would get in a
+cluster.
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ from loggos.local.working_copy.variables import overridden, process_variables, r
 from loggos.node.ports import is_free
 
 USUAL_PORTS: Final = range(8_000, 8_100)  # the proxy gets the first of these that is free
-START_S: Final = 300.0  # enough to install Patroni, and to create a database
+START_S: Final = 300.0  # the longest wait for the node's workloads; enough to install Patroni, and to create a database
 POLL_S: Final = 0.3  # between two checks for an edit, or for a stand-in
 NOT_FOUND: Final = 127  # a shell's exit code for a command that it cannot find
 _SIGNALLED: Final = 128  # a shell adds to this the number of the signal that has ended a command
@@ -71,7 +75,7 @@ def run_locally(path: Path, command: Sequence[str], port: int | None) -> int:
         raise InputError(f"{file.path} has no service that runs from a folder: name a command after --")
     directory = directory_of(file.path.parent, file.application)
     with exiting_on_signals(), running_cluster(directory, _say) as cluster, FleetClient(cluster, None) as api:
-        with exclusively(directory):
+        with exclusively(directory):  # Several of these commands may share the node, but only one deploys at a time.
             _deploy(api, file, local_specs(file, specs, port or _site_port(api)))
         programs = _programs(api, file, specs, dotenv, cluster)
         if command:
@@ -85,7 +89,10 @@ def run_locally(path: Path, command: Sequence[str], port: int | None) -> int:
 def _programs(
     api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], dotenv: dict[str, str], cluster: str
 ) -> dict[str, Program]:
-    """Return how to run each workload on this machine, by its name. Say which variables differ from what the user has set."""
+    """Return how to run each workload on this machine, by its name, and print which variables differ from the user's own.
+
+    A variable that names a database on another machine is dropped, so that local code does not use such a database by accident.
+    """
     programs = {}
     replaced: set[str] = set()
     remote: set[str] = set()
@@ -125,6 +132,7 @@ def _say_what_differs(file: FleetFile, replaced: set[str], remote: set[str]) -> 
 
 
 def _read_dotenv(path: Path) -> dict[str, str]:
+    """Return the variables in a .env file, or none if it is missing or has no assignment. Raises InputError."""
     try:
         raw = path.read_bytes() if path.is_file() else b""
     except OSError as error:
@@ -141,7 +149,7 @@ def _services(file: FleetFile) -> list[WorkloadSpec]:
 
 
 def _site_port(api: FleetClient) -> int:
-    """Return the port that the proxy has, since another command may be using it, or else a free one."""
+    """Return the port of the running proxy, since another command may be using it, or else a free port."""
     if api.send_through_election(FLEET_LIST(names=(PROXY,))).workloads:
         proxy = _details(api, PROXY)
         if any(_is_running(task.pid, task.id) for task in proxy.tasks if task.state == "ready"):
@@ -150,7 +158,7 @@ def _site_port(api: FleetClient) -> int:
 
 
 def _deploy(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec]) -> None:
-    """Apply the specifications, and wait for all of them. Raises LoggosError."""
+    """Deploy the specifications to the local node, and wait until all are ready. Explain any failure, and raise LoggosError."""
     submission = call_apply(api, Submit(specs=tuple(specs), may_replace=True))
     for refusal in submission.refusals:
         raise file.error(refusal.name, refusal.key, refusal.reason)
@@ -159,6 +167,8 @@ def _deploy(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec]) ->
         _say(f"Creating {' and '.join(created)}.")
     # With as_json, these waits print no progress.
     application, release = await_release(api, submission.application, submission.release, START_S, as_json=True)
+    # The release, which is this deployment, assigns most revisions. Databases are not part of it, and keep those of the
+    # submission.
     revisions = {each.name: release.revisions.get(each.name, each.revision) for each in submission.workloads}
     statuses = await_rollout(api, revisions if release.state == "done" else {}, START_S, as_json=True)
     for status in statuses or application.workloads:
@@ -173,7 +183,10 @@ def _details(api: FleetClient, name: str) -> Details:
 
 
 def _is_running(pid: int, task: int) -> bool:
-    """Return whether a process is a task's. Just after the node has started, its rows are still those of its last run."""
+    """Return whether the process `pid` is alive and belongs to `task`.
+
+    Just after the node has started, it still reports the process ids from before its restart.
+    """
     with suppress(psutil.Error):
         return psutil.Process(pid).environ().get("LOGGOS_TASK") == str(task)
     return False
@@ -193,8 +206,9 @@ def _stand_in_variables(api: FleetClient, name: str) -> dict[str, str]:
 
 
 def _run_command(command: Sequence[str], like: Program) -> int:
-    """Run a command with a program's variables, here and on this terminal, from which it also gets Ctrl-C."""
-    signal.signal(signal.SIGINT, lambda *_: None)  # Unlike SIG_IGN, this is not inherited.
+    """Run a command on this terminal with the variables of `like`, and return its exit code as a shell would."""
+    # Ctrl-C reaches the child from the terminal, and must not end this process first. Unlike SIG_IGN, a handler is not inherited.
+    signal.signal(signal.SIGINT, lambda *_: None)
     try:
         process = subprocess.Popen(expand(command, like.variables), env=like.variables)
     except OSError as error:
@@ -226,7 +240,7 @@ def _serve(api: FleetClient, file: FleetFile, programs: dict[str, Program]) -> N
             if _prepare(file, programs, processes):
                 for spec in services:
                     processes.start(programs[spec.name])
-            edits.changed()  # The build and the release command may have written source files.
+            edits.changed()  # Discard the edits that the build and the release command have made.
             changed = _await_edit(edits, processes)
             if file.path.resolve() in changed:
                 _say(f"To take up the change of {file.path.name}, run this command again.")
@@ -237,6 +251,7 @@ def _serve(api: FleetClient, file: FleetFile, programs: dict[str, Program]) -> N
 
 
 def _say_what_is_left_out(file: FleetFile, services: Sequence[WorkloadSpec]) -> None:
+    """Print which workloads are not started, and that the file's `build` command is skipped, if it is."""
     others = [spec for spec in processes_of(file) if spec not in services and not is_release_command(spec)]
     if others:
         names = ", ".join(_short_name(spec) for spec in others)

@@ -1,6 +1,10 @@
-"""Turns the options of `loggos fleet logs` into a search, and prints its lines with their times and sources.
+"""Turns the options of `loggos fleet logs` into a search of the nodes' logs, and prints the lines with their times and sources.
 
-A regular expression is evaluated here, so that none can occupy a node. The nodes get a plain text that each match must contain.
+The nodes return *entries* in *pages*. An entry is one line of a task's output, or several that belong together, such as a
+traceback. A *notice* is an entry that Loggos itself has added, mainly to report lines that it had to drop.
+
+A regular expression is evaluated in this process, so that a slow one cannot occupy a node. The nodes only filter by plain texts,
+of which each match must contain one.
 """
 
 from __future__ import annotations
@@ -28,13 +32,15 @@ if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 TERMINAL_LINES: Final = 1_000  # the default of --lines on a terminal, without --since
-BATCH_ENTRIES: Final = 500  # in one write
-PATTERN_S_MAX: Final = 2  # of CPU time for one page, which takes a sound pattern some milliseconds
+BATCH_ENTRIES: Final = 500  # the most entries in one write to the terminal
+PATTERN_S_MAX: Final = 2  # the CPU time allowed for matching one page; a sound pattern needs some milliseconds
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.IGNORECASE)
-_TIME_OF_DAY: Final = re.compile(r"\s*\d\d?:")
-# A regular expression without groups or unusual escapes, whose alternatives can be found by splitting it at each "|".
+_TIME_OF_DAY: Final = re.compile(r"\s*\d\d?:")  # the beginning of a time without a date, such as 14:03
+# Matches a regular expression whose alternatives can be found by splitting it at each "|". It may consist of: any character but a
+# backslash or a bracket; the escapes \d \w \s \b, their capitals, and \. ; a class such as [a-z]; and a count such as {2,3}.
 _SIMPLE_PATTERN: Final = re.compile(r"(?:[^\\()\[\]{}]|\\[dDwWsSbB.]|\[[\w-]+\]|\{[\d,]+\})*")
-# The parts of such an expression that are not plain text which every match must contain.
+# Matches the parts of such an expression that are not required plain text. The branches are: any atom with ?, * or a count after
+# it; an escape; a class; a count; and a single metacharacter. Splitting at these leaves the texts that every match contains.
 _NOT_LITERAL: Final = re.compile(r"(?:\\.|\[.*?\]|.)(?:[?*]|\{.*?\})|\\.|\[.*?\]|\{.*?\}|[.^$+?*]")
 
 
@@ -47,6 +53,7 @@ def read_filter(
     """
     if (ignores_case or is_regex) and not patterns:
         raise InputError("--ignore-case and --regex apply to --grep: add the text to find")
+    # Bytes of the command line that are not UTF-8 become escapes such as \xff, so that they can be sent.
     patterns = [pattern.encode(errors="surrogateescape").decode(errors="backslashreplace") for pattern in patterns]
     if len(patterns) > TEXTS_MAX or any(len(pattern) > TEXT_CHARS_MAX or "\n" in pattern for pattern in patterns):
         raise InputError(f"--grep takes up to {TEXTS_MAX} texts, each of one line and {TEXT_CHARS_MAX:,} characters: use fewer")
@@ -54,7 +61,7 @@ def read_filter(
     texts = required_texts(patterns) if is_regex else tuple(patterns)
     wanted = Filter(since_us=since_us, until_us=until_us, texts=texts if all(texts) else (), ignores_case=ignores_case, task=task)
     if not is_regex:
-        return wanted, list  # which selects every line
+        return wanted, list  # As the selecting function, `list` keeps every entry.
     flags = re.MULTILINE | re.IGNORECASE if ignores_case else re.MULTILINE
     try:
         return wanted, partial(_matching, [re.compile(pattern, flags) for pattern in patterns])
@@ -63,7 +70,10 @@ def read_filter(
 
 
 def read_range(since: str, until: str, now_ms: int) -> tuple[int, int]:
-    """Return both times in microseconds. A time of day that has yet to come is yesterday's. Raises InputError."""
+    """Return --since and --until in Unix microseconds, with 0 and about NEVER_US for an open end. Raises InputError.
+
+    If --since is a time of day that has yet to come, it means yesterday. So does --until, if the range then is not empty.
+    """
     since_ms = _moment_ms(since, now_ms) if since else 0
     until_ms = _moment_ms(until, now_ms) if until else NEVER_US // 1000
     if since_ms > now_ms and _TIME_OF_DAY.match(since):
@@ -78,13 +88,17 @@ def read_range(since: str, until: str, now_ms: int) -> tuple[int, int]:
 
 
 def _moment_ms(text: str, now_ms: int) -> int:
+    """Return the Unix milliseconds for a time on the command line. A day without a time means its midnight."""
     if text == "now":
         return now_ms
     return parse_moment(f"{text} 00:00" if _DAY.fullmatch(text) else text, now_ms)
 
 
 def required_texts(patterns: Sequence[str]) -> tuple[str, ...]:
-    """Return plain texts such that every match of the regular expressions contains one. Return none if that is not obvious."""
+    """Return plain texts such that every match of the regular expressions contains one, or () if that is not obvious.
+
+    Each text is the longest literal part of one alternative.
+    """
     if not all(map(_SIMPLE_PATTERN.fullmatch, patterns)):
         return ()
     texts = tuple(max(_NOT_LITERAL.split(branch), key=len) for pattern in patterns for branch in pattern.split("|"))
@@ -119,9 +133,10 @@ def _stamp(time_us: int, *, is_utc: bool) -> str:
 
 
 class LinePrinter:
-    """Prints entries line by line. Unless `is_merged`, only standard output goes to standard output.
+    """Prints entries line by line, as text or as JSON.
 
-    With `sums_losses`, notices of dropped lines are not printed, but added up for `losses`.
+    With `is_merged` all entries go to standard output. Otherwise only a task's standard output does, and the rest goes to
+    standard error. With `sums_losses`, notices of dropped lines are not printed, but added up for `losses`.
     """
 
     def __init__(self, *, as_json: bool, is_merged: bool, sums_losses: bool) -> None:
@@ -151,11 +166,13 @@ class LinePrinter:
         self._notices = []
         if not notices:
             return []
+        # Times are shown cut to whole seconds, so the end is moved 1.5 s later, for the period to include the last notice.
         period = f"between {moment(notices[0].time_us)} and {moment(notices[-1].time_us + 1_500_000)}"
         return [f"{sum(notice.dropped for notice in notices):,} lines were dropped {period}, so they were not searched"]
 
     @staticmethod
     def _lines(entry: Entry) -> str:
+        """Format an entry as text. Each of its lines begins with the time, the release's number, the workload and the task."""
         stamp = _stamp(entry.time_us, is_utc=False) if entry.time_us else "(no time)".ljust(23)
         release = f" r{entry.release}" if entry.release else ""
         author = "loggos: " if entry.stream == NOTICES else ""
@@ -164,6 +181,7 @@ class LinePrinter:
 
     @staticmethod
     def _objects(entry: Entry) -> str:
+        """Format an entry as one JSON object for each line. "text" is the readable form, and "line" is what the task wrote."""
         stamp = f'"{_stamp(entry.time_us, is_utc=True)}Z"' if entry.time_us else "null"
         source = f'"workload": {json.dumps(entry.workload)}, "release": {entry.release or "null"}, "task": {entry.task}'
         start = f'{{"time": {stamp}, {source}, "node": {entry.node}, "stream": {json.dumps(entry.stream)}'
@@ -174,18 +192,23 @@ class LinePrinter:
 def print_search(
     api: FleetClient, name: str, wanted: Filter, select: Select, printer: LinePrinter, lines: int | None, is_following: bool
 ) -> None:
-    """Print the last `lines` that a search finds, or all of them for None. Warn on standard error of what is missing."""
+    """Print the last `lines` that a search finds, or all of them for None. Warn on standard error of what is missing.
+
+    `name` is a workload, or an application as "APP.". `wanted` and `select` come from `read_filter`.
+    """
     search = LogSearch(api, name, wanted, select=select, will_follow=is_following)
     is_bounded = lines is None and not wanted.since_us and sys.stdout.isatty()
     count = TERMINAL_LINES if is_bounded else lines
     entries = search.entries() if count is None else iter(search.last(count))
     while batch := list(islice(entries, 1 if printer.sums_losses else BATCH_ENTRIES)):
         printer.write(batch)
+    # An empty result may be due to a wrong task id, or to a workload that the cluster does not know. `is_cut` means that earlier
+    # lines were found and left out. An application's name has been checked by the caller.
     may_be_misspelled = not search.is_cut and (wanted.task or not search.facts.is_known) and not name.endswith(".")
     is_filtered = wanted != Filter() or printer.sums_losses
     if not printer.count and may_be_misspelled:
         if not wanted.since_us and not printer.sums_losses:
-            read_logs(api, name, task=wanted.task, tail_bytes=1)  # raises the error that names a similar workload
+            read_logs(api, name, task=wanted.task, tail_bytes=1)  # For a wrong name, this raises a helpful error.
         elif not search.facts.is_known:
             warn(f"there is no workload {name}, and no line of a removed one matches: see `loggos fleet ls --all`")
     elif not printer.count and is_filtered and not is_following and count != 0:

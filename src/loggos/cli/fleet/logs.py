@@ -1,4 +1,7 @@
-"""`loggos fleet logs`. It also works without a quorum.
+"""`loggos fleet logs`, which prints the output of the programs that the cluster runs. It also works without a quorum.
+
+A *workload* is a service or a batch job, and an *application* is a group of workloads that are named "APP.NAME". A *task* is one
+replica of a service, or one attempt at a *run* of a batch job. The *agent* is the node's process that answers this command.
 
 The command prints output in one of two ways. A *search* returns lines with times, merged from all nodes, and log_lines.py prints
 them. *Raw* output is the bytes of each task's two streams, and this module prints it. An application and its services get a
@@ -33,7 +36,7 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-LINE_BYTES: Final = 1024  # of raw output, read for each line that is asked for; longer lines give fewer
+LINE_BYTES: Final = 1024  # For --lines, this many bytes of raw output are read per line, so longer lines give fewer.
 POLL_S: Final = 0.5  # between two reads of all raw output of an application
 _SINCE: Final = "Only lines from this time on, such as 1h, 14:03 or 2026-01-31"
 _GREP: Final = "Only the lines and whole tracebacks that contain this text. Repeat it to find any of several"
@@ -81,7 +84,8 @@ def logs(
                 print_search(api, f"{application.name}." if application else name, wanted, select, printer, lines, is_following)
                 return
             except AdminError as error:
-                # An older agent lacks the route, and a user may have rights on each workload, but not on their prefix.
+                # Fall back to raw output if the agent is too old to search, or if the user has rights on each workload but not on
+                # the whole application. That is impossible if the options need a search, or if lines have already been printed.
                 may_read_raw = error.code in (ErrorCode.UNKNOWN_ENDPOINT, ErrorCode.FORBIDDEN)
                 needs_search = is_search or bool(application and task)
                 if needs_search or printer.count or not may_read_raw:
@@ -137,7 +141,7 @@ def _application_logs(
             try:
                 more = read_logs(api, name, cursor, retry_s=OUTAGE_S)
             except AdminError as error:
-                if error.code is not ErrorCode.NOT_FOUND:  # A release may just have removed it.
+                if error.code is not ErrorCode.NOT_FOUND:  # A deployment may just have removed the workload.
                     raise
                 continue
             for note in sorted(set(more.cursor.notes) - set(cursor.notes)):
@@ -152,9 +156,10 @@ def _application_logs(
 
 def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | None, *, task: int = 0, run: int = 0) -> Logs:
     """Print what a workload has written so far, or its last `lines`, and return the last response."""
+    # 0 reads all output. One more line is read than was asked for, because the first may be cut.
     tail_bytes = 0 if lines is None else (lines + 1) * LINE_BYTES
     kept: dict[tuple[int, str], list[Output]] = {}  # by task and stream
-    notes: dict[str, None] = {}
+    notes: dict[str, None] = {}  # an ordered set of the agent's warnings about missing output
     for latest in _existing_output(api, name, tail_bytes=tail_bytes, task=task, run=run):
         notes |= dict.fromkeys(latest.cursor.notes)
         for output in latest.output:
@@ -171,7 +176,10 @@ def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | 
 
 
 def _existing_output(api: FleetClient, name: str, *, tail_bytes: int, task: int, run: int) -> Iterator[Logs]:
-    """Yield what tasks had written at the first call, so that this ends even while they write faster than it reads."""
+    """Yield responses until the output that existed at the first request has been read.
+
+    This bound lets the command end even while the tasks write faster than it reads.
+    """
     latest = read_logs(api, name, None, tail_bytes=tail_bytes, task=task, run=run)
     unread_bytes = {(output.task, output.stream): output.remaining for output in latest.output}
     yield latest
@@ -184,5 +192,6 @@ def _existing_output(api: FleetClient, name: str, *, tail_bytes: int, task: int,
 
 
 def _last_lines(pieces: Sequence[Output], count: int) -> Output:
+    """Join the consecutive `pieces` of one stream, and return their last `count` lines as one piece."""
     lines = b"".join(piece.data for piece in pieces).splitlines(keepends=True)
     return msgspec.structs.replace(pieces[0], data=b"".join(lines[-count:]) if count else b"")

@@ -1,6 +1,7 @@
-"""`loggos plan measure`: starts a measurement, prints its progress, and then the service's headroom.
+"""`loggos plan measure`: starts a load test of a service, prints its progress, and then prints the service's headroom.
 
-The agent runs the measurement, which finds the requests per second that one replica can take. The *headroom* compares what all
+A node's *agent* (its process for managing services) runs the test, which is called a *measurement*. It finds the requests per
+second that one replica can take within the service's *objective* for latency and availability. The *headroom* compares what all
 replicas can take with the load that the service gets when it is busy.
 """
 
@@ -30,10 +31,12 @@ if TYPE_CHECKING:
     from loggos.fleet.state.headroom import Headroom
     from loggos.fleet.state.measurements import Measurement
 
-RETRY_S: Final = 5.0  # an agent ends a measurement whose client is silent for longer
+RETRY_S: Final = 5.0  # Polling is retried only for this long, because the agent ends a measurement whose client stays silent.
 DURATION: Final = WHOLE_SECONDS.within("30s", "1h")
-_NOTABLE_GAIN: Final = 1.02  # above this factor, the output explains why the replicas take more than the sum of their capacities
-_URL_PUNCTUATION: Final = "/?&=%:+,;@!$'()*[]"  # which is sent as the user has typed it
+# Several replicas can take more than the sum of their capacities, because they share bursts. The output explains that if the gain
+# exceeds this factor.
+_NOTABLE_GAIN: Final = 1.02
+_URL_PUNCTUATION: Final = "/?&=%:+,;@!$'()*[]"  # These characters of a --path are not escaped.
 
 
 def measure(
@@ -73,7 +76,10 @@ def _request_path(typed: str) -> str:
 
 
 def _run(api: FleetClient, service: str, paths: tuple[str, ...], duration_s: int, as_json: bool) -> Progress:
-    """Print a measurement's progress, and return its end. Raises CommandError if it has no result."""
+    """Start a measurement, print its progress, and return the last reply, which has the result.
+
+    Raises CommandError if it fails.
+    """
     from loggos.capacity.measure.endpoints import MEASURE_FOLLOW, MEASURE_START, MEASURE_STOP
 
     measurement_id = os.urandom(4).hex()
@@ -93,7 +99,7 @@ def _run(api: FleetClient, service: str, paths: tuple[str, ...], duration_s: int
             if progress.result is not None:
                 return progress
     except KeyboardInterrupt:
-        with suppress(LoggosError):  # if this fails, the agent notices the silence
+        with suppress(LoggosError):  # If this fails, the agent ends the measurement once the polling has stopped.
             api.send(MEASURE_STOP(name=service, id=measurement_id))
             warn(f"stopped the measurement of {service}")
         raise
@@ -130,6 +136,7 @@ def _sentences(result: Measurement, headroom: Headroom) -> list[str]:
 
 
 def _as_dict(result: Measurement, headroom: Headroom, notes: list[str]) -> dict[str, object]:
+    """Return the output of --json. `is_live` says that real traffic was used, and `shared` names a backend that saturates."""
     return {
         "service": result.service,
         "revision": result.revision,

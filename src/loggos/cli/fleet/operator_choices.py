@@ -1,7 +1,10 @@
-"""What the commands print about an operator's choices and about maintenance mode, and what `apply` sends about them.
+"""Formats what the commands of `loggos fleet` print about an operator's choices and about maintenance mode.
 
-A *choice* is a stop, or a count of replicas, that an operator has set with a command instead of in the fleet file. A later
-`apply` either keeps it or overrides it.
+`loggos fleet apply` deploys an application from its *fleet file*. A *choice* is a stop, or a count of replicas, that an operator
+has set with a command instead of in that file. A later `apply` either keeps the choice or overrides it. This module also builds
+the arguments by which `apply` says which counts to keep.
+
+In *maintenance mode*, the reverse proxy on each node answers an application's visitors with a maintenance page and status 503.
 """
 
 from __future__ import annotations
@@ -22,23 +25,27 @@ if TYPE_CHECKING:
 
 
 class ReleaseSettings(TypedDict, total=False):
-    """Arguments of `fleet.apply`. Only an application has `keeps`, and only one with pages of its own has `pages`."""
+    """Optional arguments of the API call `fleet.apply`."""
 
-    keeps: list[str]
-    pages: Pages
+    keeps: list[str]  # the workloads that keep an operator's count of replicas, because the file sets none
+    pages: Pages  # the application's own maintenance and error pages
 
 
 def release_settings(file: FleetFile) -> ReleaseSettings:
-    """Return the arguments of `fleet.apply` that no specification has, so that they restart nothing. Raises InputError."""
+    """Return the arguments of `fleet.apply` that are kept out of the workloads' specifications, so that they restart nothing.
+
+    Raises InputError.
+    """
     from loggos.fleet.choices.rules import is_lasting
     from loggos.fleet.fleet_file.pages import read_pages
     from loggos.fleet.state.applications import is_released
 
+    # These are the application's services and schedules, without its databases.
     lasting = [spec.name for spec in file.specs if is_released(spec) and is_lasting(spec)]
     keeps = [name for name in lasting if "replicas" not in file.sections[name]]
     pages = read_pages(file)
     settings = ReleaseSettings()
-    if file.application:  # These workloads keep a count that an operator has chosen, because the file sets none.
+    if file.application:
         settings["keeps"] = keeps
     if pages:
         settings["pages"] = pages
@@ -46,7 +53,7 @@ def release_settings(file: FleetFile) -> ReleaseSettings:
 
 
 def with_kept_counts(specs: Sequence[WorkloadSpec], applied: Sequence[Applied]) -> list[WorkloadSpec]:
-    """Return the specifications with the counts that they would have once they are applied."""
+    """Return the specifications with the operator's counts that `apply` would keep. `applied` is the result of its dry run."""
     counts = {workload.name: choice.replicas for workload in applied for choice in workload.kept if not choice.is_stop}
     return [replace(spec, count=counts.get(spec.name, spec.count)) for spec in specs]
 
@@ -84,7 +91,7 @@ def chosen_lines(statuses: Sequence[Status]) -> Iterator[str]:
 
 
 def state_of(application: ApplicationView) -> str:
-    """Return an application's state for people. Ready replicas alone would suggest that visitors are served."""
+    """Return an application's state, with its maintenance mode. "ready" alone would suggest that visitors are served."""
     if application.maintenance is None:
         return application.state
     mode = "maintenance (unconfirmed)" if application.maintenance.unconfirmed else "maintenance"
@@ -92,7 +99,11 @@ def state_of(application: ApplicationView) -> str:
 
 
 def maintenance_lines(name: str, view: MaintenanceView | None) -> Iterator[str]:
-    """Yield whether maintenance mode is on, and what the proxies were seen to do."""
+    """Yield whether maintenance mode is on, and what the proxies were seen to do.
+
+    `view.confirmed` has the nodes whose proxy answered a test request as the mode requires. `view.unconfirmed` has a warning
+    about each other proxy.
+    """
     if view is None:
         return
     state = f"was turned on {_by(view.user, view.wall_ms)}" if view.is_on else "is off"

@@ -1,6 +1,7 @@
-"""Asks the cluster to check what running services do, for `apply` and `fleet why`. fleet/outcomes/ has the checks.
+"""Asks the cluster to check the *outcomes* of running services, for `loggos fleet apply` and `loggos fleet why`.
 
-They find the faults that a ready replica can have, such as a front page that fails, or data that a restart would lose.
+The checks find faults that a replica can have although it is ready, such as a front page that fails, or data that a restart would
+lose. Each fault becomes a `Finding` in the `Status` of its service.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 CHECK_TIMEOUT_S: Final = 60.0
-# The kinds of findings that `apply` prints at its end. It warns of literal references at its start.
+# The kinds of findings that `apply` prints after a deployment. "unkept" data would be lost in a restart. The kind
+# "literal_reference" is left out, because `apply` has warned of that before deploying.
 _SHOWN_BY_APPLY: Final = ("front_page", "unused_database", "unkept_database", "unkept_files", "restarts", "unchecked")
 
 
@@ -40,6 +42,10 @@ def with_outcomes(api: FleetClient, statuses: Sequence[Status]) -> tuple[Status,
 
 
 def _check(api: FleetClient, names: Sequence[str]) -> dict[str, list[Finding]]:
+    """Return the findings by service.
+
+    If the request fails, return none, and warn unless the node is too old to have the checks.
+    """
     if not names:
         return {}
     try:
@@ -52,7 +58,7 @@ def _check(api: FleetClient, names: Sequence[str]) -> dict[str, list[Finding]]:
 
 
 def print_outcomes(api: FleetClient, statuses: Sequence[Status]) -> None:
-    """Print what the checks have found after a release."""
+    """Print the findings of _SHOWN_BY_APPLY for each service that has been deployed."""
     for status in statuses:
         if findings := [each for each in status.findings if each.kind in _SHOWN_BY_APPLY]:
             print(f"\n{text.styled(status.name, bold=True)} is deployed, but check this:")

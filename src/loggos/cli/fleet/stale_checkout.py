@@ -1,6 +1,7 @@
-"""Keeps `apply` from undoing a colleague's release unnoticed.
+"""Keeps `loggos fleet apply` from undoing a colleague's deployment unnoticed.
 
-A release records its git commit. A checkout whose history lacks the commit of the running release would deploy older code.
+Each *release*, which is one deployment of an application, records its git commit. A checkout whose history lacks the commit of
+the running release would deploy older code. The checkout is the one that holds the *fleet file*, which describes the application.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def running_release(api: FleetClient, application: str) -> ReleaseView | None:
-    """Return an application's last good release, or None if it has none, or if the cluster does not show it."""
+    """Return an application's last successful release, or None if it has none, or if it cannot be read."""
     with suppress(AdminError):
         details = application_details(api, application)
         return next((each for each in details.releases if each.number == details.application.good), None)
@@ -29,10 +30,14 @@ def running_release(api: FleetClient, application: str) -> ReleaseView | None:
 
 
 def check_history(file: FleetFile, running: ReleaseView, *, may_ask: bool) -> None:
-    """Warn if the checkout lacks the commit that runs, and ask on a terminal. Raises CommandError if the answer is no."""
+    """Warn if the checkout lacks the commit of the `running` release. With `may_ask`, also ask on a terminal whether to continue.
+
+    Raises CommandError if the answer is no.
+    """
     from loggos.fleet.fleet_file.commit import lacks_commit
 
-    if file.environment and file.environment.branch:  # A preview follows its branch through every rebase.
+    # A preview, which is a temporary deployment of one branch, is exempt, because rebasing the branch replaces its commits.
+    if file.environment and file.environment.branch:
         return
     if running.commit is None or not lacks_commit(file, running.commit.digest):
         return

@@ -1,6 +1,7 @@
-"""What `loggos fleet show` and `why` say about objectives.
+"""Reads and prints whether services meet their objectives, for `loggos fleet show` and `loggos fleet why`.
 
-An *objective* is the availability or latency that a service promises. Its *standing* says whether the service meets it now.
+An *objective* is the availability or latency that a service promises (an SLO). A service's *standing* is the cluster's present
+verdict on it: "met", "missed" or "unknown", with the evidence. A *miss* is a period in which the objective is not met.
 """
 
 from __future__ import annotations
@@ -18,12 +19,14 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-_EXACT_STEP_S: Final = 60  # a beginning that is known only to a longer step of the history is shown as a range
+# The beginning of a miss is known only to one interval of the recorded metrics. If that interval is longer than this, the
+# beginning is shown as a range.
+_EXACT_STEP_S: Final = 60
 
 
 def read_standings(api: FleetClient, names: Sequence[str]) -> list[Standing]:
-    """Return the standing of those workloads that have an objective. An agent of an earlier release knows none."""
-    if not names:  # which would ask for all
+    """Return the standing of each named service that has an objective, or [] if the node is too old to report standings."""
+    if not names:  # A request without names would return all services.
         return []
     try:
         return api.send(OBJECTIVES_STANDING(names=tuple(names))).services
@@ -34,7 +37,7 @@ def read_standings(api: FleetClient, names: Sequence[str]) -> list[Standing]:
 
 
 def failing_services(standings: Sequence[Standing]) -> list[str]:
-    """Return the services that miss their objective gravely enough for a problem (`burn`), or because of an overload."""
+    """Return the services that are overloaded, or that spend their error budget fast enough for an alert (`burn`)."""
     return [standing.service for standing in standings if standing.burn or standing.is_overloaded]
 
 
@@ -51,13 +54,14 @@ def print_standings(standings: Sequence[Standing]) -> None:
         paragraph = f"{standing.service} {verb} its objective of {standing.goal}: {standing.summary}."
         if standing.since_s:
             paragraph += f" It began {_beginning(standing)}."
+        # A probe is a request that the cluster itself sends regularly, so that there is evidence without visitors.
         if standing.needs_probe and standing.state != "missed":
             paragraph += ' With so few visitors an outage is noticed late: add `probe = "/"` to its `objective`.'
         print("", text.wrapped(paragraph, "! " if standing.state == "missed" else "- "), sep="\n")
 
 
 def _beginning(standing: Standing) -> str:
-    """Return when the present miss began, with the release of that time if it is known."""
+    """Return when the present miss began, and the latest deployment (`release`) at that time, if that is known."""
     when = f"in the {duration(1000 * standing.since_step_s)} after" if standing.since_step_s > _EXACT_STEP_S else "at"
     release = f" ({standing.release})" if standing.release else ""
     return f"{when} {text.moment(1000 * standing.since_s)}{release}"

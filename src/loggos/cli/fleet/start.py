@@ -1,7 +1,10 @@
-"""`loggos fleet start` and `loggos fleet maintenance`.
+"""The commands `loggos fleet start` and `loggos fleet maintenance`.
 
-What `start` does depends on the name. It starts a stopped application, resumes a workload of an application that was stopped by
-name, or starts a run of a task.
+An *application* is a group of *workloads* that are named "APP.NAME", and a *release* is one deployment of it. A workload is a
+"service", a "schedule" (a cron job), or a "task" (a batch job that runs on demand). A *run* is one execution of the latter two.
+
+What `start` does depends on the name. It starts a stopped application, resumes a workload that was stopped individually, or
+starts a run. `maintenance` makes the reverse proxies answer an application's visitors with a maintenance page.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ def start(options: ChangeOptions, name: AnyName) -> None:
 
 
 def _start_application(api: FleetClient, application: ApplicationView, options: ChangeOptions) -> None:
+    """Start a stopped application, which creates a release, and wait for that release and for the application's databases."""
     name = application.name
     release = api.send_through_election(APP_START(application=name))  # None if it was not stopped
     if not options.as_json:
@@ -92,32 +96,35 @@ def _started_databases(api: FleetClient, application: str, members: dict[str, in
 
 
 def _resume(api: FleetClient, name: str, options: ChangeOptions) -> bool:
-    """Undo the stop of an application's workload. Return whether that was all, so that no run is to be started."""
+    """Undo the stop of an application's workload. Return True if the command is done, or False if the caller must start a run."""
     if "." not in name:  # It belongs to no application.
         return False
     try:
         details = api.send_through_election(FLEET_SHOW(name=name))
-    except AdminError:  # The call that starts a run reports it.
+    except AdminError:  # The caller's attempt to start a run reports the error.
         return False
     if not details.spec.application:
         return False
     kind = details.status.kind
     is_stopped = any(finding.kind == "stopped" for finding in details.status.findings)
+    # A schedule or a task that is not stopped has nothing to resume.
     if kind != "service" and not is_stopped:
         return False
     applied = api.send_through_election(FLEET_RESUME(name=name))
-    if kind == "task":  # which has no schedule, and so runs now
+    if kind == "task":  # A task has no schedule to wait for, so it also runs at once.
         return False
     if not options.as_json:
         outcome = "is running" if applied.action == "unchanged" else "started"
         if kind == "schedule":
             outcome += "; it runs when it is next due, or at once if you repeat this command"
         print(text.wrapped(f"{name}: {outcome}", "", "  "))
+    # A schedule has no replicas to wait for.
     finish(api, [applied], replace(options, detach=True) if kind == "schedule" else options)
     return True
 
 
 def _run_now(api: FleetClient, name: str, options: ChangeOptions) -> None:
+    """Start a run. Unless --detach is given, print its output and exit with its code."""
     number = api.send_through_election(FLEET_START(name=name), is_repeatable=False)["run"]
     if not options.detach:
         raise typer.Exit(follow_run(api, name, number, as_json=options.as_json))
@@ -143,7 +150,7 @@ def maintenance(
     name = application.removesuffix(".")
     with fleet_client(cluster) as api:
         view = api.send_through_election(APP_MAINTENANCE(application=name, is_on=mode is Mode.ON))
-        # A long poll reads only the fleet's tables, so the agent does not try the proxies again.
+        # With `wait_ms`, the node returns only stored state, and does not send test requests to the proxies a second time.
         shown = application_details(api, name, retry_s=OUTAGE_S, wait_ms=1).application
     if as_json:
         text.print_json({"application": name, **msgspec.structs.asdict(view)})

@@ -1,7 +1,9 @@
-"""What `loggos fleet why` leads with: the resource that requests wait for, and its remedy.
+"""Reads and prints the bottlenecks with which `loggos fleet why` begins its explanation of slow or failing services.
 
-Such a resource is called a *wait*. operations/problems/waits.py finds the waits, from the nodes' resources, the services'
-objectives and the databases. This module reads those inputs, and prints the result.
+A *wait* is one such bottleneck: a resource that requests wait for, such as a node's CPU or a database's locks, with its cause and
+its remedy. `find_waits` derives the waits from three inputs: the use of the nodes' resources, the status of the databases, and
+the *standings*, which say whether each service meets its objective for latency and availability. Its result, `Waits`, has the
+waits that were `found`, and says what is `unknown` because an input could not be read.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def read_waits(api: FleetClient, cluster: ClusterChoice, workloads: Sequence[str], standings: Sequence[Standing]) -> Waits:
-    """Return what the workloads wait for. What cannot be read is unknown, and does not end the command."""
+    """Return what the named workloads wait for. An input that cannot be read is reported as unknown, and raises no error."""
     if not workloads:
         return Waits()
     return find_waits(workloads, _read_resources(api), standings, _read_databases(cluster))
@@ -49,7 +51,8 @@ def _read_databases(cluster: ClusterChoice) -> Sequence[DatabaseView] | str:
     try:
         return msgspec.convert(status_client(cluster).read_page(PAGE), DatabaseList).databases
     except (LoggosError, OSError) as error:
-        lacks_page = isinstance(error, AdminError) and error.code is ErrorCode.NOT_FOUND  # a node of a release without databases
+        # A node whose version of Loggos has no databases lacks the status page, which means that there are none.
+        lacks_page = isinstance(error, AdminError) and error.code is ErrorCode.NOT_FOUND
         return () if lacks_page else str(error)
 
 
@@ -69,13 +72,13 @@ def wait_paragraphs(waits: Waits, *, confirms_none: bool) -> Iterator[str]:
 
 
 def print_waits(waits: Waits, *, confirms_none: bool) -> None:
-    """Print the paragraphs below a headline."""
+    """Print the paragraphs of `wait_paragraphs`, each after an empty line."""
     for paragraph in wait_paragraphs(waits, confirms_none=confirms_none):
         print(f"\n{paragraph}")
 
 
 def all_clear(waits: Waits) -> str:
-    """Return what to say if nothing but `waits` was found, and none of them is a problem."""
+    """Return the closing sentence for when no problem was found. It is more cautious if there are waits, or unknown inputs."""
     return "Nothing is wrong with the workloads themselves." if waits.found or waits.unknown else "Nothing is wrong."
 
 

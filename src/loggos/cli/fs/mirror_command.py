@@ -1,4 +1,7 @@
-"""`loggos fs mirror`, which takes a `Mirror` (client/files/mirror/choice.py) through its steps.
+"""`loggos fs mirror`, which makes a target directory or bucket an exact copy of a source.
+
+A `Mirror` has listed both sides, and compares, copies and deletes single files. This module calls its steps in order, on several
+threads. The `FsShell` has the connection to the cluster, and prints errors; its `exit_code` is nonzero after any error.
 
 A *surplus* file is one that only the target has. If any file is not an exact copy at the end, the command names it, and deletes
 no surplus file.
@@ -26,7 +29,10 @@ _UNLISTED = "the target took the copy, but does not list it: a similar name may 
 
 
 def _resolve_url(shell: FsShell, url: str) -> str:
-    """Return the URL, with the cluster's address added to loggos:///PATH. Raises UnreachableError if that does not respond."""
+    """Return the URL, with the cluster's address added to loggos:///PATH.
+
+    Without a profile (a file with credentials), this also checks that the cluster responds, and raises UnreachableError if not.
+    """
     url = url.replace("loggos:///", shell.fs.unstrip_protocol("/"), 1)
     if url.startswith("loggos://") and shell.fs.profile is None:
         require_cluster(url.split("/")[2] or shell.fs.cluster, None)
@@ -48,7 +54,7 @@ def _copy_files(shell: FsShell, mirror: Mirror, dry_run: bool, threads: str | No
 
     with open_transfers(shell, threads) as transfers:
         transfers.total = sum(mirror.sizes.values())
-        for names in mirror.rounds():
+        for names in mirror.rounds():  # Each group of names must be finished before the next begins.
             for name in names:
                 transfers.add(name, name, mirror.sizes[name], partial(sync_file, name))
             transfers.finish()
@@ -90,6 +96,7 @@ def _mirror(
         print(printable(f"{shell.name}: {note}"), file=sys.stderr)
     for name, reason in mirror.refused.items():
         shell.report_error(os_error(errno.EINVAL, name, reason))
+    # Conflicts are surplus entries in the way of the copy, such as a file where the source has a directory.
     deleted = mirror.remove_conflicts(dry_run) if delete and not shell.exit_code else 0
     if not dry_run:
         for directory in mirror.missing_directories():

@@ -1,4 +1,7 @@
-"""The parts of `loggos fs mirror`, from the top down:
+"""Implements `loggos fs mirror`, which makes a target an exact copy of a source. Each is a directory, or a prefix in S3.
+
+A mirror of *files* copies paths and their content. A mirror of *objects* copies S3 keys with their content and HTTP headers.
+A *root* is a source or a target. The modules, from the top down:
 
 choice                    the steps of a mirror, and which of the two kinds suits a source and a target
 objects                   the mirror into an object store; the mirror into a tree of files is in ../directory_sync.py

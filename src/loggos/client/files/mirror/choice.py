@@ -1,4 +1,12 @@
-"""The steps of a mirror, and the choice between the mirror of files and the mirror of objects."""
+"""Defines the steps of a mirror for `loggos fs mirror`, and chooses the implementation that suits a source and a target.
+
+A `Root` is a source or a target. An *object* is an S3 key with content and HTTP headers. Loggos's own file system stores objects
+as files, and a *bucket* there is a top-level directory with a valid bucket name. The implementations are:
+
+- `ObjectMirror` writes objects with their headers, into S3 or into a bucket of Loggos.
+- `StrippedObjectMirror` copies objects into a directory of Loggos that cannot store their headers.
+- `DirectoryMirror` copies plain files in all other cases.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +63,10 @@ class Mirror(Protocol):
 
 
 def open_mirror(source_url: str, target_url: str, dry_run: bool, profile: str) -> tuple[Mirror, list[str]]:
-    """List a source and a target, and return their mirror, with a note on what may be left out without an error."""
+    """List a source and a target, and return their mirror, with notes for the user on what the copy may lack without an error.
+
+    `profile` is the path of the file with the credentials for a Loggos cluster.
+    """
     source = open_root(source_url, profile)
     target = open_root(target_url, profile)
     mirror: Mirror
@@ -74,7 +85,11 @@ def open_mirror(source_url: str, target_url: str, dry_run: bool, profile: str) -
 
 
 def _takes_objects(source: Root, target: ObjectRoot) -> bool:
-    """Return whether to write objects. Loggos takes files as files, so that they keep the rules of its file system."""
+    """Return whether to write objects, and not files, to the target.
+
+    S3 always gets objects. Loggos gets them only if the source has objects and the target can store them. Plain files are copied
+    as files, so that they keep the rules of Loggos's file system.
+    """
     if not isinstance(target, LoggosRoot):
         return True
     return _has_objects(source) and target.is_in_bucket and target.serves_objects
@@ -85,7 +100,8 @@ def _has_objects(source: Root) -> bool:
 
 
 def _why_loggos_drops_headers(source: Root, target: Root) -> str:
-    """Return why a target that takes no objects loses headers, and what to do. It is empty unless the target is Loggos."""
+    """Return why a target in Loggos cannot store the headers of the source's objects, and the remedy, or "" in any other case."""
+    # A LoggosRoot may also be HDFS.
     if not isinstance(target, LoggosRoot) or not target.fs.is_loggos or not _has_objects(source):
         return ""
     if target.is_in_bucket:
@@ -94,6 +110,7 @@ def _why_loggos_drops_headers(source: Root, target: Root) -> str:
 
 
 def _hides_headers(root: Root) -> bool:
+    """Return whether the root is in a bucket of a Loggos that is too old to return the headers of its objects."""
     return isinstance(root, LoggosRoot) and root.is_in_bucket and root.fs.is_loggos and not root.serves_objects
 
 
@@ -102,6 +119,7 @@ def _old_server(root: Root) -> str:
 
 
 def _notes_on_files(source: Root, target: Root) -> list[str]:
+    """Return notes on what a copy as plain files loses: the headers of objects, and keys that are not valid paths."""
     if isinstance(target, LoggosRoot) and _hides_headers(source):
         return [_old_server(source)]
     if not source.has_objects:
@@ -109,6 +127,7 @@ def _notes_on_files(source: Root, target: Root) -> list[str]:
     notes = [f"Content-Type and other headers of objects are not copied, because {target.url} is not in a bucket"]
     if isinstance(source, LoggosRoot):
         for path, key in keys_by_path(source.tree.entries).items():
+            # Loggos stores a key that is no valid path under a reserved name, which contains STEM.
             if STEM in path and path != key and source.tree.entries[path]["type"] == "file":
                 notes.append(f"the object {key} is copied as {path}, from which a mirror into a bucket restores its key")
     return notes

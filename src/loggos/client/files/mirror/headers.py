@@ -1,4 +1,7 @@
-"""The headers that belong to an object, in a form in which those of two stores can be compared."""
+"""Normalises the HTTP headers that belong to an S3 object, so that `loggos fs mirror` can copy them and compare two stores.
+
+Those headers are the content type and similar standard ones, the user's metadata, and the tags.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ def encode_tags(tags: Iterable[tuple[str, str]]) -> str:
 
 
 def of_object(response: Mapping[str, str]) -> Headers:
-    """Return those headers of a download that the object's upload has set."""
+    """Return those headers of a download's `response` that the object's upload has set. Names must be in lower case."""
     headers = {"content-type": _OCTETS}
     headers.update({name: value for name, value in response.items() if name.startswith(_USER_METADATA)})
     headers.update({name: response[name] for name in _STANDARD if response.get(name)})
-    # Some stores repeat the framing of the upload, which says nothing about the content.
+    # Some stores return "aws-chunked", which describes how the upload was framed, and not the content.
     codings = [coding for coding in headers.pop("content-encoding", "").split(",") if coding.strip() != "aws-chunked"]
     if any(codings):
         headers["content-encoding"] = ",".join(codings).strip()
@@ -45,7 +48,10 @@ def of_file(name: str) -> Headers:
 
 
 def not_implied(name: str, headers: Headers) -> list[str]:
-    """Return the names of an object's headers, without a content type that is a store's default or that of its extension."""
+    """Return the names of the headers that a copy of the object `name` as a plain file would lose.
+
+    The content type does not count if it is a store's default, or follows from the name's extension.
+    """
     implied_types = (_OCTETS, _S3_DEFAULT_TYPE, of_file(name)["content-type"])
     return [header for header in sorted(headers) if header != "content-type" or headers[header] not in implied_types]
 

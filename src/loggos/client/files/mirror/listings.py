@@ -1,7 +1,8 @@
-"""Converts between the two listings of a mirror's source or target: a tree of paths, and a flat set of S3 keys.
+"""Converts between the two listings of a source or target of `loggos fs mirror`: a tree of paths, and a flat set of S3 keys.
 
-Every tree can be written as keys, because Loggos's reserved names (base/reserved_names.py) stand for the keys that are not paths.
-Not every set of keys is a tree. A key that has no path is refused, and never renamed.
+Some keys are not valid paths, such as `a//b`, or `a` beside `a/b`. Loggos's file system stores those under *reserved names*,
+which `key_component` turns back into keys. So every tree can be written as keys. In the other direction, a key that is no valid
+path is refused, and never renamed. A *marker* is an object whose key ends in a slash, by which S3 represents a directory.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ class Tree(NamedTuple):
 
 
 class Listed(NamedTuple):
-    """What a listing shows of a key. `path` is the key's place in a tree, if it comes from one.
+    """What a listing shows of a key. `path` is the key's relative path, if the listing was made from a tree.
 
-    A *plain directory* is an empty directory of a tree. Unlike S3's marker of a directory, it is not an object.
+    A *plain directory* is an empty directory of a tree. Unlike a marker, it is not an object.
     """
 
     size: int
@@ -75,6 +76,7 @@ def as_keys(entries: Mapping[str, FileInfo]) -> dict[str, Listed]:
     for path, info in entries.items():
         if info["type"] == "file":
             listed[keys[path]] = Listed(info["size"], path)
+        # "s3_object" is set for a directory that was created as a marker. A directory with entries is implied by their keys.
         elif info.get("s3_object") or (info["type"] == "directory" and path not in parents):
             listed.setdefault(keys[path], Listed(0, path, is_plain_directory=not info.get("s3_object")))
     return listed
@@ -97,6 +99,7 @@ def as_tree(keys: Mapping[str, Listed]) -> Tree:
 
 
 def _why_not_a_path(key: str, size: int) -> str:
+    """Return why a key with `size` bytes of content cannot be a path, or "" if it can."""
     if is_irregular(key):
         return "it has a leading slash, //, or . or .. as a component"
     if is_directory_key(key) and size:

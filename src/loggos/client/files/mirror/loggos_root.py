@@ -1,7 +1,10 @@
-"""A directory of Loggos as the source or target of a mirror of objects. It is reached through WebHDFS, and needs no access key.
+"""A directory of Loggos's file system as the source or target (a *root*) when `loggos fs mirror` copies S3 objects.
 
-Loggos stores an object as a file at the path of its key. If a directory is in the way, as for the key `a` beside `a/b`, the file
-has a reserved name instead (base/reserved_names.py).
+The directory is reached through WebHDFS, so no S3 access key is needed. A *bucket* is a top-level directory with a valid bucket
+name. Keys are relative to the root, whose path with a final slash is `top`. `locate` returns a key's bucket and its full key.
+
+Loggos stores an object as a file at the path of its key. Two reserved names cover keys that are not paths. EMPTY stands for an
+empty component, as in `a//b`. OBJECT is added to the file's name if a directory is in the way, as for the key `a` beside `a/b`.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ def _plain_path(key: str) -> str:
 
 
 class LoggosRoot(ObjectRoot):
-    """A directory of a `LoggosFileSystem`. Any can be a source of objects, also in a snapshot; a target must be in a bucket."""
+    """A directory of a `LoggosFileSystem`. A source may be any directory, also in a snapshot. A target must be in a bucket."""
 
     fs: LoggosFileSystem
 
@@ -52,17 +55,20 @@ class LoggosRoot(ObjectRoot):
         return BUCKET_NAME.fullmatch(bucket) is not None
 
     def list_tree(self, follow_links: bool) -> Tree:
-        """List every file and directory. The root may be an object too."""
+        """List every file and directory. The root's own entry is read too, because the root may itself be an object."""
         tree = super().list_tree(follow_links)
         tree.entries[TOP] = self.fs.info(self.top)
         return tree
 
     def list_keys(self) -> dict[str, Listed]:
-        """List the keys again. A root that does not exist has none."""
+        """List the keys afresh, without using an earlier listing. A root that does not exist has none."""
         return as_keys(self.list_tree(follow_links=False).entries) if self.exists() else {}
 
     def open(self, key: str, listed: Listed) -> Content:
-        """Open a listed key. Its file is renamed when a directory of its name appears or goes, so it is looked up again."""
+        """Open a listed key.
+
+        The listed path is not used, because the file is renamed when a directory of its name appears or goes.
+        """
         return self._open(key) if self.serves_objects else super().open(key, listed)
 
     def _open(self, key: str) -> Content:
@@ -70,13 +76,14 @@ class LoggosRoot(ObjectRoot):
         name = _plain_path(key)
         displaced = f"{name}/{OBJECT}" if is_directory_key(key) else name + OBJECT
         info = self.fs.info(self.top + name)
+        # A key that ends in a slash is normally the directory itself. If it has content, that is in the file OBJECT inside.
         if info["type"] == "directory" and (not is_directory_key(key) or self.fs.isfile(self.top + displaced)):
             name = displaced
             info = self.fs.info(self.top + name)
         stored = self.fs.api.get("GETOBJECTHEADERS", info["name"])
-        # The server has each byte of a header as one character, as HTTP does.
+        # The server returns each byte of a header as one Latin-1 character, as HTTP does. This decodes those bytes as UTF-8.
         headers = {name: value.encode("latin-1").decode(errors="surrogateescape") for name, value in stored.items()}
-        pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple  # A directory has no content.
+        pieces: Pieces = partial(self.fs.stream, info["name"]) if info["type"] == "file" else tuple  # tuple() yields no content.
         return Content(info["size"], object_headers.of_object(headers), pieces)
 
     def has(self, key: str) -> bool:
@@ -101,7 +108,10 @@ class LoggosRoot(ObjectRoot):
         self.fs.makedirs(self.top + _plain_path(key), exist_ok=True)
 
     def put(self, key: str, size: int, headers: Headers, pieces: Pieces) -> Content:
-        """Store an object in one request, which is repeated if its node fails, and open it."""
+        """Store an object in one request, which is repeated if its node fails.
+
+        Return the stored object, opened for verification.
+        """
         bucket, full_key = self.locate(key)
         stored = {name: value.encode(errors="surrogateescape").decode("latin-1") for name, value in headers.items()}
         body = RequestBody(size, pieces)
@@ -115,10 +125,10 @@ class LoggosRoot(ObjectRoot):
 
     def remove_directories(self, kept: Collection[str]) -> None:
         """Remove the empty directories that are not objects, except those whose keys are `kept`."""
-        if not self.exists():  # It has gone with its last object.
+        if not self.exists():  # The root has been removed together with its last object.
             return
         entries = self.list_tree(follow_links=False).entries
-        for path, key in reversed(keys_by_path(entries).items()):
+        for path, key in reversed(keys_by_path(entries).items()):  # children before their parents
             if entries[path]["type"] == "directory" and path != TOP and key not in kept:
                 try:
                     self.fs.rm_file(self.top + path)

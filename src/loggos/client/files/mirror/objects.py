@@ -1,8 +1,11 @@
-"""Makes a bucket or prefix a copy of a source, key by key.
+"""Makes an S3 bucket or prefix a copy of a source, key by key, for `loggos fs mirror`.
 
 An object appears whole or not at all, so it is written under its own key, and then read back. It counts as the same only if its
 content and its headers are. Stores differ in the keys and headers that they keep, so nothing is assumed about them: what the
 target changes or hides is reported.
+
+A *surplus* object is one that only the target has. A *marker* is an object whose key ends in a slash, by which S3 represents a
+directory. A *plain directory* is an empty directory of a file system, which is listed like a key but is no object.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from loggos.client.files.mirror.roots import TEMPORARY_NAME, Content, ObjectRoot
 
 
 class _Reading:
-    """Reads the content of the object `key`, and keeps its checksum."""
+    """Reads the content of the object `key` for an upload, reports the progress, and computes the checksum `crc`."""
 
     def __init__(self, key: str, content: Content, on_progress: Callable[[int], object]) -> None:
         self._key = key
@@ -32,7 +35,7 @@ class _Reading:
     def pieces(self) -> Iterator[bytes]:
         """Yield the content. If its size has changed, raise OSError before the last piece, so that the target stores nothing."""
         self.crc = size = 0
-        held = b""
+        held = b""  # Each piece is held back until the next has been read, or the size has been checked.
         for piece in self._content.pieces():
             size += len(piece)
             if size > self._content.size:
@@ -49,7 +52,11 @@ class _Reading:
 
 
 class ObjectMirror:
-    """A `Mirror` into an object store. The constructor lists both sides, and raises ClientError if they overlap."""
+    """The steps of a mirror into an object store, which the command calls in the order of the public methods.
+
+    The constructor lists both sides, and raises ClientError if they overlap. `sizes` has the size of each object to copy,
+    `refused` the reason for each name that cannot be copied, and `surplus` the keys that only the target has.
+    """
 
     def __init__(self, source: Root, target: ObjectRoot, dry_run: bool) -> None:
         check_roots(source, target, dry_run)
@@ -77,6 +84,7 @@ class ObjectMirror:
         self.surplus = self._find_surplus()
 
     def _directories(self) -> set[str]:
+        """Return every prefix of the source's keys that ends in a slash."""
         return {prefix for key in self._keys for prefix in prefixes(key)}
 
     def remove_conflicts(self, dry_run: bool) -> int:
@@ -84,6 +92,7 @@ class ObjectMirror:
 
         MinIO would not list the keys below such an object.
         """
+        # A prefix such as `a//` is left out, because the object with its name would be `a/`, which is only a marker.
         directories = {key for key in self._directories() if not key.endswith("//")}
         removed: set[str] = set()
         while True:  # Deleting an object can reveal further ones below it.
@@ -109,7 +118,11 @@ class ObjectMirror:
         self._target.make_directory(name)
 
     def rounds(self) -> list[list[str]]:
-        """Return the keys in two groups. Loggos renames the file of `a` when `a/b` is written, so such an `a` is copied later."""
+        """Return the keys in two groups, of which the second is copied after the first.
+
+        The second has each key such as `a` beside `a/b`. Loggos renames the file of `a` when `a/b` is written, so the two must
+        not be copied concurrently.
+        """
         directories = self._directories()
         last = [key for key in self.sizes if f"{key}/" in directories]
         return [[key for key in self.sizes if f"{key}/" not in directories], last]
@@ -139,7 +152,7 @@ class ObjectMirror:
             raise os_error(errno.ENOTSUP, name, reason)
 
     def unlisted(self, copied: Collection[str]) -> list[str]:
-        """List the target again, and return the keys that it has stored or has had, but does not list."""
+        """List the target again, and return the keys that it does not list, although they were `copied` or were listed before."""
         if not copied:
             return []
         expected = {*copied, *(self._keys.keys() & self._target_keys.keys())}
