@@ -1,10 +1,13 @@
-"""An agent's part in destroying an application. fleet/state/removal_commands.py describes the steps.
+"""Deletes the data of an application that a user has destroyed. This runs in every *agent*, a node's process for running tasks.
 
-A `Destruction` is a row whose `pending` lists the parts that remain: one for each node, which deletes its own logs, accounts and
-caches, and SHARED, for the volumes, znodes, files, certificates and the topic. The agent that is the scheduler does the last.
+A `Destruction` is a row of the replicated tables (`agent.machine`). Its `pending` lists the parts of the work that remain: one
+for each node, which deletes its own logs, Unix accounts and caches, and SHARED, for the volumes, znodes, files, certificates and
+the log topic. SHARED is done last, by the one agent that is currently the scheduler. A row's `term` is the log index at which
+the destruction began, so it distinguishes two destructions of one name.
 
-Each step can be repeated, and is reported only after a second check has found nothing. So any agent can take over at any moment.
-Things are deleted by name, so an agent confirms with the leader before each deletion that no other has finished its step.
+Each step can be repeated, and is reported only after a second check has found nothing left. So any agent can take over at any
+moment. Things are deleted by name, and a later application may reuse the name. Before each deletion, an agent therefore catches
+up with the leader and confirms that the step is still pending.
 """
 
 from __future__ import annotations
@@ -50,14 +53,15 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRY_S: Final = 3.0
-CHECKS_MAX: Final = 40  # for what another component deletes by itself, before its delay is reported
+# Other components delete some things by themselves. An agent checks this many times before it reports that such a thing remains.
+CHECKS_MAX: Final = 40
 CHECK_PAUSE_S: Final = 0.25
 
 logger = logging.getLogger("loggos.fleet")
 
 
 class _NotDueError(Exception):
-    """A step may not be this agent's any more, so the name may be that of a later application."""
+    """A step may have been finished or taken over by another agent, so deleting by name could hit a later application."""
 
 
 class Destroyer:
@@ -82,7 +86,7 @@ class Destroyer:
         agent.on_change.append(lambda: self._has_work.set() if self._due() else None)
         agent.env.spawner.spawn(self._run(), "destructions")
 
-    # --- looking -------------------------------------------------------------------------------------------------------------
+    # --- finding what is stored ----------------------------------------------------------------------------------------------
 
     def live_nodes(self, row: Destruction) -> list[int]:
         """Return the nodes that are up, and have not done their part."""
@@ -116,6 +120,7 @@ class Destroyer:
         return sorted(host for host in unshared if (CERTIFICATE, host) in self._certificates.settings.rows)
 
     async def _with_files(self, work: Callable[[WebHdfs], T]) -> T | None:
+        """Run `work` in a thread with a client of Loggos's file system. Return None if the cluster serves no files."""
         if not self._store.has_files():
             return None
         try:
@@ -129,6 +134,7 @@ class Destroyer:
         """Return this agent's next steps, each as a row and the node whose part it is."""
         agent = self._agent
         machine = agent.machine
+        # A rehearsal is a cluster that was restored only to test a backup. It deletes nothing.
         if machine.is_rehearsal:
             return []
         steps = []
@@ -138,7 +144,9 @@ class Destroyer:
             if agent.config.id in row.pending:
                 steps.append((row, agent.config.id))
             elif agent.is_scheduler and not self.live_nodes(row):
-                steps += [(row, node) for node in row.pending if node not in machine.nodes]  # SHARED, and nodes that have left
+                # All live nodes are done. The scheduler takes SHARED, which is no node's id, and the parts of the nodes that have
+                # left the cluster.
+                steps += [(row, node) for node in row.pending if node not in machine.nodes]
         return steps
 
     async def _run(self) -> None:
@@ -162,10 +170,12 @@ class Destroyer:
                 await _await_absence(partial(self._is_on_node, row), "its logs or caches are")
         except _NotDueError:
             return False
-        except Exception as error:  # the row stays, so a task that raises would stop the agent after every start
+        # Every error is caught. The row outlives a restart, so an uncaught error would stop the agent again after every start.
+        except Exception as error:
             is_known = isinstance(error, LoggosError | CommandRejectedError | OSError)
             reason = str(error) if is_known else f"its agent raised {type(error).__name__}"
             failure = clipped(f"node {agent.config.id}: {reason}")
+            # A failure that the row already records is neither logged nor reported again.
             if failure == row.failure:
                 return False
             logger.warning("the removal of %s will be tried again: %s", row.name, error, exc_info=not is_known)
@@ -189,6 +199,7 @@ class Destroyer:
         volumes = [volume.id for volume in agent.machine.volumes if scope_of(volume.workload) == name]
         for start in range(0, len(volumes), COMMAND_ROWS_MAX):
             await commit(agent, DeleteVolumes(tuple(volumes[start : start + COMMAND_ROWS_MAX]), user=row.user))
+        # Only an application that has or had a database has znodes.
         if seeded_databases(agent.machine, name):
             await self._confirm(row, SHARED)
             await with_znodes(agent, lambda znodes: delete_znodes(znodes, name))
@@ -203,7 +214,10 @@ class Destroyer:
             raise NotReadyError(f"{left[0]} is still there")
 
     async def _confirm_own(self, row: Destruction) -> None:
-        """Raise _NotDueError also if the name is in use again, which a node that has not reported does not prevent."""
+        """Like `_confirm` for this node's part, but also raise _NotDueError if another application has taken the name.
+
+        The name can be taken before this node has reported its part, for example while the node was down.
+        """
         await self._confirm(row, self._agent.config.id)
         if row.name in self._agent.machine.applications:
             raise _NotDueError
@@ -227,6 +241,7 @@ class Destroyer:
 
 
 async def _await_absence(exists: Callable[[], Awaitable[bool]], what: str) -> None:
+    """Poll until `exists` returns False. Raises NotReadyError after CHECKS_MAX checks, with a message that begins with `what`."""
     for _ in range(CHECKS_MAX):
         if not await exists():
             return

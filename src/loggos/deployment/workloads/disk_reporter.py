@@ -1,6 +1,8 @@
-"""Sends the control process what the fleet stores on the node's disk, while that is nearly full.
+"""Reports what takes up a node's disk while the disk is nearly full, so that the warning about it can name the cause.
 
-The control process uses those sizes to name the cause in its problem about the disk (problems/disks.py).
+This runs in the *agent*, the node's process that manages tasks. The *runner* is the process that starts the tasks and owns their
+folders. The report goes to the node's main (control) process, which issues the warning. A `DiskLadder` holds the thresholds of
+free space for a disk of a given size.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 5.0
 STEP_PAUSE_S: Final = 0.02  # between two of the runner's steps
-# Between two measurements of a short disk whose use seems unchanged. It may have been emptied and refilled between two checks.
+# A nearly full disk is measured this often even if its use seems unchanged: it may have been emptied and refilled in between.
 MEASURE_S: Final = 60.0
 
 
@@ -41,7 +43,8 @@ async def keep_reporting_disk(agent: Agent, runner: RunnerClient, directory: Pat
     due_s = 0.0
     while True:
         await asyncio.sleep(CHECK_S)
-        with suppress(OSError, RunnerUnavailableError):  # also from a runner of 0.23.0. The problem then names no cause
+        # A runner of release 0.23.0 cannot measure, and raises RunnerUnavailableError too. The warning then names no cause.
+        with suppress(OSError, RunnerUnavailableError):
             disk = await loop.run_in_executor(None, shutil.disk_usage, data)
             ladder = DiskLadder.of(disk.used + disk.free)
             if disk.free >= ladder.warning:
@@ -69,7 +72,10 @@ def _read_own(data: Path, directory: Path) -> tuple[int, dict[str, int]]:
 
 
 def named_parts(fleet: FleetTables, folders: Mapping[str, int]) -> dict[str, int]:
-    """Return the runner's folders as parts: volume/LABEL, work/WORKLOAD, output/APPLICATION and builds. A name may be unknown."""
+    """Return the sizes of the runner's folders under names for users: volume/LABEL, work/WORKLOAD, output/APPLICATION, builds.
+
+    The folders of volumes and tasks that `fleet` does not list are added up under "volume/" and "work/".
+    """
     names = {f"volumes/{volume.directory}": f"volume/{volume.label}" for volume in fleet.volumes}
     names |= {f"tasks/{task.id}": f"work/{task.workload}" for task in fleet.tasks}
     unnamed = {"volumes": "volume/", "tasks": "work/"}

@@ -1,4 +1,9 @@
-"""The endpoints that list what a removal would delete, and that destroy an application."""
+"""The endpoints that list what a removal would delete, and that destroy an application.
+
+*Removing* a workload or an application keeps its data, such as volumes and buckets. *Destroying* deletes the data too. An
+`Endpoint` has a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the
+cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,10 @@ from loggos.protocols.api.rights import FleetRight
 
 
 class Removal(Arguments, frozen=True):
-    """Names a workload, or with "APP." an application. `is_destroyed` stands for `fleet destroy`, and else for `--remove`."""
+    """Asks what a removal would delete. `name` is a workload's name, or an application's name followed by a dot.
+
+    `is_destroyed` is true to ask about `loggos fleet destroy`, and false to ask about `loggos fleet stop --remove`.
+    """
 
     name: str
     is_destroyed: bool = False

@@ -4,7 +4,8 @@ An *entry* is a line, or all lines of a traceback. Each node stores the entries 
 `Read` names the next page of one node, and one call can ask for several. An application's entries are also copied to a topic,
 which stands in for a node that is down or has deleted them. An entry that both have is recognised by its key, and shown once.
 
-Tasks of an older runner have *unstamped* output, without times. unstamped_logs.py reads that, and it is not part of the merge.
+The calls go to an *agent*, a node's server for this API. The *runner* is the process that captures a node's task output. An older
+runner writes *unstamped* output, which has no times. Such output is read task by task, and is not part of the merge.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 POLL_S: Final = 0.5  # between two reads while following
-OUTAGE_S: Final = 30.0  # how long following outlasts the loss of all agents: longer than a node's restart
+# A search that is under way retries for this long if no agent responds, which is longer than a node's restart takes.
+OUTAGE_S: Final = 30.0
 _EXPIRY_MARGIN_US: Final = 60_000_000  # a search may begin this long before the oldest kept line without a note
+# The key of an entry, which identifies it and gives the order of the merge.
 _KEY: Final = attrgetter("time_us", "task", "stream", "offset")
 
 Select = Callable[[list[Entry]], list[Entry]]
@@ -56,7 +59,8 @@ def moment(time_us: int) -> str:
 class LogSearch:
     """One search of an application, named as "APP.", or of a workload. Its methods raise what `FleetClient.send` raises.
 
-    `select` filters each page further. If it `will_follow`, the entries that may still grow are left to `follow`.
+    `select` filters each page further. Set `will_follow` if `follow` or `poll` will be called afterwards, as in `tail -f`.
+    The first read then leaves out the entries that may still grow, such as a traceback that is being written.
     """
 
     def __init__(self, api: FleetClient, name: str, wanted: Filter, *, select: Select = list, will_follow: bool = False) -> None:
@@ -71,7 +75,9 @@ class LogSearch:
         self._following: dict[int, Read] = {}  # by node: where `poll` continues
         self._began_us = 0
         self._unstamped: dict[int, UnstampedTask] = {}  # by the task's id
-        self.facts = Pages(pages=(), now_us=0, is_current=True, is_finished=False)  # the first reply, or that of the last poll
+        # The first reply, or the reply to the last poll. Besides pages, it has the cluster's time, how long logs are kept
+        # (`keep_ms`), and the nodes whose entries are in the topic (`archived`).
+        self.facts = Pages(pages=(), now_us=0, is_current=True, is_finished=False)
         self.notes: list[str] = []  # what is missing, and why
         self.is_cut = False  # whether `last` has left out earlier lines
 
@@ -83,7 +89,11 @@ class LogSearch:
         yield from merged
 
     def last(self, count: int) -> list[Entry]:
-        """Return the entries with the last `count` lines, oldest first. Streams without times each give that many."""
+        """Return the entries that hold the last `count` lines, oldest first.
+
+        Unstamped output cannot be ordered by time, so each of its streams adds up to `count` lines of its own. The unstamped
+        output of a task that has ended is left out if there are enough lines without it.
+        """
         is_filtered = bool(self._filter.texts) or self._select is not list
         self._entries_max = 0 if is_filtered else count + 1  # One more entry shows whether the result is cut.
         newest_first = self._take(self._merged(is_backward=True), count)
@@ -98,7 +108,7 @@ class LogSearch:
         return self._note_unstamped(newest_first[::-1])
 
     def _take(self, entries: Iterator[Entry], count: int) -> list[Entry]:
-        """Return the first entries, until they have `count` lines. Notices do not count."""
+        """Return the first entries, until they have `count` lines. Loggos's own notices about dropped lines do not count."""
         taken: list[Entry] = []
         for entry in entries:
             if count <= 0:
@@ -111,7 +121,7 @@ class LogSearch:
 
     @property
     def cursor(self) -> Cursor:
-        """What has been read, if the search `will_follow`."""
+        """The position that has been reached on each node, to be passed to `poll`. It requires `will_follow`."""
         return Cursor(tuple(self._following.values()), self._began_us)
 
     def poll(self, cursor: Cursor) -> list[Entry]:
@@ -146,6 +156,7 @@ class LogSearch:
         elif page.position is not None:
             if read.position is None:  # This node is new to the search, so it has earlier lines to skip.
                 since_us = self._began_us
+            # The node has not caught up yet, so the earlier lines must still be skipped.
             elif page.has_more:
                 since_us = read.since_us
             else:
@@ -196,6 +207,7 @@ class LogSearch:
             self._note(f"{restored}, so earlier lines are missing unless a node has kept them on its disk")
 
     def _add_node(self, read: Read, first_page: Page) -> None:
+        """Add a node as a source of the merge, and record the position from which a later poll continues on it."""
         source = _Source(read)
         self._sources.append(source)
         self._receive(source, read, first_page)
@@ -205,7 +217,9 @@ class LogSearch:
 
     def _add_topic_before(self, node: int, first_page: Page, wanted_us: int) -> None:
         """If a node's own entries do not reach back to `wanted_us`, add the topic as the source of the earlier ones."""
-        complete_us = max(first_page.begun_us, first_page.trimmed_us)  # since when the node has all of its entries
+        # The node has all of its entries since its disk was first used (`begun_us`), or since it last deleted some for lack of
+        # space (`trimmed_us`).
+        complete_us = max(first_page.begun_us, first_page.trimmed_us)
         if complete_us <= wanted_us:
             return
         why = "has deleted older lines for lack of space" if complete_us > first_page.begun_us else "was added or replaced"
@@ -216,7 +230,9 @@ class LogSearch:
 
     def _entries_of(self, source: _Source) -> Iterator[Entry]:
         """Yield the entries of one source, and fetch its pages as they are needed."""
-        if source.read is not None and not source.is_awaited:  # It is read only if the merge gets to this placeholder.
+        # A backward search may end before it needs the topic's older entries. A placeholder with the source's latest time holds
+        # its place in the merge, and the source is read only once the merge has passed the placeholder.
+        if source.read is not None and not source.is_awaited:
             yield Entry(time_us=source.read.until_us, task=0, stream="", offset=0, node=0, workload="", release=0, raw="")
             source.is_awaited = True
         while source.pages or source.read is not None:
@@ -263,11 +279,13 @@ class LogSearch:
                 self._note(f"{source.gap}, so its lines come from the topic, which may lack the last ones")
 
     def _add_unstamped(self, read: Read, page: Page) -> None:
+        """Create a reader for each task that the page lists as having unstamped output."""
         for task, workload in page.unstamped.items():
             if task not in self._unstamped:
                 self._unstamped[task] = UnstampedTask(self._api, workload, task, read.node)
 
     def _read_unstamped(self, task: UnstampedTask) -> list[Entry]:
+        """Return a task's unread entries that pass the text filters, and take over its notes."""
         entries = [entry for entry in task.read(will_follow=self._mode != "search") if self._filter.admits_text(entry)]
         for note in task.notes:
             self._note(note)

@@ -1,4 +1,8 @@
-"""Gives a measurement of a service's capacity (capacity/measure/) its access to the node: CPU counters, and an HTTP client."""
+"""Gives a capacity measurement, which is a load test of a service's replica, the node's CPU counters and an HTTP client.
+
+The measurement runs in the *agent*, the node's process that manages tasks. The *runner* is the process that starts the tasks,
+and knows what each has used.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class MeasureHost:
-    """The implementation of `Host` for a real node."""
+    """Implements the measurement's interface `Host` for a real node, as opposed to a simulated one."""
 
     def __init__(self, agent: Agent, runner: RunnerClient) -> None:
         self._agent = agent
@@ -34,7 +38,7 @@ class MeasureHost:
         return NodeCpu(host.at_s, tasks_ms, busy_s, host.levels.get(Key("node", str(node), "cpu_total"), 0.0))
 
     def getter(self, path: str, host: str, headers: Mapping[str, str]) -> Getter:
-        """Return a client that keeps its connections, as the proxy does."""
+        """Return a client that sends GET requests for `path`. It keeps its connections open, as Loggos's reverse proxy does."""
         from loggos.balance.pool.http1 import HttpGetter  # imported late: most agents never measure
 
         return HttpGetter(path, host=host or None, headers=headers, kept_max=maxsize, body_bytes_max=maxsize)

@@ -2,6 +2,10 @@
 
 *Removing* deletes workloads, releases, secrets and logs, but keeps data such as volumes, buckets and certificates. *Destroying*
 deletes that data too. The inventory lists what goes and what stays. destruction.py carries out a destruction.
+
+An *application* is a set of workloads whose names begin with "APP.". This API is served by the *agent*, a node's process that
+manages tasks, and `agent.machine` is its copy of the replicated tables. The password *seed* of a database is a secret that stays
+after the database is removed, so it shows which databases have existed.
 """
 
 from __future__ import annotations
@@ -53,16 +57,19 @@ class RemovalApi:
         )
 
     async def _destroy(self, call: Call, arguments: Destroy) -> None:
+        """Check the caller's rights on all that would be deleted, and begin the destruction. The call is idempotent."""
         agent = self._agent
         name = arguments.application
         machine = agent.machine
+        # RELEASES_LEVEL is the feature level (protocol version) that all nodes must have reached to understand the command.
         if agent.log.level < RELEASES_LEVEL:
             raise level_not_active_error("`loggos fleet destroy`", RELEASES_LEVEL, agent.log.level)
         if machine.is_being_destroyed(name):
             return
         require_submit(agent, call, prefix_of(name), f"destroy {name[:80]}")
         buckets = [item.name for item in (await self._destroyer.stored(name)) if item.kind == "bucket"]
-        for owned in sorted(self._names_under(name)):  # A grant on the prefix does not override one that denies such a name.
+        # Each name is checked, because a grant on the application's prefix does not override a grant that denies a name under it.
+        for owned in sorted(self._names_under(name)):
             require_submit(agent, call, owned, f"destroy {owned}")
         for path in buckets:
             require_bucket(agent.access, call, name, name, path.removeprefix("/"))
@@ -87,6 +94,10 @@ class RemovalApi:
         return await self._of_workload(call, arguments.name)
 
     async def _of_application(self, call: Call, name: str, *, is_destroyed: bool) -> Inventory:
+        """Return what a removal, or with `is_destroyed` a destruction, deletes and keeps.
+
+        While a destruction is under way, the result has only `is_busy` and the last failure.
+        """
         machine = self._agent.machine
         destruction = machine.destructions.get(name)
         if destruction is not None and (machine.is_being_destroyed(name) or self._destroyer.live_nodes(destruction)):
@@ -107,10 +118,12 @@ class RemovalApi:
         return Inventory(goes, stays, down_nodes=tuple(sorted(down_nodes)))
 
     async def _of_workload(self, call: Call, name: str) -> Inventory:
+        """Return what removing one workload deletes and keeps. Its data is listed even if the workload is already gone."""
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         stays = await self._volumes(call, f"{name}/")
         if machine.secret_version(SEED_PREFIX + name):  # it is or was a database
+            # The archive holds the database's backups.
             stays += await self._directory("archive", archive_bucket(name))
         if workload is None:
             return Inventory(stays=tuple(stays))
@@ -146,6 +159,7 @@ class RemovalApi:
         return items
 
     async def _volumes(self, call: Call, target: str) -> list[Item]:
+        """Return the volumes of an application or a workload, which `target` names as "APP." or "WORKLOAD/"."""
         listing = await self._volume_api.list_volumes(call, ListVolumes(target))
         return [
             Item("volume", volume.label, volume.used_bytes, note=_VOLUME_NOTES.get(volume.state, ""), node=volume.node)
@@ -184,7 +198,7 @@ class RemovalApi:
             yield Item("grants", whose, note="they apply to a later application of this name")
 
     def _other_environments(self, call: Call, name: str) -> Iterator[Item]:
-        """Yield the other applications that are environments of the same base application, including that base."""
+        """Yield the other applications made from the same fleet file: its own application (the base), staging and the like."""
         bases = {app.name: app.environment.base if app.environment else app.name for app in self._agent.machine.applications}
         base = bases.get(name, name)
         for other in sorted(bases):

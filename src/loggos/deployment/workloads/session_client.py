@@ -1,7 +1,8 @@
 """The client of a session: a command that runs on a node, connected to this process's terminal or pipes.
 
 The client opens the session, polls for its output, and sends its input in chunks. Each call has the offset at which it continues,
-so it can be repeated through another agent. A node ends a session whose client has been silent for SESSION_SILENCE_MS.
+so it can be repeated through another node's API server, which is called an agent.
+A node ends a session whose client has been silent for SESSION_SILENCE_MS.
 """
 
 from __future__ import annotations
@@ -23,23 +24,26 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.endpoints.sessions import DB_SESSION, EXEC_CLOSE, EXEC_OPEN, EXEC_READ, EXEC_WRITE, SessionNews
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_SILENCE_MS
 
-RETRY_S: Final = SESSION_SILENCE_MS / 1000  # after which the node has ended the command
-HEARTBEAT_S: Final = RETRY_S / 6  # keeps the session while the reader of its output is slow
-CHECK_S: Final = 0.1  # between two checks of the window's size
-SLOW_START_S: Final = 5.0  # after which a terminal shows why the command has not started
+# Calls are retried for this long. Retrying for longer is useless, because the node has then ended the command.
+RETRY_S: Final = SESSION_SILENCE_MS / 1000
+# The input thread sends a chunk at least this often. That keeps the session alive while a slow reader blocks the output thread.
+HEARTBEAT_S: Final = RETRY_S / 6
+CHECK_S: Final = 0.1  # the time between two checks of the window's size
+SLOW_START_S: Final = 5.0  # After this long, a terminal shows why the command has not started.
 _STDIN: Final = 0
 _STDOUT: Final = 1
 _STDERR: Final = 2
 
 
 def is_in_foreground(descriptor: int) -> bool:
-    """Return False if reading from it would suspend this process."""
+    """Return False if the descriptor is a terminal and this process is a background job, which reading would suspend."""
     with suppress(OSError):
         return os.tcgetpgrp(descriptor) == os.getpgrp()
     return True
 
 
 def _write_all(descriptor: int, data: bytes) -> None:
+    """Write all of `data`, also to a descriptor that is non-blocking."""
     while data:
         select.select([], [descriptor], [])
         with suppress(BlockingIOError):
@@ -68,9 +72,9 @@ class SessionClient:
         self._has_terminal = has_terminal
         self._sender = threading.Thread(target=self._send_input, args=[api.copy()], daemon=True)
         self._closed = threading.Event()
-        self._failure: Exception | None = None  # of the sender
+        self._failure: Exception | None = None  # the error that has ended the input thread
         self._raw_mode = ExitStack()  # restores the terminal's settings
-        self._notes: set[str] = set()  # those that have been shown
+        self._notes: set[str] = set()  # the notes that have been shown
 
     def open_command(self, command: Sequence[str], *, memory_mib: int = 0) -> None:
         """Start a command, or a shell if it is empty. Raises the errors of `FleetClient.send`."""
@@ -106,7 +110,7 @@ class SessionClient:
     def follow(self, *, waits_for_node: bool = True) -> int:
         """Copy the command's output until it ends, and return its exit code. Raises OperationError and the client's errors.
 
-        Unless it `waits_for_node`, it fails as soon as the command's node does not respond.
+        If `waits_for_node` is false, the call fails as soon as the command's node does not respond.
         """
         offsets = (0, 0)
         began_s = time.monotonic()
@@ -142,13 +146,17 @@ class SessionClient:
         return self._sender.ident is not None
 
     def _attach(self) -> None:
-        """Begin to send input. Until then, Ctrl-C cancels the wait for the command's start."""
+        """Put the terminal into raw mode, and start the input thread.
+
+        This is called only once the command has started, so that until then Ctrl-C can cancel the wait.
+        """
         if self._has_terminal:
             self._raw_mode.callback(termios.tcsetattr, _STDIN, termios.TCSANOW, termios.tcgetattr(_STDIN))
             tty.setraw(_STDIN, termios.TCSANOW)
         self._sender.start()
 
     def _note(self, note: str) -> None:
+        """Show a message to the user, unless it has been shown before."""
         if note not in self._notes:
             self._notes.add(note)
             self._warn(note)
@@ -190,16 +198,19 @@ class SessionClient:
             window = self._window()
             chunk = EXEC_WRITE(name=self._name, id=self._id, offset=offset, data=data, is_last=is_last, window=window)
             is_accepted = False
-            while not is_accepted and not self._closed.is_set():  # Each time, the agent first waits for the command to read.
+            # The agent rejects a chunk while the command is not reading. It waits before doing so, so this loop does not spin.
+            while not is_accepted and not self._closed.is_set():
                 is_accepted = api.send(chunk, retry_s=RETRY_S)
             offset += len(data)
             sent_s = time.monotonic()
 
 
 def _read_input(descriptor: int) -> bytes:
+    """Return the next chunk of input, or b"" at its end."""
     try:
         return os.read(descriptor, SESSION_CHUNK_BYTES)
     except OSError as error:
-        if error.errno != errno.EBADF:  # nohup opens it only for writing
+        # EBADF counts as the end of the input, because nohup opens the standard input only for writing.
+        if error.errno != errno.EBADF:
             raise
         return b""

@@ -1,8 +1,11 @@
-"""Finds and deletes what Loggos files and the znodes hold for an application. All functions block.
+"""Creates an application's buckets, and finds and deletes its data in Loggos's file system and znodes. All functions block.
 
-A bucket belongs to an application only if Loggos created it for that application, and no other workload has ever started with it.
-An extended attribute records that, so it outlasts the application's rows and is part of backups. Only the nodes can set it.
-It also names the bucket, because it travels with a directory that a user moves or restores to another path.
+A bucket is a top-level directory. It belongs to an application, and is deleted with it, only if Loggos created it for that
+application and no other workload has ever started with it. The bucket's extended attribute CREATOR records that as "APPLICATION
+BUCKET", so the record outlasts the application and is part of backups. Only the nodes can set the attribute. It names the bucket
+because it travels with a directory that a user moves or restores to another path.
+
+A *preview* is a temporary application for a branch, with "-preview-" in its name. It is destroyed automatically when it expires.
 """
 
 from __future__ import annotations
@@ -28,27 +31,33 @@ if TYPE_CHECKING:
 
 
 def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must_own: bool = False) -> None:
-    """Create a bucket for a workload of an application, or of none for "", and keep the record of its creator true.
+    """Create a workload's bucket if it is missing, and keep the record of its creator true.
 
-    With `must_own`, this raises LaunchError unless the bucket belongs to the application.
+    `application` is "" for a workload outside any application. A bucket that was created for another application is marked as
+    shared. With `must_own`, this instead raises LaunchError unless the bucket belongs to `application`.
     """
     is_absent = not store.has_bucket(bucket)
     store.ensure_bucket(bucket)
     own = _encoded(f"{application} {bucket}")
     shared = _encoded("*")  # the record of a bucket that belongs to no application
-    # A later preview of this name expires without a user, and must not take the bucket of an ordinary application with it.
+    # An ordinary application may have a name like a preview's. Its bucket gets no record, because a later preview of that name
+    # would delete the bucket on expiry, without any user's consent.
     may_own = bool(application) and ("-preview-" not in application or is_preview_bucket(application, bucket))
     creator = None
-    with suppress(PermissionError):  # a node without TLS may not be believed; it has then created no bucket either
+    # The file system may not accept a node without TLS as a node. Such a node has not created the bucket either.
+    with suppress(PermissionError):
         if is_absent and may_own:
-            with suppress(OSError):  # another task was first. A bucket without the record is only kept
+            # This fails if another task has written the record first. A failure is safe: a bucket without a record is never
+            # deleted.
+            with suppress(OSError):
                 _set_creator(store.files, f"/{bucket}", own, flag="CREATE")
         creator = _creator(store.files, f"/{bucket}")
         if not must_own and creator not in (None, own, shared):
             _set_creator(store.files, f"/{bucket}", shared, flag="REPLACE")
     if must_own and creator != own:
         what = f"/{bucket} is not the bucket of {application} alone, and a preview gets no other"
-        # Another of its tasks may have created it a moment ago, and be about to record that.
+        # Without a record, the error may be temporary: another task may have just created the bucket, and be about to record
+        # that.
         raise LaunchError(f"{what}: rename the branch, or have that directory moved", is_passing=creator is None)
 
 
@@ -68,7 +77,10 @@ def _creator(files: WebHdfs, path: str) -> str | None:
 
 
 def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -> Iterator[Item]:
-    """Yield an application's archives, buckets and copies of volumes, by their paths. `databases` are those that are known."""
+    """Yield an application's database archives (backups), buckets and copies of volumes, each with its path and size.
+
+    `databases` are the names of the databases that the application is known to have or to have had.
+    """
     archives = {archive_bucket(name) for name in databases}
     for path, status in list(files.listing("/")):
         name = path.removeprefix("/")
@@ -95,6 +107,8 @@ def size_of(files: WebHdfs, path: str) -> int | None:
 
 def delete_znodes(znodes: KazooClient, application: str) -> None:
     """Delete the znodes of an application's databases. Raises KazooException unless they are gone."""
+    # `start` is the beginning of the paths of the application's znodes for one kind of database. It is empty if the kind has
+    # none.
     for start in filter(None, (kind.znodes(prefix_of(application)) for kind in DATABASES)):
         parent, _, prefix = start.rpartition("/")
         if not znodes.exists(parent):

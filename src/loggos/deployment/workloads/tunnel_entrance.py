@@ -1,7 +1,8 @@
 """The end of `loggos db tunnel` on the user's machine. It accepts local connections, and carries them to a database.
 
-The far end is a temporary task on a node, which this process runs as a session. That task first prints a `Login` as a line of
-JSON. From then on, its input and output carry all connections, in the frames of fleet/relay/tunnel.py.
+The far end is a temporary task on a node, which this process runs as a *session*: a remote command whose input and output are
+forwarded, as with ssh. That task first prints a `Login`, with the database's URL and CA, as a line of JSON. From then on, its
+input and output carry all connections, which a `Tunnel` multiplexes into frames.
 
 This is a module of its own so that the other commands on databases start without asyncio.
 """
@@ -27,7 +28,7 @@ from loggos.deployment.workloads.session_client import SessionClient
 from loggos.fleet.relay.tunnel import Login, Tunnel
 
 LOOPBACK: Final = "127.0.0.1"
-# Open at a time; further connections wait. This fits the 256 descriptors of macOS, and the memory of a session.
+# The most connections that are open at a time; further ones wait. This fits macOS's 256 descriptors, and the far end's memory.
 CONNECTIONS_MAX: Final = 200
 
 
@@ -45,7 +46,7 @@ class Entrance:
         self._ca_file = ca_file
         self._announce = announce
         listener.setblocking(False)
-        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # which its connections inherit
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Accepted connections inherit this option.
 
     def serve(self, api: FleetClient, name: str, role: str, warn: Callable[[str], None]) -> str:
         """Carry connections through one session, and return why it has ended. Raises AdminError if it is refused."""
@@ -67,7 +68,7 @@ class Entrance:
                 return str(error)
             finally:
                 with suppress(OSError):
-                    session_end.shutdown(socket.SHUT_RDWR)  # which ends the carrier
+                    session_end.shutdown(socket.SHUT_RDWR)  # This ends the thread `carrier`.
                 carrier.join()
 
     async def _carry(self, stream: socket.socket) -> None:
@@ -103,6 +104,7 @@ class Entrance:
             self._announce(url, port)
 
     async def _accept(self, tunnel: Tunnel) -> None:
+        """Accept local connections and open each in the tunnel, with at most CONNECTIONS_MAX at a time."""
         free_slots = asyncio.Semaphore(CONNECTIONS_MAX)
         while True:
             with suppress(ConnectionAbortedError):  # the client has given up waiting

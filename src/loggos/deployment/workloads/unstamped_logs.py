@@ -1,7 +1,8 @@
-"""Reads the output of a task whose lines have no times, for log_search.py.
+"""Reads the output of a task whose lines have no times, so that a log search can still show it.
 
-A task's shim, the process that captures its output, stamps each line with a time. The shim of an older release does not, so the
-agents cannot search that output. This module reads it as bytes, and splits it into entries whose time is 0.
+A task's *shim*, the process that captures its output, stamps each line with a time. The shim of an older release does not, so
+the nodes cannot search that output. This module downloads it as bytes, and splits it into entries whose time is 0. An *entry* is
+one line, or all lines of a traceback.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from loggos.protocols.api.error_codes import ErrorCode
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-# The calls of one `read`. They suffice for the 16 MiB that such a shim keeps, and end the read of a task that keeps writing.
+# The most API calls in one `read`. They suffice for the 16 MiB that an older shim keeps, and bound the read of a busy task.
 READS_MAX: Final = 200
 
 
@@ -38,7 +39,7 @@ class UnstampedTask:
         self.has_ended = False
 
     def read(self, *, will_follow: bool) -> list[Entry]:
-        """Return what has been written since the last call. If it `will_follow`, an unfinished line waits for the next."""
+        """Return the entries written since the last call. With `will_follow`, an unfinished last line is held back."""
         for _ in range(READS_MAX):
             if self.has_ended or not self._read_more():
                 break
@@ -78,7 +79,9 @@ class UnstampedTask:
 
 def _split(data: bytes) -> Iterator[bytes]:
     """Split output into entries as a newer shim would: each line is one entry, but so are all lines of a traceback."""
-    marks = Marker().mark(data, 0, 1)  # Only their offsets matter, so any time will do.
+    # A mark is the offset at which a traceback (`is_one_entry`) or a run of ordinary lines begins. Only the offsets matter here,
+    # so the time that is passed is arbitrary.
+    marks = Marker().mark(data, 0, 1)
     end = Mark(len(data), False, 0)
     for mark, following in pairwise([*marks, end]):
         part = data[mark.offset : following.offset]

@@ -1,7 +1,10 @@
-"""Finds the objects and uploads that lifecycle rules have expired, and proposes their removal (see namespace/expiry_ops.py).
+"""Finds the S3 objects and multipart uploads that their buckets' lifecycle rules have expired, and proposes their removal.
 
-The live node with the lowest id scans once an hour, and any node scans after it has received rules. A scan uses a time that a
-majority of the nodes' clocks have reached. It records its position on the log, so that any node can resume it.
+A removal is proposed to the replicated log, and is checked again when it is applied. The live node with the lowest id scans once
+an hour, and any node scans after a client has sent it rules.
+
+A scan takes the *agreed time* as the present: a time that a majority of the nodes' clocks have reached, so that one fast clock
+deletes nothing early. The scan records its position, a bucket and a key, on the log, so that any node can resume it.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ async def _scan(files: FileService) -> None:
     last = files.machine.expiry.last_scan()
     if not buckets:
         if last is not None:
+            # No bucket has rules, so the time 0 erases the record of the last scan.
             await files.sender.send(RecordExpiryScan(0))
         return
     if not (agreed_ms := await files.peers.agreed_wall_ms()):
@@ -64,9 +68,11 @@ async def _scan(files: FileService) -> None:
     for bucket in sorted(buckets):
         if bucket >= start.bucket:
             await scan.expire(bucket, start.after if bucket == start.bucket else "")
+    # A record without a position means that the scan is complete.
     await files.sender.send(RecordExpiryScan(agreed_ms))
     if start.bucket:
-        files.expiry_requested.set()  # for the keys before that position
+        # This scan began in the middle, so another one must cover the keys before that position.
+        files.expiry_requested.set()
 
 
 class _Scan:
@@ -85,6 +91,8 @@ class _Scan:
         for outcome, pages in (("aborted", self._uploads(bucket)), ("deleted", self._objects(bucket, after))):
             async for changes in pages:
                 for result in await asyncio.gather(*map(self._files.sender.send, changes)):
+                    # A result is 1 if something was removed, 0 if the second check spared it, or else a pair of an error and
+                    # its reason.
                     if not isinstance(result, int):
                         _, reason = result
                     if result == 0:
@@ -123,10 +131,12 @@ class _Scan:
             while after is not None:
                 listing = Listing(files.machine, files.superuser, None, Query(bucket, prefix, "", after, BATCH_CHANGES_MAX))
                 page = None
+                # `advance` does a bounded amount of work, and returns None until the page is complete. The rules can change in
+                # between.
                 while page is None:
                     await asyncio.sleep(0)
                     lifecycle = self._state.lifecycle(bucket)
-                    if not lifecycle.rules:  # They or the bucket were deleted.
+                    if not lifecycle.rules:  # The rules or the bucket were deleted.
                         return
                     page = listing.advance()
                 yield [change for listed in page.objects if (change := self._expiry_of(lifecycle, bucket, listed.key))]
@@ -138,7 +148,8 @@ class _Scan:
     def _expiry_of(self, lifecycle: Lifecycle, bucket: str, key: str) -> ExpireObject | None:
         """Return the change that deletes an object, or None if it has not expired."""
         objects = self._files.machine.objects
-        with suppress(FilesError):  # S3 cannot name this file of another protocol.
+        # A file that was written through another protocol may have a name that is no valid S3 key. It never expires.
+        with suppress(FilesError):
             path = keys.key_path(bucket, key)
             node = objects.object_at(objects.resolve(self._files.superuser, path), path)
             if node is not None and self._state.is_due(lifecycle, key, node, self._agreed_ms):

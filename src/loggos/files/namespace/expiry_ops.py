@@ -1,4 +1,9 @@
-"""Applies the expiry of objects and uploads. A scan only proposes it: the log entry decides, by the state that it finds."""
+"""Deletes the S3 objects and multipart uploads that lifecycle rules have expired. This is part of the replicated state machine.
+
+A background *scan* finds the candidates, and proposes a change for each. An object or a rule may change before that is applied,
+so the handlers here check again. They take the earlier of two times as the present: `change.agreed_ms`, which a majority of the
+nodes' clocks had reached at the scan, and `origin.now_ms`, the time of the log entry. So one fast clock deletes nothing early.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,11 @@ def fingerprint(node: Inode) -> str:
 
 
 class ExpiryOps:
-    """Applies expiries. They return 1 if they removed something, and raise FilesError if the rules' author may not remove it."""
+    """Applies expiries, with the permissions of the user who set the rules (`Lifecycle.by`).
+
+    `expire_object` and `expire_upload` return 1 if they removed something and otherwise 0. They raise FilesError if that user
+    may not remove it.
+    """
 
     DAY_MS: ClassVar[int] = DAY_MS  # The simulator has shorter days.
 
@@ -82,7 +91,10 @@ class ExpiryOps:
         return msgspec.msgpack.decode(encoded, type=RecordExpiryScan) if encoded else None
 
     def record_scan(self, change: RecordExpiryScan, origin: ChangeOrigin) -> int:
-        """Store a scan's progress on the root of the uploads, which no path reaches."""
+        """Store a scan's progress, or erase it if `agreed_ms` is 0.
+
+        The record is an attribute of the hidden directory that holds the multipart uploads, which no client's path can reach.
+        """
         root = self._tree.directories.get(UPLOADS) or Directory(UPLOADS, UPLOADS, "", "", 0, origin.now_ms)
         encoded = change.encoded() if change.agreed_ms else b""
         self._tree.directories.put(replace(root, xattrs=stored.with_xattr(root, stored.EXPIRY_SCAN, encoded)))

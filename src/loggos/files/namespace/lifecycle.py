@@ -1,4 +1,4 @@
-"""The stored form of tags and lifecycle rules, and the time at which a rule expires an object or an upload."""
+"""The stored form of S3's tags and lifecycle rules, and the time at which a rule expires an object or a multipart upload."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ def tags_in(headers: stored.Headers) -> Tags:
 
 
 class Rule(NamedTuple):
-    """An enabled lifecycle rule. The bounds of the size are exclusive."""
+    """An enabled lifecycle rule. It applies to the objects that match its `prefix`, its `tags` and its bounds of the size."""
 
     id: str
     prefix: str = ""
-    days: int | None = None
-    date_ms: int | None = None
-    abort_days: int | None = None
+    days: int | None = None  # An object expires this many days after it was written.
+    date_ms: int | None = None  # All matching objects expire at this Unix time.
+    abort_days: int | None = None  # An unfinished multipart upload is aborted this many days after it began.
     tags: Tags = ()
-    larger_than: int | None = None
+    larger_than: int | None = None  # Both bounds are in bytes, and exclusive.
     smaller_than: int | None = None
 
     @property
@@ -65,7 +65,11 @@ class Expiry(NamedTuple):
 
 
 class Lifecycle(NamedTuple):
-    """A bucket's enabled rules, which act as the user `by`. The other fields keep the request, which clients read back."""
+    """A bucket's enabled rules, which delete with the permissions of the user `by`.
+
+    `xml` and `minimum_size` keep the request's document and its header x-amz-transition-default-minimum-object-size. They have
+    no effect, but clients read them back.
+    """
 
     by: Caller
     rules: tuple[Rule, ...] = ()
@@ -74,6 +78,7 @@ class Lifecycle(NamedTuple):
 
     def expiry(self, key: str, node: Inode, day_ms: int = DAY_MS) -> Expiry | None:
         """Return the earliest expiry of an object, or None if no rule expires it."""
+        # Restoring an object from a backup restarts its age.
         since_ms = max(node.modified_ms, int(stored.xattr(node, stored.RESTORED) or 0))
         expiries = []
         for rule in self.rules:

@@ -1,4 +1,7 @@
-"""The reserved names under which the tree stores keys that are not paths. Each file has one key, and each key one file.
+"""Maps S3 keys that are not valid paths to reserved file names, so that each file has one key, and each key one file.
+
+Objects are stored as files in a directory tree. An object's *plain path* is /BUCKET/KEY, as far as that is a valid path. Three
+kinds of keys need a reserved name, OBJECT (".loggos-object") or EMPTY (".loggos-empty"):
 
 | key                             | file                |
 |---------------------------------|---------------------|
@@ -6,8 +9,9 @@
 | `a/`, with content              | `a/.loggos-object`  |
 | `a//b`                          | `a/.loggos-empty/b` |
 
-The first is called displaced. It stays in its directory, so the same permissions and quotas apply to it. Only names decide, so a
-tree that any protocol copies or restores keeps its keys. Anywhere else, such as beside no directory, these names are ordinary.
+An object of the first kind is called *displaced*. Its file stays in the same parent directory, so the same permissions and quotas
+apply to it. The mapping depends only on names, so a tree that is copied or restored through any protocol keeps its keys. Outside
+these three cases the names are ordinary: if there is no directory `a`, the file `a.loggos-object` has the key `a.loggos-object`.
 """
 
 from __future__ import annotations
@@ -40,7 +44,10 @@ def plain_path(path: str) -> str:
 
 
 def possible_keys(names: Sequence[str]) -> tuple[str, ...]:
-    """Return the keys that a file or directory can have at these components below a bucket. A directory's lacks its slash."""
+    """Return the two keys that the path `names` below a bucket can stand for: with its last name as ordinary, and as reserved.
+
+    The two are equal unless that name is a reserved one. A directory's key is returned without its final slash.
+    """
     parent = "".join(["/" if name == EMPTY else f"{name}/" for name in names[:-1]])
     name = names[-1]
     as_ordinary_name = parent + name

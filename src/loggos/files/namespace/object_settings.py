@@ -1,4 +1,9 @@
-"""Applies the changes of S3 that leave all content as it is: the settings of a bucket, and the tags and ACL of an object."""
+"""Applies the changes of S3 that leave all content as it is: the settings of a bucket, and the tags and ACL of an object.
+
+This is part of the file system's replicated state machine. A bucket is a directory, and each of its settings is an extended
+attribute. An object's tags and ACL are stored among its headers. `change.by` is the user who makes a change, and an empty
+`change.value` removes the setting. The handlers return 0 because they have no result.
+"""
 
 from __future__ import annotations
 

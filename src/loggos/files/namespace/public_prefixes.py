@@ -1,7 +1,9 @@
-"""Stores which prefixes of which buckets the fleet has made public, in extended attributes.
+"""Stores which key prefixes of which S3 buckets anyone may read because a workload's setting `bucket_public` asks for it.
 
-The root directory lists those buckets, so finding them needs no scan. It also has the *epoch*, a counter that each change names
-and increments, so that a change which was planned from an earlier state is rejected.
+This is part of the file system's replicated state machine. A bucket is a directory, and its prefixes are in its extended
+attribute PUBLIC. The root directory lists those buckets in its attribute PUBLISHED, so finding them needs no scan. The root also
+has the *epoch*, a counter that each command names and increments, so that a command which was planned from an earlier state is
+rejected.
 """
 
 from __future__ import annotations

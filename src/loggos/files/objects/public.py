@@ -1,7 +1,11 @@
-"""What anyone may read in a bucket, without signing in (docs/decisions/s3.md).
+"""Decides what anyone may read or list in an S3 bucket without signing in.
 
-Each source of public access keeps its rules in its own extended attribute of the bucket, so none can undo another's.
-A pattern is a key, or a prefix followed by `*`. It is compared with the same decoded key by which the object is found.
+Public access has four *sources*: the fleet file that deploys an application, the bucket's policy, its ACL, and the ACLs of its
+objects. Each source keeps its `Rules` in its own extended attribute of the bucket's directory, so none can undo another's. The
+rules under OBJECT_ACLS are only a marker that some object may have a public ACL. Their pattern opens nothing, so the checks skip
+it and read the object's own header.
+
+A *pattern* is a key, or a prefix followed by `*`. It is compared with the same decoded key by which the object is found.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ class Rules(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Exposure(NamedTuple):
-    """Something public, as an owner sees it. From "object ACLs", it covers only the objects whose ACL is `public-read`."""
+    """One pattern that is public, for display to users. With the source "object ACLs", it covers only `public-read` objects."""
 
     pattern: str
     access: str  # "read" or "list"
@@ -65,7 +69,7 @@ def _matches(patterns: Iterable[str], key: str) -> bool:
 
 
 def acl_for(bucket: str, key: str) -> str:
-    """Return the stored form of an object's ACL `public-read`. It names the key, so moving the file publishes no other."""
+    """Return the stored form of an object's ACL `public-read`: a digest of its bucket and key, so a moved file is private."""
     return hashlib.blake2b(f"{bucket}/{key}".encode(), digest_size=16).hexdigest()
 
 
@@ -96,13 +100,16 @@ def is_exposed_by_move(tree: InodeTree, source: str, target: str) -> bool:
     reads = [read for name, rules in rules_of(bucket, directory).items() if name != stored.OBJECT_ACLS for read in rules.reads]
     if not below_bucket:
         return bool(reads)
-    if paths.parent(source) == paths.parent(target):  # as in an atomic write. Another directory's mode may keep it private.
+    # A rename within one directory, as in an atomic write, exposes nothing if the old name was public too. That does not hold
+    # across directories, because the permissions of the source's directory may have kept the file private.
+    if paths.parent(source) == paths.parent(target):
         prefixes = [pattern for pattern in reads if pattern.endswith("*")]
         was_public = all(_matches(prefixes, key) for key in object_names.possible_keys(paths.split(source)[1:]))
         if was_public:
             return False
     for key in object_names.possible_keys(below_bucket):
-        if _matches(reads, key) or any(pattern.startswith(f"{key}/") for pattern in reads):  # or something below it
+        # The second test finds a pattern below the target, which matters if a directory is moved.
+        if _matches(reads, key) or any(pattern.startswith(f"{key}/") for pattern in reads):
             return True
     return False
 

@@ -1,4 +1,9 @@
-"""Reads and changes the settings of buckets, and the tags and ACLs of objects. The functions raise FilesError."""
+"""Reads and changes the settings of buckets, and the tags and ACLs of objects. The functions raise FilesError.
+
+A bucket's setting, such as its lifecycle rules or its policy, is an extended attribute of its directory. Nodes of an older
+release do not understand settings, so they can be stored only once the cluster's *feature level*, the protocol version that all
+nodes support, has reached SETTINGS_LEVEL. `by` is the user who makes a request.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +38,12 @@ async def require_level(store: ObjectStore) -> None:
 
 
 def check_restored(xattrs: Mapping[str, bytes]) -> bool:
-    """Return whether restored attributes need SETTINGS_LEVEL. Raises ValueError or DecodeError if a setting is damaged."""
-    decode_lifecycle(xattrs.get(stored.LIFECYCLE, b""))  # The state machine relies on decoding this.
+    """Validate the extended attributes of a file or directory from a backup, and return whether they need SETTINGS_LEVEL.
+
+    Each setting is decoded only to see that it can be. Raises ValueError or DecodeError if one is damaged.
+    """
+    # The state machine decodes the lifecycle rules while it applies the log, and must not fail there.
+    decode_lifecycle(xattrs.get(stored.LIFECYCLE, b""))
     for name in (stored.BUCKET_TAGS, stored.OWNERSHIP):
         xattrs.get(name, b"").decode()
     rules = [msgspec.msgpack.decode(xattrs[name], type=Rules) for name in stored.PUBLIC_RULES if name in xattrs]

@@ -20,8 +20,11 @@ from loggos.security.grants import Operation
 _READ: Final = (Operation.READ,)
 _WRITE: Final = (Operation.WRITE,)
 _ALTER: Final = (Operation.ALTER,)
-# Each table is by subresource, and a row begins with the feature's name in the names of its operations.
-_SWITCHES: Final[dict[str, tuple[str, str, dict[str, str]]]] = {  # the document's root, and the values that it reports
+# The next three tables are keyed by subresource, the query parameter that selects a feature, as in `GET /bucket?versioning`. Each
+# row begins with the feature's name in S3's operations, such as "Versioning" in GetBucketVersioning.
+
+# Features whose GET returns a document that says "off". A row continues with the document's root element and its values.
+_SWITCHES: Final[dict[str, tuple[str, str, dict[str, str]]]] = {
     "abac": ("Abac", "AbacStatus", {"Status": "Disabled"}),
     "accelerate": ("AccelerateConfiguration", "AccelerateConfiguration", {}),
     "default-storage-class": ("DefaultStorageClass", "DefaultStorageClassConfiguration", {"DefaultStorageClass": "STANDARD"}),
@@ -30,14 +33,16 @@ _SWITCHES: Final[dict[str, tuple[str, str, dict[str, str]]]] = {  # the document
     "requestPayment": ("RequestPayment", "RequestPaymentConfiguration", {"Payer": "BucketOwner"}),
     "versioning": ("Versioning", "VersioningConfiguration", {}),
 }
-_CONFIGURATIONS: Final = {  # the code of the 404
+# Features whose GET fails with 404 while they are off. A row continues with the error code.
+_CONFIGURATIONS: Final = {
     "encryption": ("Encryption", "ServerSideEncryptionConfigurationNotFoundError"),
     "metadataConfiguration": ("MetadataConfiguration", "MetadataConfigurationNotFound"),
     "metadataTable": ("MetadataTableConfiguration", "MetadataTableConfigurationNotFound"),
     "replication": ("Replication", "ReplicationConfigurationNotFoundError"),
     "website": ("Website", "NoSuchWebsiteConfiguration"),
 }
-_COLLECTIONS: Final = {  # the root of the listing
+# Features with a list of configurations, which is always empty. A row continues with the listing's root element.
+_COLLECTIONS: Final = {
     "analytics": ("Analytics", "ListBucketAnalyticsConfigurationResult"),
     "intelligent-tiering": ("IntelligentTiering", "ListBucketIntelligentTieringConfigurationsOutput"),
     "inventory": ("Inventory", "ListInventoryConfigurationsResult"),
@@ -91,6 +96,7 @@ _annotations: Final = partial(
 
 
 def _bucket_routes() -> Iterator[tuple[str, Route]]:
+    """Yield the routes for the three tables of features, each after the method and the subresource that select it."""
     for subresource, (name, root, values) in _SWITCHES.items():
         yield f"GET /bucket?{subresource}", Route(f"GetBucket{name}", partial(respond, document(root, **values)))
         yield f"PUT /bucket?{subresource}", Route(f"PutBucket{name}", partial(_turn_off, root), _ALTER)

@@ -15,7 +15,9 @@ from loggos.files.s3.errors import S3Error
 PUBLIC_READ: Final = "public-read"
 _GRANT_READ: Final = "x-amz-grant-read"
 HEADERS: Final = (ACL_HEADER, _GRANT_READ)
+# The canned ACLs that count as `private`. "" stands for a request without the header.
 _PRIVATE: Final = ("", "private", "bucket-owner-full-control", "bucket-owner-read")
+# S3's other canned ACLs, which are rejected because Loggos cannot enforce them.
 _OTHERS: Final = ("public-read-write", "authenticated-read", "aws-exec-read", "log-delivery-write")
 _PERMISSIONS: Final = ("FULL_CONTROL", "READ", "READ_ACP", "WRITE", "WRITE_ACP")
 _ALL_USERS: Final = "http://acs.amazonaws.com/groups/global/AllUsers"
@@ -55,6 +57,7 @@ async def is_public_in_request(call: S3Call, owner: str) -> bool:
         root = await documents.read(call.body, "AccessControlPolicy", *_LEVELS)
         if any(grant.findtext("Permission") not in _PERMISSIONS for grant in root.iter("Grant")):
             raise documents.malformed(f"give each Grant one of the permissions {', '.join(_PERMISSIONS)}")
+    # S3 has its own error code for a malformed ACL.
     except S3Error as error:
         if error.code == "MalformedXML":
             raise S3Error(400, "MalformedACLError", error.reason) from None
@@ -68,6 +71,7 @@ async def is_public_in_request(call: S3Call, owner: str) -> bool:
         (grant.findtext("Grantee/URI") or grant.findtext("Grantee/ID") or "another user", grant.findtext("Permission", ""))
         for grant in root.findall("AccessControlList/Grant")
     }
+    # Only two grants can be enforced: READ for anyone, and the full control that the owner has anyway.
     if unsupported := grants - {(_ALL_USERS, "READ"), (owner, "FULL_CONTROL")}:
         grantee, permission = min(unsupported)
         raise _unsupported(f"a grant of {permission} to {grantee}")
@@ -75,6 +79,7 @@ async def is_public_in_request(call: S3Call, owner: str) -> bool:
 
 
 def _grant(kind: str, permission: str, **grantee: str) -> str:
+    """Return the XML of one Grant. `kind` is the grantee's type, and `grantee` has the elements that identify the grantee."""
     start = f'<Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="{kind}">'
     return element("Grant", f"{start}{fields(**grantee)}</Grantee>", fields(Permission=permission))
 

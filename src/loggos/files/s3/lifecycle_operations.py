@@ -1,4 +1,7 @@
-"""The S3 operations on lifecycle rules. They read rules strictly, because a filter that is overlooked deletes too much."""
+"""The S3 operations that set, get and delete a bucket's lifecycle rules, which expire objects and unfinished uploads.
+
+Rules are validated strictly, because ignoring a filter that is not understood would delete too much.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +25,14 @@ from loggos.files.s3.errors import S3Error
 from loggos.files.s3.unsupported import not_implemented
 from loggos.security.grants import Operation
 
-_RULES_MAX: Final = 1_000  # This and the next are S3's limits.
+_RULES_MAX: Final = 1_000  # This limit and _ID_CHARACTERS_MAX are those of Amazon S3.
 _ID_CHARACTERS_MAX: Final = 255
-_BYTES_MAX: Final = 256 << 10  # The rules are stored in two forms, and must fit a log entry.
-_YEAR_10000_MS: Final = 253_402_300_800_000  # which HTTP's dates cannot express
-_MINIMUM_SIZE: Final = "x-amz-transition-default-minimum-object-size"  # Terraform waits until it reads this back.
+# The rules are stored both parsed and as XML, and the two forms must fit one entry of the replicated log.
+_BYTES_MAX: Final = 256 << 10
+# An HTTP date cannot express this time or a later one.
+_YEAR_10000_MS: Final = 253_402_300_800_000
+# This header has no effect. It is stored and returned because Terraform waits until it reads the value back.
+_MINIMUM_SIZE: Final = "x-amz-transition-default-minimum-object-size"
 _MINIMUM_SIZES: Final = ("all_storage_classes_128K", "varies_by_storage_class")
 _ROOT: Final = "LifecycleConfiguration"
 _SIZES: Final = ("ObjectSizeGreaterThan", "ObjectSizeLessThan")
@@ -48,7 +54,8 @@ _CHILDREN: Final = {
 _KNOWN_ELEMENTS: Final = {"Transition", "NoncurrentVersionTransition", "StorageClass"}.union(*_CHILDREN.values())
 _DEPTH_MAX: Final = 5  # below the root, as in Rule/Filter/And/Tag/Key
 _LEVELS: Final = _DEPTH_MAX * [_KNOWN_ELEMENTS]
-_RULES_PER_TURN: Final = 25  # are parsed before the event loop runs again
+# This many rules are parsed before other tasks of the event loop get to run.
+_RULES_PER_TURN: Final = 25
 
 
 def _invalid(reason: str, code: str = "InvalidArgument") -> S3Error:
@@ -79,6 +86,7 @@ def _count(rule: Element, name: str, lowest: int = 1) -> int | None:
 
 
 def _date_ms(text: str | None) -> int | None:
+    """Convert a rule's Date to Unix time, or return None if it has none. Raises S3Error unless the date is a midnight in UTC."""
     if text is None:
         return None
     with suppress(ValueError):
@@ -98,6 +106,7 @@ def _rule(element: Element) -> Rule:
     filters = [each for each in (*element.findall("Prefix"), *element.findall("Filter/*")) if each.text or len(each)]
     if len(filters) > 1:
         raise malformed("a rule has several filters, so put them into one And")
+    # An ExpiredObjectDeleteMarker of "false" asks for nothing, so it may accompany Days or Date.
     if len([each for each in element.findall("Expiration/*") if each.text != "false"]) > 1:
         raise malformed("give an Expiration only one of Days, Date and ExpiredObjectDeleteMarker")
     if not any(element.findall(f"{action}/*") for action in _ACTIONS):
@@ -112,7 +121,7 @@ def _rule(element: Element) -> Rule:
         larger_than=_count(element, "ObjectSizeGreaterThan", lowest=0),
         smaller_than=_count(element, "ObjectSizeLessThan"),
     )
-    # These two are validated, but are no part of the rule.
+    # These two concern old versions of objects, which Loggos does not keep. They are validated, and otherwise ignored.
     _count(element, "NoncurrentDays")
     _count(element, "NewerNoncurrentVersions", lowest=0)
     if rule.abort_days and (rule.tags or rule.larger_than or rule.smaller_than):
@@ -123,6 +132,7 @@ def _rule(element: Element) -> Rule:
 
 
 def _xml(element: Element) -> str:
+    """Return an element as XML, without attributes and without the white space between elements."""
     children = map(_xml, element) if element.tag in _CHILDREN else [documents.escape(element.text or "")]
     return documents.element(element.tag, *children)
 
@@ -146,7 +156,9 @@ async def _read(call: S3Call) -> Lifecycle:
     xml = "".join(map(_xml, root))
     if len(xml.encode()) > _BYTES_MAX:
         raise _invalid(f"they have more than {_BYTES_MAX} bytes, so send fewer")
-    author = replace(call.who.by, token=0, address="")  # The rules outlive the task or the lock of this request.
+    # The rules run as the request's user, but outlive the request. So the `token`, which ties a caller to a lock or a task,
+    # and the client's address are dropped.
+    author = replace(call.who.by, token=0, address="")
     return Lifecycle(author, tuple(filter(None, rules.values())), xml, minimum_size)
 
 

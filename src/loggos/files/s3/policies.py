@@ -1,4 +1,8 @@
-"""Parses a bucket policy. Only one that lets anyone read or list is accepted, because any other would not be enforced."""
+"""Parses an S3 bucket policy into the patterns of the keys that anyone may read, and of the prefixes that anyone may list.
+
+A policy that says anything else is rejected, because Loggos would not enforce it. A pattern is a key, or a prefix followed by
+`*`.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,10 @@ BYTES_MAX: Final = 20 << 10  # as in S3
 _READ: Final = "s3:getobject"
 _LIST: Final = "s3:listbucket"
 _OBJECT_ACTIONS: Final = frozenset({_READ, "s3:getobjectversion"})
-_BUCKET_ACTIONS: Final = frozenset({_LIST, "s3:getbucketlocation"})  # Anyone may ask where a bucket with public rules is.
+# s3:GetBucketLocation is accepted but needs no rule, since anyone may ask for the location of a bucket that has public rules.
+_BUCKET_ACTIONS: Final = frozenset({_LIST, "s3:getbucketlocation"})
 _ANYONE: Final = ("*", {"AWS": "*"}, {"AWS": ["*"]})
+# What a pattern must not have: a `*` before its end, the wildcard `?`, or a policy variable such as ${aws:username}.
 _INNER_WILDCARD: Final = re.compile(r"\*.|\?|\$\{", re.DOTALL)
 
 _Values = str | Annotated[list[str], msgspec.Meta(min_length=1)]
@@ -48,6 +54,7 @@ def _unsupported(what: str) -> S3Error:
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object, and raise S3Error for a repeated name, of which `json` would silently keep the last value."""
     members = dict(pairs)
     if len(members) < len(pairs):
         raise malformed("a name is repeated within one JSON object")
@@ -59,6 +66,7 @@ def _listed(values: _Values) -> list[str]:
 
 
 def _pattern(text: str) -> str:
+    """Return the text unchanged if it is a supported pattern. Otherwise raise S3Error."""
     if _INNER_WILDCARD.search(text):
         raise _unsupported(f"the pattern {text}, which may only end with *")
     return text
@@ -71,6 +79,7 @@ def _listable_prefixes(condition: dict[str, dict[str, object]]) -> list[str]:
             return ["*"]
         case [("StringEquals" | "StringLike" as operator, "s3:prefix", values)]:
             prefixes = _listed(msgspec.convert(values, _Values))
+            # With StringEquals, a `*` is a literal character, which a stored pattern cannot express.
             if operator == "StringLike" or "*" not in "".join(prefixes):
                 return [_pattern(prefix) for prefix in prefixes]
     raise _unsupported(f"the condition {condition}")

@@ -1,7 +1,10 @@
 """The S3 operations that make something public or private, and say which it is: policies, ACLs and object ownership.
 
-A bucket's public access is stored as `Rules`, one set for each source: the fleet file, the policy, the bucket's ACL, and the ACLs
-of its objects. To *publish* is to open something to anyone, which needs the right PUBLISH.
+A bucket's public access is stored as `Rules`, one set for each source: the fleet file that deploys an application, the policy,
+the bucket's ACL, and the ACLs of its objects. To *publish* is to open something to anyone, which needs the right PUBLISH.
+
+`call.who` is the request's user. Its `grants` are None if nothing restricts that user. `action` is the name of the S3 operation,
+for error messages.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ async def _rules(call: S3Call) -> dict[str, Rules]:
 
 
 async def _require_publishing(call: S3Call, action: str, patterns: tuple[str, ...]) -> None:
-    """Raise S3Error unless the user may change the bucket's rules, and publish all in the directories of these patterns."""
+    """Raise S3Error unless the user may publish the bucket, and everything below the directory of each key pattern."""
     await call.who.require(action, bucket_path(call.bucket), Operation.PUBLISH)
     for directory in dict.fromkeys([pattern.rpartition("/")[0] for pattern in patterns]):
         path = object_path(call.bucket, f"{directory}/") if directory else bucket_path(call.bucket)
@@ -50,6 +53,7 @@ async def _require_publishing(call: S3Call, action: str, patterns: tuple[str, ..
 
 
 async def _replace_rules(call: S3Call, action: str, name: str, rules: Rules | None) -> None:
+    """Store the rules of the source `name`, or remove them for None. The rights are checked only if that changes something."""
     encoded = stored.encode(rules) if rules else b""
     if await _setting(call, name) != encoded:
         await _require_publishing(call, action, rules.reads + rules.lists if rules else ())
@@ -60,7 +64,10 @@ async def _replace_rules(call: S3Call, action: str, name: str, rules: Rules | No
 
 
 def _repeats_fleet_file(policy: Rules, present: dict[str, Rules]) -> bool:
-    """Return whether a policy would change nothing, as when an application that was written for MinIO sets one at its start."""
+    """Return whether a bucket's first policy opens only what is already public, typically through the fleet file.
+
+    An application that was written for MinIO sets such a policy when it starts, and should not need the right PUBLISH for that.
+    """
     is_covered = all(public.may_read(present, pattern.removesuffix("*")) for pattern in policy.reads)
     return is_covered and not policy.lists and stored.POLICY not in present
 
@@ -73,6 +80,7 @@ async def put_policy(call: S3Call) -> HttpResponse:
     policy = policies.parse(call.bucket, b"".join(chunks))
     grants = call.who.grants
     may_publish = grants is None or grants.allows(Operation.PUBLISH, bucket_path(call.bucket))
+    # A redundant policy from a user who may not publish succeeds without being stored.
     if may_publish or not _repeats_fleet_file(policy, await _rules(call)):
         await _replace_rules(call, "PutBucketPolicy", stored.POLICY, policy)
     return NO_CONTENT
@@ -109,7 +117,8 @@ def _check_acls_enabled(ownership: bytes, code: str = "AccessControlListNotSuppo
 async def _admit_public_object(call: S3Call, action: str) -> bool:
     """Prepare the bucket for an object with the ACL `public-read`. Returns False if that ACL is to be left out.
 
-    django-storages sends the ACL with every upload. Where the key is public anyway, that asks for nothing and needs no right.
+    django-storages sends the ACL with every upload. So if the key is public anyway and the user may not publish, the ACL is
+    left out, and the upload is not rejected.
     """
     directory = await call.store.bucket(call.who.by, call.bucket)
     _check_acls_enabled(stored.xattr(directory, stored.OWNERSHIP))
@@ -162,6 +171,7 @@ async def put_object_acl(call: S3Call) -> HttpResponse:
         is_needed = await _admit_public_object(call, "PutObjectAcl")
     else:
         value = ""
+        # Until all nodes support settings, no object can have a public ACL, so there is none to remove.
         is_needed = settings.are_available(call.store)
     if is_needed:
         await settings.set_object_header(call.store, call.who.by, call.bucket, call.key, stored.ACL_HEADER, value)
@@ -183,7 +193,7 @@ async def put_bucket_acl(call: S3Call) -> HttpResponse:
     return HttpResponse()
 
 
-# --- switches -------------------------------------------------------------------------------------------------------------------
+# --- object ownership and public access blocks ----------------------------------------------------------------------------------
 
 
 def _parse_ownership(text: str, code: str) -> bytes:
@@ -195,7 +205,8 @@ def _parse_ownership(text: str, code: str) -> bytes:
 async def settings_at_creation(call: S3Call) -> dict[str, bytes]:
     """Return the settings that the headers of CreateBucket ask for. Raises S3Error unless the user may make them."""
     wanted = {}
-    if OWNERSHIP_HEADER in call.headers and settings.are_available(call.store):  # Before that, there are no ACLs to disable.
+    # Until all nodes support settings, the header is ignored, because there are no ACLs that it could disable.
+    if OWNERSHIP_HEADER in call.headers and settings.are_available(call.store):
         wanted[stored.OWNERSHIP] = _parse_ownership(call.headers[OWNERSHIP_HEADER], "InvalidArgument")
     if acls.is_public_in_headers(call.headers):
         _check_acls_enabled(wanted.get(stored.OWNERSHIP, b""), "InvalidBucketAclWithObjectOwnership")
@@ -206,6 +217,7 @@ async def settings_at_creation(call: S3Call) -> dict[str, bytes]:
 
 
 async def _replace_ownership(call: S3Call, action: str, ownership: bytes) -> None:
+    """Store a bucket's object ownership. Enabling ACLs again needs the right to publish the whole bucket."""
     if (old := await _setting(call, stored.OWNERSHIP)) != ownership:
         if old == ACLS_DISABLED:  # The stored ACLs take effect again.
             await _require_publishing(call, action, ("*",))
@@ -234,7 +246,10 @@ async def delete_ownership(call: S3Call) -> HttpResponse:
 
 
 async def public_access_block(call: S3Call) -> HttpResponse:
-    """Get, Put and DeletePublicAccessBlock. No bucket has a block, and programs lift it before they put a policy."""
+    """Get, Put and DeletePublicAccessBlock. Loggos has no such blocks, so only turning them off succeeds.
+
+    That is accepted because programs do it before they put a policy.
+    """
     await call.store.bucket(call.who.by, call.bucket)
     if call.request.method == "GET":
         raise S3Error(404, "NoSuchPublicAccessBlockConfiguration", f"The bucket {call.bucket} has no public access block")
@@ -248,7 +263,11 @@ async def public_access_block(call: S3Call) -> HttpResponse:
 
 
 def _for_writers(name: str, handler: Callable[[S3Call], Awaitable[HttpResponse]], accepts: tuple[str, ...] = ()) -> Route:
-    """Return a route that admits the bucket's writers too. Its handler requires PUBLISH only if the request changes something."""
+    """Return a route for users who have either WRITE or PUBLISH on the bucket.
+
+    The handler itself requires PUBLISH if the request changes something. So a writer can repeat a setting that is already in
+    effect.
+    """
 
     async def admit(call: S3Call) -> HttpResponse:
         path = bucket_path(call.bucket)

@@ -1,4 +1,8 @@
-"""Serves a request whose sender is unknown or has no right, if the bucket offers what it asks for to anyone."""
+"""Serves S3 downloads and listings of what a bucket has made public, for example by a policy or an ACL.
+
+The S3 server calls `serve` for an anonymous request, and for a signed one if `lacks_own_right` is true. A bucket's `Rules` say
+which keys anyone may read, and which prefixes anyone may list. A *read barrier* waits until this node's state is up to date.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ _OF_BUCKETS: Final = (*_LISTINGS, "GetBucketLocation")
 
 
 def lacks_own_right(call: S3Call, route: Route) -> bool:
-    """Return whether a signed request reads something that its user's grants neither allow nor deny."""
+    """Return whether a signed request reads something that its user's grants neither allow nor deny.
+
+    Such a request may fall back on public access. A user whom a grant explicitly denies may not.
+    """
     grants = call.who.grants
     if grants is None or route.name not in (*_DOWNLOADS, *_OF_BUCKETS):
         return False
@@ -45,7 +52,8 @@ async def serve(call: S3Call, route: Route) -> HttpResponse | None:
         if route.name in _OF_BUCKETS:
             return await _describe_bucket(call, route)
     except FilesError as error:
-        if error.kind not in (ErrorKind.NO_BUCKET, ErrorKind.ACCESS_DENIED, ErrorKind.PATH):  # These would name paths and users.
+        # These errors are reported as "not public", because their messages would reveal paths and users to a stranger.
+        if error.kind not in (ErrorKind.NO_BUCKET, ErrorKind.ACCESS_DENIED, ErrorKind.PATH):
             raise
     return None
 
@@ -62,12 +70,15 @@ async def _download(call: S3Call) -> HttpResponse | None:
         return None
     if not public.may_read(_current_rules(call), call.key, info.stored_headers):
         return None
-    if any(name.startswith("response-") for name in call.parameters):  # Anyone could turn an image into a page or a program.
+    # Parameters such as response-content-type would let anyone have an uploaded image served as a web page or a program.
+    if any(name.startswith("response-") for name in call.parameters):
         raise S3Error(400, "InvalidRequest", "A public link cannot set the response's headers: use a presigned URL")
     return await respond_with_object(call, info)
 
 
 async def _describe_bucket(call: S3Call, route: Route) -> HttpResponse | None:
+    """Serve a listing if its prefix is public, or the location of a bucket with any public rules. Otherwise return None."""
+
     def is_allowed() -> bool:
         rules = _current_rules(call)
         return public.may_list(rules, call.parameters.get("prefix", "")) if route.name in _LISTINGS else bool(rules)
@@ -76,4 +87,5 @@ async def _describe_bucket(call: S3Call, route: Route) -> HttpResponse | None:
     if not is_allowed():
         return None
     response = await route.handler(call)
-    return response if is_allowed() else None  # The page may hold keys that were written after the bucket became private.
+    # The rules are checked again, because the page may hold keys that were written after the bucket became private.
+    return response if is_allowed() else None

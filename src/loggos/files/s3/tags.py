@@ -1,4 +1,8 @@
-"""Reads the tags that a request sends as a header, a form's field or a document, and checks Amazon's limits on them."""
+"""Reads the tags that a request sends as a header, a form's field or a document, and checks Amazon's limits on them.
+
+The tags of an object are stored among its headers, as one header whose value is a URL query such as "a=1&b=2". `Headers` is a
+tuple of (name, value) pairs, so the functions that return it give either that one header or an empty tuple.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,14 @@ OBJECT_TAGS_MAX: Final = 10
 BUCKET_TAGS_MAX: Final = 50
 _DIRECTIVE: Final = "x-amz-tagging-directive"
 LEVELS: Final = (("TagSet",), ("Tag",), ("Key", "Value"))  # the elements of a Tagging document at each depth
+# One character of a tag: a letter, a digit, one of _+=.:/@-, or white space that is not a control character.
 _CHARACTER: Final = r"(?:[\w+=.:/@-]|[^\S\x00-\x1f\x85])"
 _KEY: Final = re.compile(f"(?!aws:){_CHARACTER}{{1,128}}")
 _VALUE: Final = re.compile(f"{_CHARACTER}{{0,256}}")
 
 
 def _checked(tags: Tags, count_max: int) -> Tags:
+    """Return the tags sorted by key. Raises S3Error if they are too many, repeat a key, or have an invalid key or value."""
     if len(tags) > count_max or len(dict(tags)) < len(tags):
         raise S3Error(400, "InvalidTag", f"The tags are too many, or repeat a key: send at most {count_max}, each key once")
     for key, value in tags:
@@ -62,6 +68,7 @@ async def from_headers(store: ObjectStore, headers: Mapping[str, str]) -> Header
     """Return the stored header for the tags among `headers`, if there are any. Raises S3Error."""
     if not (header := headers.get(TAGS_HEADER, "").strip("&")):
         return ()
+    # The HTTP parser has decoded the header as Latin-1, but its bytes are UTF-8.
     tags = decode_tags(header.encode("latin-1").decode(errors="replace"))
     if len(dict(tags)) < len(tags):
         raise S3Error(400, "InvalidArgument", f"{TAGS_HEADER} repeats a key: send each key once")

@@ -1,12 +1,15 @@
-"""Recognises a request that names its bucket in the host name.
+"""Decides whether an S3 request is virtual-hosted (BUCKET.ENDPOINT/KEY) or path-style (ENDPOINT/BUCKET/KEY).
 
-Such a request looks exactly like a path-style one to another host name. An address, a name without a dot and a name in the node's
-configuration are path-style. For any other name:
+The request itself does not say which it is. The cluster's *own names* are IP addresses, `localhost`, and the host names in the
+node's configuration. A request to an own name, or to a name without a dot, is path-style. Any other host name is split into a
+possible bucket and an endpoint, and each such reading is a `Suspect`.
 
-- Below an address or a name in the configuration, it names a bucket. Below `localhost` or a domain such as `example.org`, clients
-  also use path style, as with `store.localhost`. There the bucket must exist, or the request must make no sense in path style.
-- If it begins with the name of a bucket, and the path begins with another name, the request is rejected. Either reading could
-  change the wrong bucket.
+If the endpoint is an own name, the request is virtual-hosted. The exceptions are `localhost` and a bare domain such as
+`example.org`, whose subdomains clients also use in path style, as with `store.localhost`. There the bucket must exist, or the
+request must make no sense in path style.
+
+If the endpoint is not an own name, the request is path-style. But it is rejected if the host name begins with an existing bucket
+and the path begins with another name, because either reading could change the wrong bucket.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ def fits_path_style(call: S3Call) -> bool:
     """Return whether a request that was parsed in path style can have been meant that way."""
     if not call.bucket:
         return call.request.method in ("GET", "OPTIONS") and _OF_LIST_BUCKETS.issuperset(call.parameters)
+    # An SDK's upload needs a key. If its path has only one part, that part is the key, and the bucket is in the host name.
     is_upload = "x-amz-sdk-checksum-algorithm" in call.headers and call.parameters.keys() <= {"x-id"}
     return is_bucket_name(call.bucket) and (bool(call.key) or not is_upload)
 
@@ -53,7 +57,7 @@ class Suspect(NamedTuple):
         return not has_other_hosts or exists(self.bucket)
 
     def error(self) -> S3Error:
-        """Return the error for such a request."""
+        """Return the error for a request that is rejected because its host name may or may not name a bucket."""
         endpoint = "" if self.is_own or not self.endpoint else f"add {self.endpoint} to http_names, or "
         reason = (
             f"The host name {self.host} may name the bucket {self.bucket}. If it does, {endpoint}use path-style addressing with "
@@ -74,13 +78,17 @@ class VirtualHosts:
         return self._suspects(headers.get("host", "")[:_HOST_CHARS_MAX])
 
     def below_own_name(self, headers: Mapping[str, str]) -> Suspect | None:
-        """Return the reading whose endpoint is a name of this cluster. The proxy routes by path, so its requests have none."""
+        """Return the reading whose endpoint is one of the cluster's own names, or None.
+
+        A request that came through Loggos's reverse proxy, as its Via header shows, gets None, because the proxy routes by path.
+        """
         for suspect in self.suspects(headers):
             if suspect.is_own and not headers.get("via", "").endswith(" loggos"):
                 return suspect
         return None
 
     def _split(self, host: str) -> Iterator[Suspect]:
+        """Yield a reading for each run of leading labels that is a valid bucket name. A bucket's name may contain dots."""
         name = host.lower().partition(":")[0].removesuffix(".")
         if "." not in name or self._is_own(name):
             return

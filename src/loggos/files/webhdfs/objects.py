@@ -1,7 +1,8 @@
-"""The operations that Loggos adds to WebHDFS so that `loggos fs mirror` can copy S3 objects with only a profile.
+"""The operations that Loggos adds to WebHDFS, so that `loggos fs mirror` can copy S3 objects together with their headers.
 
-They change the same state as S3's operations, and need the same rights. A header's value is carried as the Latin-1 form of its
-bytes, which is how it is stored.
+With them, that command needs only the user's *profile*, the file with the cluster's addresses and the user's credentials, and no
+S3 client. They change the same state as S3's operations, and need the same rights. In JSON, a header's value is the Latin-1
+decoding of its bytes, which is also how it is stored.
 """
 
 from __future__ import annotations
@@ -39,14 +40,17 @@ async def get_headers(call: WebHdfsCall) -> HttpResponse:
     node = await call.require_inode()
     checks.check_access(call.by, node, call.path, checks.READ)
     info = ObjectInfo("", object_names.plain_path(call.path), node)
+    # Tags are stored as ordinary text, unlike the other headers, so they are converted to the Latin-1 form.
     tagging = {name: value.encode().decode("latin-1") for name, value in info.stored_headers if name == TAGS_HEADER}
     return json({"ObjectHeaders": {"content-type": OCTETS, **dict(info.headers), **tagging}})
 
 
 async def _headers_to_store(call: WebHdfsCall, store: ObjectStore) -> Headers:
+    """Validate the JSON in the parameter `objectheaders`, and return the headers and tags to store. Raises FilesError."""
     try:
         headers = _decode_headers(call.text("objectheaders") or "{}")
         for name, value in headers.items():
+            # This call only validates the header.
             http_headers.from_text(name, value)
         return http_headers.to_store(headers) + await tags.from_headers(store, headers)
     except msgspec.DecodeError as error:

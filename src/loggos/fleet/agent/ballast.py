@@ -1,7 +1,11 @@
-"""Keeps a file that is deleted when the disk fills all the same, so that databases and their sessions can still start.
+"""Reserves disk space in a *ballast* file, and deletes the file when the disk is full, so that databases can still start.
 
-Loggos's own writers stop at their thresholds of free space (the `DiskLadder`), but another program or a task can take the last
-byte (docs/decisions/disks.md).
+Loggos's own writers stop at thresholds of free space, but another program or a task can take the last byte. A `DiskLadder` has
+those thresholds in bytes. Below `reserve`, topics and files stop growing. Below the lower `transactions`, the running writes of
+databases are stopped. `ballast` is the file's size, and `margin` is the space above its threshold that a stopped writer needs
+to resume.
+
+This runs in the *agent*, the node's process that manages tasks.
 """
 
 from __future__ import annotations
@@ -48,7 +52,8 @@ class Ballast:
         is_full = free_bytes < ladder.transactions
         has_stopped_filling = free_before is not None and free_before - free_bytes <= ladder.margin // STEADY_DIVISOR
         if is_full and has_stopped_filling:
-            # Not earlier: a fast writer that is given the space takes it, while one that has failed usually ends.
+            # The file is deleted only once the disk has stopped filling. A fast writer that is still running would take the freed
+            # space, while a writer that has failed on a full disk usually exits.
             self.remove()
             logger.warning("the disk is full, so the ballast file was deleted", {"freed_bytes": ladder.ballast})
 
@@ -83,10 +88,11 @@ async def keep_ballast(agent: Agent, directory: Path) -> None:
         disk = shutil.disk_usage(directory)
         ballast.check(disk.free, DiskLadder.of(disk.used + disk.free))
 
+    # Stale tables might show no database, and the ballast would be deleted by mistake.
     while not await agent.catch_up():
         pass
     failure = ""  # the last error, which is logged only once
-    may_exist = True
+    may_exist = True  # An earlier run of the agent may have left the file.
     while True:
         has_changed.clear()
         is_needed = has_database()

@@ -1,8 +1,10 @@
-"""The connections of health checks. A check costs far less than a TLS handshake, so connections or their sessions are reused.
+"""Sends the HTTP requests of health checks to a node's tasks.
 
-That is done only for a database. An application's server may have one worker, which an idle connection would occupy, and it may
-never resume a session (see tls_sessions.py).
-No certificate is verified, as in Kubernetes's probes: a check sends no secret.
+A check costs far less than a TLS handshake, so connections are kept open and TLS sessions are resumed. That is done only if the
+`Exchange` has `keeps_connection`, which is set for databases. An application's server may have a single worker, which an idle
+connection would occupy, and it may never resume a session.
+
+No certificate is verified, as in Kubernetes's probes, because a check sends no secret.
 """
 
 from __future__ import annotations
@@ -16,8 +18,10 @@ from typing import Final, NamedTuple
 
 from loggos.lib.tls_sessions import ResumingContext, resuming_context
 
-RESPONSE_BYTES_MAX: Final = 64 << 10  # read before closing, so that the task does not log a reset for each check
-KEEP_S: Final = 25.0  # for which an unused connection stays open; longer than any pause between two checks
+# A response is read up to this size before the connection is closed, so that the task does not log a reset for each check.
+RESPONSE_BYTES_MAX: Final = 64 << 10
+# An unused connection stays open for this long, which is longer than any pause between two checks.
+KEEP_S: Final = 25.0
 _LENGTH: Final = re.compile(rb"(?im)^content-length: *(\d{1,18})")
 _CLOSES: Final = re.compile(rb"(?im)^connection:.*\bclose\b")
 
@@ -43,7 +47,7 @@ class CheckConnections:
         self._host = host
         self._unused: dict[int, dict[_Connection, asyncio.TimerHandle]] = {}  # by port, each with the timer that closes it
         self._contexts: dict[int, ResumingContext] = {}  # by port, each with the TLS session to resume
-        self._needs_tls_13: set[int] = set()
+        self._needs_tls_13: set[int] = set()  # the ports that have rejected TLS 1.2
 
     async def fetch(self, port: int, exchange: Exchange) -> bytes:
         """Return the response, or its beginning. Raises OSError."""
@@ -60,6 +64,7 @@ class CheckConnections:
         return await self._send(port, connection, exchange)
 
     async def _send(self, port: int, connection: _Connection, exchange: Exchange) -> bytes:
+        """Send the request and return the response. Keep the connection for the next check if possible, or else close it."""
         is_kept = False
         try:
             connection.writer.write(exchange.request)
@@ -79,6 +84,7 @@ class CheckConnections:
                 connection.writer.transport.abort()
 
     def _take(self, port: int) -> _Connection | None:
+        """Remove an idle, open connection to the port from the pool and return it, or return None."""
         unused = self._unused.get(port)
         while unused:
             connection, timer = unused.popitem()
@@ -92,16 +98,18 @@ class CheckConnections:
         connection.writer.transport.abort()
 
     async def _connect_with_tls(self, port: int) -> _Connection:
-        """Connect with a session that can be resumed, or else with any TLS version. Remember a port that needs that."""
+        """Connect with TLS 1.2, whose sessions are cheap to resume. If the server rejects that, allow any TLS version."""
         if port not in self._needs_tls_13:
             with suppress(ssl.SSLError, ConnectionResetError):  # a server may close without sending its alert
                 return await self._resume(port)
+        # The port stays in the set only if this connection succeeds. After a failure, TLS 1.2 is tried again.
         self._needs_tls_13.discard(port)
         connection = _Connection(*await asyncio.open_connection(self._host, port, ssl=_any_version()))
         self._needs_tls_13.add(port)
         return connection
 
     async def _resume(self, port: int) -> _Connection:
+        """Connect with TLS 1.2, offering the port's last session, and remember the session for the next connection."""
         if port not in self._contexts:
             self._contexts[port] = resuming_context()
             self._contexts[port].verify_mode = ssl.CERT_NONE

@@ -1,4 +1,9 @@
-"""Asks the agents of databases' primaries for the status that they have last read. It is some seconds old."""
+"""Collects the status of managed databases, such as PostgreSQL, for commands that show workloads.
+
+Each node has an *agent*, the process that manages its tasks. The agent on the node of a database's primary reads the database's
+status periodically. This module asks those agents for their last reading, which is some seconds old. `context` is the local
+agent.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,13 @@ ASK_TIMEOUT_S: Final = 1.0  # the answer comes from memory, and a user may be wa
 
 
 async def database_views(context: Agent, names: Collection[str]) -> dict[str, DatabaseView]:
-    """Return the status of those named workloads that are databases with a primary. Without one, this sends no message."""
+    """Return the status of each named workload that is a database with a primary, by name. Other names are left out."""
     machine = context.machine
     rows = (row for name in names if (row := machine.workloads.get(name)))
     tasks = (task for row in rows if is_database(machine.spec_of(row)) for task in machine.open_tasks_of(row.name))
     by_node: dict[int, list[str]] = {}
     for task in tasks:
+        # A task is visible if its node's agent is live and reports on it.
         if task.is_primary and machine.is_visible(task):
             by_node.setdefault(task.node, []).append(task.workload)
     replies = await asyncio.gather(*(_ask(context, node, databases) for node, databases in by_node.items()))
@@ -33,5 +39,6 @@ async def database_views(context: Agent, names: Collection[str]) -> dict[str, Da
 async def _ask(context: Agent, node: int, names: list[str]) -> list[DatabaseView]:
     try:
         return await context.ask(node, DATABASE_VIEWS, names, list[DatabaseView], ASK_TIMEOUT_S)
-    except AgentUnreachableError:  # which is reported as the node's problem, unless it runs an earlier release
+    # The error can be ignored: an unreachable node is reported elsewhere, and an earlier release does not know this request.
+    except AgentUnreachableError:
         return []

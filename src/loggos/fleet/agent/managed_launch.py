@@ -1,4 +1,8 @@
-"""The launch step that lets each managed database complete the launches of its instances and its clients."""
+"""Adds what a task needs in order to be an instance or a client of a managed database (PostgreSQL or Redis).
+
+A `Launch` describes how to start a task: its command, variables and files. The node's agent builds it in a series of steps, and
+this is one of them. Each kind of database has a module that makes its own additions, which `launch_part` returns.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,10 @@ if TYPE_CHECKING:
 
 
 async def complete_launch(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-    """Return the completed launch. It runs after the step that sets addresses. Raises LaunchError."""
+    """Return the launch as completed by each kind of database that the workload is or `uses`. Raises LaunchError.
+
+    This must run after the step that sets the addresses of the used services.
+    """
     machine = host.agent.machine
     used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
     concerned = set(map(managed_of, (spec, *used)))

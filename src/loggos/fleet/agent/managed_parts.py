@@ -1,7 +1,8 @@
-"""The interfaces between an agent and a managed service, such as PostgreSQL or Redis.
+"""The interfaces between an *agent*, a node's process that manages tasks, and a service that Loggos operates, such as Redis.
 
-A *part* is a module with a fixed name in the service's package, and is imported on first use. Each protocol here describes one
-such module. `Host` is what the agent passes to their functions.
+A *part* is a module with a fixed name in such a managed service's package, and is imported on first use. Each protocol here
+describes one part. `Host` is what the agent passes to their functions. An *instance* is one replica of a database, and a
+`Launch` describes how to start a task: its command, variables and files.
 """
 
 from __future__ import annotations
@@ -23,10 +24,12 @@ class Host(NamedTuple):
     """What an agent offers to a managed service. `read_znode` returns b"" for an absent znode, and raises ApiError."""
 
     agent: Agent
-    keys: Callable[[], Sequence[bytes]]  # the node's sealing keys, or none without security
+    keys: Callable[[], Sequence[bytes]]  # returns the keys that encrypt secrets, or none on a cluster without security
     directory: Path  # private to the agent
     read_znode: Callable[[str], Awaitable[bytes]]
-    passthrough_of: Callable[[str], str]  # changes a stable address only if the relay adds TLS there (relay/addresses.py)
+    # The node's relay forwards local addresses to databases, and adds TLS at some of them. Given such an address, this returns
+    # the one that forwards bytes unchanged. It returns any other address as it is.
+    passthrough_of: Callable[[str], str]
 
 
 class LaunchPart(Protocol):
@@ -41,14 +44,17 @@ class EnvironmentPart(Protocol):
 
     @property
     def LOCK_PREFIXES(self) -> tuple[str, ...]:
-        """The beginnings of the digests of the locks whose environments a node must keep."""
+        """Identifies the Python environments that a node must keep: the prefixes of the digests of their lock files."""
 
     def provide_code(self, downloads: Path) -> Code:
-        """Put an archive with the programs' lock among a node's downloads. Raises LaunchError or OSError."""
+        """Put an archive with the programs' lock file into the folder `downloads`, and return its reference.
+
+        Raises LaunchError or OSError.
+        """
 
 
 class RotationPart(Protocol):
-    """The module `rotation`, for a service that `rotates`. The fleet's `rotation_of` says which credentials are wanted."""
+    """The module `rotation`, for a service whose passwords can be replaced. The replicated tables say which ones are wanted."""
 
     async def enforce(self, host: Host, task: Task) -> None:
         """Make an instance on this node accept only the wanted credentials. Raises LoggosError or OSError until it does."""
@@ -57,7 +63,7 @@ class RotationPart(Protocol):
         """Return a number that changes whenever anyone changes an instance's logins, or None if that is not known."""
 
     async def why_internal_stays(self, host: Host, name: str) -> str:
-        """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
+        """Return why the database's internal passwords, which no client has, cannot be rotated yet, or "" if they can."""
 
 
 class UsePart(Protocol):

@@ -1,4 +1,9 @@
-"""Gives the Node.js programs of a task one file with the CAs of its bucket and its databases."""
+"""Makes the Node.js programs of a task trust the CA certificates of its bucket and its databases.
+
+Node.js reads extra CAs from a single file, which an environment variable (NODE_CA_VARIABLE) names. A `Launch` describes how to
+start a task. While it is built, `trusting` collects the certificates in that file, and `name_node_ca` then sets the variable.
+The *runner* is the node's process that starts the task.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +29,12 @@ def trusting(launch: Launch, authorities: str) -> Launch:
 
 async def name_node_ca(runner: RunnerClient, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
     """The launch step that sets NODE_CA_VARIABLE to the path of that file, unless the task sets the variable itself."""
+    # Only a workload that is marked for relay TLS gets the variable. Others keep the variables with which they were first
+    # deployed.
     if NODE_CA_FILE not in launch.files or not has_relay_tls(spec):
         return launch
+    # `bundle` is a container image, which may set the variable itself. An older runner would override the image's value with this
+    # one.
     if launch.bundle and IMAGES_NODE_CA not in await runner.features():
         return launch
     path = runner.layout.secrets(launch.task) / NODE_CA_FILE

@@ -2,11 +2,12 @@
 
 A check waits for a worker as a request does, so a timeout alone proves nothing. Two kinds of evidence decide:
 
-- The proxies' counts show whether the replica has work. If it has none, a timeout counts as a failure.
+- The reverse proxies count the requests that they send to the replica. If it has no work, a timeout counts as a failure.
 - A sign of life shows that it does that work. Either most of its requests succeed, or it answers a *late check*, which is a copy
   of the check that waits for as long as the replica's queue takes. Only late checks show progress once the visitors have left.
 
-A replica with work has hung when it has given no sign of life for its patience. That runs on the task's clock, as do the checks.
+A replica with work has hung when it has given no sign of life for its *patience*, which is 1 to 5 minutes. The patience and the
+checks use the task's clock, which stands still while the task is starved of CPU.
 
 The use of CPU is no evidence: a worker that waits for its database uses almost none, and an endless loop uses all.
 """
@@ -25,10 +26,13 @@ from loggos.lib.task_clock import TaskClock
 
 PATIENCE_S_MIN: Final = 60.0  # the default `request_timeout`, within which a slow page has to respond
 PATIENCE_S_MAX: Final = 300.0  # a longer `request_timeout` is meant for streams
-LATE_PAUSE_S: Final = 2.0  # between late checks; at n times its capacity, a replica answers one in n such pauses
+# The time between two late checks. A replica that gets n times the load that it can serve answers one about every n pauses.
+LATE_PAUSE_S: Final = 2.0
 LATE_TIMEOUT_S: Final = 600.0
-LATE_CHECKS_MAX: Final = 64  # that are open at once, each with a connection
+# The most late checks that are open at once, each with its own connection.
+LATE_CHECKS_MAX: Final = 64
 
+# Runs a check once, and returns why it has failed, or "" if it has passed.
 RunCheck = Callable[[Check], Awaitable[str]]
 
 
@@ -53,8 +57,10 @@ class _Wait:
     alive_s: float  # when the series began, or the time of the last sign of life
     timer: asyncio.TimerHandle  # for the next late check
     late_checks: list[asyncio.Task[None]] = field(default_factory=list)
-    has_timed_out: bool = False
-    has_work: bool = False  # it stays set, because the work of visitors who have left is in no later count
+    has_timed_out: bool = False  # whether the series has had its first timeout
+    # Once set, this stays set. The replica may still be working on requests whose clients have left, and no later count shows
+    # those.
+    has_work: bool = False
     balance: int = 0  # the successful requests minus the others, since `alive_s`
 
 
@@ -102,7 +108,8 @@ class PatientCheck:
                 task.cancel()
 
     def _take_counts(self, wait: _Wait, sample: Sample) -> bool:
-        """Take up the requests since the previous timeout, and return whether they are a sign of life."""
+        """Add the proxies' counts since the previous timeout to `wait`, and return whether they are a sign of life."""
+        # A replica that mostly returns errors without delay is broken, not busy, so such requests do not count as work.
         fails_promptly = sample.failed > sample.succeeded and sample.is_prompt
         wait.has_work |= sample.has_work and not fails_promptly
         if not wait.has_timed_out:
@@ -119,6 +126,7 @@ class PatientCheck:
         wait.balance = 0
 
     def _send_late_check(self) -> None:
+        """Start a late check unless too many are open, and set the timer for the next."""
         wait = self._wait
         assert wait is not None
         wait.timer = self._loop.call_later(LATE_PAUSE_S, self._send_late_check)

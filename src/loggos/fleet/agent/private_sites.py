@@ -1,4 +1,9 @@
-"""Keeps strangers and search engines from staging sites and previews, by what it adds to the listings that the proxies get."""
+"""Keeps strangers and search engines away from staging sites, previews of branches, and other sites with a password.
+
+Loggos's reverse proxies learn about each service from a *listing*, with its routes and replicas, which they get from their
+node's *agent*. The agent uses this module to add the password to a listing. A *revision* is one version of a service's
+specification.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,8 @@ if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
     from loggos.protocols.service_watch import ServiceListing
 
-STAGING: Final = "staging"  # Another environment, such as a region's, may be meant for the public.
+# This is the only named environment that is hidden from search engines. Another, such as a region's, may be meant for the public.
+STAGING: Final = "staging"
 
 
 def is_unindexed(tables: FleetTables, spec: WorkloadSpec) -> bool:
@@ -30,9 +36,12 @@ def is_unindexed(tables: FleetTables, spec: WorkloadSpec) -> bool:
 
 
 def locked(agent: Agent, listing: ServiceListing) -> ServiceListing:
-    """Return a service's listing with its password, if it has one, or if a revision with one still serves, as during a revert.
+    """Return a service's listing with its password's digest, or unchanged if it has no password.
 
-    The HTTP routes then move to `locked_routes`. A proxy of an earlier release does not know that field, and responds with 503.
+    A password also applies while a replica of another revision that has one still serves, as during a revert.
+
+    The HTTP routes move from `routes` to `locked_routes`, and are also marked as `reserved`. A proxy of an earlier release does
+    not know `locked_routes`, so it responds with 503 instead of serving the site without a password.
     """
     machine = agent.machine
     workload = machine.workloads.get(listing.name)
@@ -49,7 +58,7 @@ def locked(agent: Agent, listing: ServiceListing) -> ServiceListing:
 
 
 def without_passwords(listings: Sequence[ServiceListing]) -> tuple[ServiceListing, ...]:
-    """Return the listings for a watcher that is not the fleet's proxy. A digest would let it sign in."""
+    """Return the listings without password digests, for any client but Loggos's own proxy. A digest suffices to sign in."""
     return tuple(replace(listing, password=NOBODY) if listing.password else listing for listing in listings)
 
 
@@ -62,5 +71,5 @@ def _digest(agent: Agent, spec: WorkloadSpec) -> str:
     keys = agent.access.secrets.sealing_keys() if agent.access.secrets is not None else ()
     try:
         return password_digest(spec.application, unseal(name, secret.sealed, keys))
-    except ConfigError:  # It is damaged, which the tasks that need it report.
+    except ConfigError:  # The secret is damaged. The tasks that need it report that.
         return NOBODY

@@ -1,4 +1,4 @@
-"""Finds the IP addresses at which visitors reach this machine. It sends nothing."""
+"""Finds the IP addresses at which visitors from the internet reach this machine, without sending any packet."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def canonical(address: str) -> str:
 def _source_address(family: socket.AddressFamily) -> str:
     """Return the address from which this machine would send to the internet, or "". Connecting by UDP only chooses a route."""
     with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        with suppress(OSError):  # IPv4, or another system than Linux
+        with suppress(OSError):  # The option fails for IPv4, and on systems other than Linux.
             probe.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
         probe.connect((_BEYOND_DEFAULT_ROUTE[family], _DISCARD_PORT))
         return str(probe.getsockname()[0])

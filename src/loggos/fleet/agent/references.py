@@ -1,4 +1,8 @@
-"""The last launch step, which replaces the references in a workload's `env`. api/references.py warns of those that stay."""
+"""Replaces references such as ${DATABASE_URL} in the environment variables that a workload declares in `env`.
+
+A `Launch` describes how to start a task. The node's agent builds it in steps, which add variables such as the addresses of the
+services that the workload `uses`. This step runs last, so that all those variables can be referred to.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +21,15 @@ if TYPE_CHECKING:
 
 
 async def expand_variables(layout: Layout, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
-    """Replace the paths of volumes, and in a workload that uses a service any ${NAME}. No secret's value is changed.
+    """Return the launch with the references in the workload's own variables replaced. No secret's value is changed.
 
-    `layout` is the runner's, without symbolic links.
+    A reference to a volume's variable is always replaced by the volume's path. Any other ${NAME} is replaced only if the
+    workload uses a service. `layout` gives the paths on the node, and must have no symbolic links.
     """
     variables = launch.environment
     written = {name: value for name, value in spec.environment if variables.get(name) == value}  # not overridden by another step
     if launch.volumes:
+        # A task in a container (`bundle`) sees a volume at its mount point, and any other task at its path on the node.
         paths = {
             volume.variable: mount_point(volume) if launch.bundle else str(layout.volume(volume.key)) for volume in launch.volumes
         }

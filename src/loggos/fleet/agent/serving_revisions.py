@@ -2,6 +2,11 @@
 
 A page that is still open in a browser refers to the *assets* (scripts, styles and images) of the revision that served it. So the
 proxies and new replicas keep the assets of recent revisions. Revisions that differ only in their scaling *count as* one.
+
+A *revision* is one numbered version of a service's specification. A *release* is one deployment of an application, with a
+revision for each of its workloads. It may first run a *release command*, such as a migration, and then rolls out the revisions.
+The proxies are Loggos's reverse proxies, which cache assets. A specification with `drops_assets` has turned the keeping of
+assets off.
 """
 
 from __future__ import annotations
@@ -15,19 +20,21 @@ from loggos.protocols.routes import split_route
 if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
-ASSETS_MS: Final = 24 * 3_600_000  # after a release's end, within which a replica that starts gets its assets
+# The assets of a release are kept for this long after it has stopped serving.
+ASSETS_MS: Final = 24 * 3_600_000
 DISK_SHARE: Final = 10  # the assets may take a replica's `disk` divided by this
 
 
 def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]:
-    """Return the revisions of a service's replicas, each with the one that it counts as, or nothing if all count as one.
+    """Map the revision of each of a service's running replicas to the latest revision that it counts as.
 
-    They are in the order in which they were rolled out, which after a revert is not that of their numbers.
+    The result is empty if all count as one. Its order is that of the rollouts, which after a revert is not that of the numbers.
     """
     tasks = [task for task in tables.open_tasks_of(workload.name) if task.state in (TaskState.RUNNING, TaskState.DRAINING)]
     spec = tables.spec_of(workload)
     if not spec.application or not spec.routes or all(task.revision == tasks[0].revision for task in tasks):
         return {}
+    # The replicas of the current revision come first, and then the others, beginning with the most recently created.
     tasks.sort(key=lambda task: (task.revision == workload.revision, task.id), reverse=True)
     latest_first = [tables.revisions[workload.name, number] for number in dict.fromkeys(task.revision for task in tasks)]
     counts_as = {}
@@ -57,8 +64,9 @@ def asset_keys(tables: FleetTables, workload: Workload, wall_ms: int) -> dict[in
 
 
 def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, object]:
-    """Return the options of fleet/code/assets.py's `carry_assets` for a task, or none if it gets no assets."""
+    """Return the keyword arguments for `carry_assets`, which copies earlier assets into a task's folder, or {} for no copying."""
     spec = tables.spec_of(task)
+    # A route with a port is a plain TCP route, and serves no pages.
     if not spec.application or spec.drops_assets or all(split_route(route).port for route in spec.routes):
         return {}
     # Revisions with the same code have the same files, unless they are built. Only one of each such group is needed.
@@ -67,6 +75,7 @@ def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, ob
         other = tables.revisions[task.workload, number].spec
         if other.code is not None:
             by_files.setdefault((other.code, number if other.build else 0), number)
+    # The first entry is the task's own revision.
     _, *other_revisions = by_files.values()
     if not other_revisions:
         return {}
@@ -77,6 +86,7 @@ def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, ob
 
 def _has_rolled_out(release: AppRelease) -> bool:
     """Return whether a release's rollout may have begun. One that failed in its release command had nothing to revert."""
+    # `run` is set if the release has a command, and `fallback` if its failure was reverted, which shows that it had rolled out.
     if release.state is ReleaseState.FAILED and release.run:
         return bool(release.fallback)
     return release.state >= ReleaseState.ROLLING
@@ -91,7 +101,8 @@ def _recent_revisions(tables: FleetTables, workload: str, application: str, wall
         served_until_ms = release.ended_wall_ms if release.state is ReleaseState.FAILED else replaced_ms
         if number and _has_rolled_out(release) and wall_ms - served_until_ms <= ASSETS_MS:
             revisions.append(number)
-            if tables.revisions[workload, number].spec.drops_assets:  # what it has withdrawn must not return
+            # This revision has withdrawn the assets of all earlier ones, and a later release must not bring them back.
+            if tables.revisions[workload, number].spec.drops_assets:
                 break
         if release.state is ReleaseState.DONE:
             replaced_ms = release.ended_wall_ms

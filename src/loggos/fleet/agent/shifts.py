@@ -1,7 +1,11 @@
-"""Passes the shifts of live measurements to one agent's proxies, and keeps what they report until the measuring agent asks.
+"""Passes traffic shifts to one node's reverse proxies, and buffers what they report until the measuring node asks for it.
 
-A live measurement finds the capacity of a service from its real traffic. Its *shift* asks the proxies to send more of that
-traffic to one replica, and to report how each of those requests ended.
+A *live measurement* finds the capacity of a service from its real traffic. Its *shift* asks the proxies to send more of that
+traffic to one replica, and to report how each of those requests ended. A shift has a lease, so it ends unless the measuring node
+renews it.
+
+This runs in every *agent*, a node's process that manages tasks. A proxy polls its agent for the *listing* of all services and
+their replicas. With each poll it sends its `Traffic` by service, which is the argument `reported`.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class Shifts:
         self._held[service] = _Held(shift, self._context.env.clock.monotonic() + shift.lease_ms / 1000, ended)
 
     def added_to(self, listing: Listing, reported: Mapping[str, Traffic]) -> Listing:
-        """Return a listing with the shifts. A watcher gets only those whose effect it may report."""
+        """Return the listing with the shifts. A proxy gets the shifts only of the services on which it may report."""
         shifts = {service: held.shift for service, held in self._current().items() if service in reported}
         if not shifts:
             return listing
@@ -54,7 +58,7 @@ class Shifts:
                 held.ended.append((now_s - age_us / 1e6, latency_us, is_ok))
 
     def take_ended(self, service: str) -> list[tuple[int, int, bool]]:
-        """Return the requests that the proxies have reported since the last call, as in `Traffic.shifted`."""
+        """Return the requests reported since the last call, each as (µs since it ended, latency in µs, whether it succeeded)."""
         if (held := self._held.get(service)) is None:
             return []
         now_s = self._context.env.clock.monotonic()

@@ -1,7 +1,9 @@
-"""Measures how long one task is starved of CPU, for its checks and for the deadlines of its start.
+"""Extends the deadline for a task's start by the time for which the task is *starved*: ready to run, but given no CPU.
 
-The controller enforces those deadlines, and reads only the log. So while starvation has used up part of one, the task's `health`
-ends with STARVED, and the controller waits. The mark is removed when the deadline has passed on the task's own clock.
+The task's own clock, a `TaskClock`, is real time minus the starved time. This node measures it, but the deadline is enforced by
+the controller on the cluster's leader, which reads only the replicated log. So while starvation has used up part of the
+deadline, `is_excused` is true. The node then marks the task's health on the log, and the controller waits. The mark is removed
+when the deadline has passed on the task's own clock.
 """
 
 from __future__ import annotations
@@ -14,10 +16,14 @@ from typing import Final
 from loggos.base.interfaces import Environment
 from loggos.lib.task_clock import SAMPLE_S, TaskClock
 
-STARVED_S_MIN: Final = 1.0  # less is not worth an entry on the log
-MARK_AFTER_SHARE: Final = 0.5  # of a deadline; most starts are over by then, and the rest is for the report to arrive
+# Less starvation than this is not worth an entry on the log.
+STARVED_S_MIN: Final = 1.0
+# A task is excused only after this share of its deadline. Most tasks have started by then, and the rest of the deadline leaves
+# time for the mark to reach the controller.
+MARK_AFTER_SHARE: Final = 0.5
 
-ReadTaskStarvation = Callable[[int], Awaitable[float | None]]  # as `RunnerClient.starved_s`
+# Given a task's id, returns the seconds for which it has been starved, or None if that is unknown.
+ReadTaskStarvation = Callable[[int], Awaitable[float | None]]
 
 
 class StarvationWatch:
@@ -51,6 +57,7 @@ class StarvationWatch:
             self._measuring.cancel()
 
     async def _follow_deadline(self, limit_s: float) -> None:
+        """Keep `is_excused` up to date until `limit_s` have passed on the task's own clock."""
         clock = self.clock
         began_s = clock.monotonic()
         starved_before_s = clock.starved_s
@@ -58,6 +65,7 @@ class StarvationWatch:
             starved_s = clock.starved_s - starved_before_s
             real_s = own_s + starved_s
             self._excuse(starved_s >= STARVED_S_MIN and real_s >= MARK_AFTER_SHARE * limit_s)
+            # Measuring has a cost, so the clock measures only for a while after each call of `watch`.
             clock.watch()
             await asyncio.sleep(SAMPLE_S)
         self._excuse(False)

@@ -1,7 +1,10 @@
-"""Collects what all nodes' proxies have counted of a service's replicas, for trials and health checks.
+"""Collects the request counts of a service's replicas from the reverse proxies of all nodes, for trials and health checks.
 
 Each proxy reports cumulative counts of succeeded, failed and unanswered requests. This module turns them into a `Sample`, which
-covers a period. A trial compares the sample of a new replica with that of the old ones.
+covers a period. A *trial* is the step of a rollout that compares the sample of a new replica with that of the old ones.
+
+A replica is *full* if it can take no further request while some wait in a proxy. `context` is the local *agent*, the node's
+process that manages tasks. Each agent holds the reports of its own node's proxies.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ from loggos.fleet.rules.trials import STALL_MS, Pace, Sample
 from loggos.fleet.state.table_rows import Task
 from loggos.protocols.service_watch import Outcomes
 
-REPLY_S: Final = 1.0  # for which another node's agent is awaited
+# The timeout for the reply of another node's agent.
+REPLY_S: Final = 1.0
 
 Reports = dict[str, dict[str, Outcomes]]  # by proxy and address
 
@@ -44,7 +48,9 @@ def _add(sample: Sample, now: Outcomes, before: Outcomes) -> None:
     sample.failed += max(now.failed - before.failed, 0)
     sample.unanswered += max(now.unanswered - before.unanswered, 0)
     sample.waiting_ms = max(sample.waiting_ms, now.waiting_ms)
-    sample.is_full |= now.is_full and now.waiting_ms > 0  # a page's limit also holds requests back from an unused replica
+    # The proxy's limit for a single page can hold requests back even from an idle replica, so `is_full` alone is not enough.
+    sample.is_full |= now.is_full and now.waiting_ms > 0
+    # `lacks_queue` means that a proxy has sent requests to the replica without limiting their number.
     sample.lacks_queue |= not now.has_queue and now != before
 
 
@@ -88,6 +94,7 @@ class Tally:
             new.is_one_stall = now_s - self._first_unanswered_s < STALL_MS / 1000
 
     def _add_counts(self, reports: Reports) -> None:
+        """Add each proxy's counts since its previous report to the two samples. A proxy's first report is only the baseline."""
         for sample in self.new, self.old:  # These two fields describe the present, and are not cumulative.
             sample.waiting_ms = 0
             sample.is_full = False
@@ -122,8 +129,9 @@ class ReplicaRequests:
 
 
 def load_of(context: Agent, task: Task, port: int) -> Load:
-    """Return the load of a replica, for one of its checks."""
+    """Return what a health check needs in order to tell a busy replica from a hung one: its request counts, and a time limit."""
     machine = context.machine
+    # `silence_ms` is the service's `request_timeout`. If that is not set, the proxy's own setting applies.
     timeout_ms = machine.spec_of(task).silence_ms
     proxy = machine.workloads.get(PROXY)
     if not timeout_ms and proxy is not None:

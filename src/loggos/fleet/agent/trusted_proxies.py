@@ -1,4 +1,7 @@
-"""Tells a task whose X-Forwarded-* headers to trust: those of the nodes' proxies, and of the balancers in front of them.
+"""Sets the variables that tell a task's web server whose X-Forwarded-* headers to trust.
+
+Those are the reverse proxies that Loggos runs on its nodes, and the load balancers in front of them, which the operator lists in
+the proxy's setting `trusted_proxies`. The *agent*, a node's process that manages tasks, uses this module when it starts a task.
 
 gunicorn 23 does not start if $FORWARDED_ALLOW_IPS has a network, and older servers compare its entries as text. So that variable
 lists single addresses, in the form in which a socket reports them (docs/decisions/machines.md).
@@ -24,8 +27,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("loggos.fleet")
 
-LISTED_MAX: Final = 1024  # addresses of balancers that are written out; Linux allows a variable 128 KiB
-LOOKUP_TIMEOUT_S: Final = 2.0  # by which a name server can delay a launch
+# The most addresses of balancers that are listed one by one. Linux limits a variable to 128 KiB.
+LISTED_MAX: Final = 1024
+# The longest time by which a slow name server can delay a task's start, for each name.
+LOOKUP_TIMEOUT_S: Final = 2.0
 LOOKUP_AGE_S: Final = 30.0  # after which a node's name is resolved again
 
 
@@ -47,7 +52,8 @@ def trust_variables(spec: WorkloadSpec, proxies: Sequence[str]) -> dict[str, str
     if _has_own_list(spec):
         return variables
     nodes = [address for address in proxies if "/" not in address]
-    nodes += [f"::ffff:{address}" for address in nodes if ":" not in address]  # as a server sees them that listens on "::"
+    # A server that listens on "::" sees IPv4 clients at IPv4-mapped addresses.
+    nodes += [f"::ffff:{address}" for address in nodes if ":" not in address]
     balancers: list[str] = []
     large: list[str] = []  # networks that are too large to write out, which only uvicorn's variable can take
     for network in (ip_network(entry) for entry in proxies if "/" in entry):
@@ -59,12 +65,13 @@ def trust_variables(spec: WorkloadSpec, proxies: Sequence[str]) -> dict[str, str
     if large:
         variables[ALLOWED_PROXIES_OF_UVICORN] = ",".join(nodes + balancers + large)
     if spec.image is not None:
+        # This marks the two variables as defaults. A container does not get them if its image sets one of them.
         variables[DEFAULTS_VARIABLE] = f"{ALLOWED_PROXIES} {ALLOWED_PROXIES_OF_UVICORN}"
     return variables
 
 
 class TrustedProxies:
-    """Finds the proxies for one agent. A node counts while it is down too, so that its restart outdates no task."""
+    """Finds the addresses to trust. A node that is down is included, so that its restart leaves no task with a stale list."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -80,6 +87,7 @@ class TrustedProxies:
         return (*sorted({str(address) for address in addresses if not address.is_unspecified}), *trusted_balancers(tables))
 
     async def _resolve(self, host: str) -> Sequence[str]:
+        """Return a host's addresses, which are cached for LOOKUP_AGE_S. If a lookup fails, the previous addresses are kept."""
         if parse_ip(host) is not None:
             return [host]
         now_s = self._agent.env.clock.monotonic()

@@ -1,7 +1,10 @@
-"""The checks that `fleet.apply` makes before it stores a submission, for what the fleet's tables alone cannot decide.
+"""Runs the checks that the API call `fleet.apply` makes before it stores a *submission*, a set of workload specifications.
 
-The checks belong to several packages, and app/agent_process.py lists them. They run in that order, and each gets the
-specifications that the one before has returned. The first check that refuses the submission ends it. A check can also raise.
+These checks cover what the replicated tables alone cannot decide. A check can refuse the submission, change its specifications,
+or add warnings to the result.
+
+The checks run in the order in which they are given, and each gets the specifications that the one before has returned. The first
+check that refuses the submission ends it. A check can also raise an error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
-"""The routes that start what was stopped and set maintenance mode, and what `fleet.apply` says about an operator's choices.
+"""Serves the calls that start stopped applications and workloads or set maintenance mode, and reports on operators' choices.
 
 A *choice* is the stop of an application's workload, or its number of replicas, that a user has set by a command and not in the
-fleet file. A later `apply` either keeps it or overrides it, by the rules in fleet/choices/rules.py.
+fleet file, which declares the application. A later `fleet.apply` of that file either keeps the choice or overrides it, and the
+`with_*` functions add that to its command and its reply.
+
+A *release* is one deployment of an application. In *maintenance mode*, Loggos's reverse proxies serve a fixed page instead of
+the application. RELEASES_LEVEL is the feature level (protocol version) that all nodes need for these features. `context` is the
+node's agent, which serves the API, and `machine` is its copy of the replicated tables.
 """
 
 from __future__ import annotations
@@ -56,7 +61,7 @@ class ChoiceApi:
             raise level_not_active_error(f"this use of `loggos fleet {command}`", RELEASES_LEVEL, self._context.log.level)
 
     async def _start(self, call: Call, arguments: OfApplication) -> ReleaseView | None:
-        """Return the release that starts an application, or None if it is not stopped."""
+        """Start a stopped application. Return the release that is starting it, also on a repeated call, or else None."""
         machine, access, name = self._context.machine, self._context.access, arguments.application
         self._require_available("start", name)
         if machine.applications[name].is_stopped:
@@ -64,6 +69,7 @@ class ChoiceApi:
             members = machine.checked_start(name)
             for revision in (*databases, *members):
                 require_rights_to_run(self._context, call, revision)
+            # Services with routes need the reverse proxy, so it is deployed first if the cluster has none.
             if proxy := missing_proxy(machine, [each.spec for each in members]):
                 await commit(self._context, Apply(tuple(proxy), user=call.principal.name))
             await commit(self._context, StartApplication(name, call.principal.name))
@@ -85,10 +91,11 @@ class ChoiceApi:
         return Applied(workload.name, "resumed", revision)
 
     async def _set_maintenance(self, call: Call, arguments: Switch) -> MaintenanceView:
-        """Turn maintenance mode on or off, and return it with the proxies that are seen to follow."""
+        """Turn maintenance mode on or off. Return the mode, with the nodes whose proxies are confirmed to have switched."""
         machine, access, name = self._context.machine, self._context.access, arguments.application
         self._require_available("maintenance", name)
-        for workload in machine.workloads_by_scope.of(name):  # a grant on the prefix does not override one that denies a name
+        # Each name is checked, because a grant on the application's prefix does not override a grant that denies a name under it.
+        for workload in machine.workloads_by_scope.of(name):
             require(access, call, FleetRight.DEPLOY, workload)
         await commit(self._context, SetMaintenance(name, arguments.is_on, call.principal.name))
         access.record_administration(call.principal, "fleet maintenance", call.client, application=name, on=arguments.is_on)
@@ -108,7 +115,7 @@ def with_settings(command: Deploy, keeps: tuple[str, ...] | None, pages: Pages |
 
 
 def with_warnings(submission: Submission) -> Submission:
-    """Return the result for an older client, with a warning for each choice that it overrides without knowing."""
+    """Return the result with warnings about overridden choices and maintenance mode, which an older client would not show."""
     notes = []
     for applied in submission.workloads:
         for choice in applied.overridden:
@@ -132,6 +139,7 @@ def with_choices(tables: FleetTables, applied: Applied, spec: WorkloadSpec, comm
         else:
             overridden.append(choice_view(choice))
     action = applied.action
+    # `applied.action` was computed from the file alone. If a kept choice prevents that action, the workload is unchanged.
     if kept:
         prevented_action = "resumed" if kept[-1].is_stop else "scaled"  # what the file would have done without that choice
         if action == prevented_action:

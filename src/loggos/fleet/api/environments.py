@@ -3,6 +3,11 @@
 An *environment*, such as staging, is a second application that is made from the same fleet file. A *preview* is a temporary one
 for a branch, and gets copies of an environment's secrets. A *promotion* deploys the code of one application's release, its
 *source*, to another application.
+
+The *fleet file* declares an application, which is the *base* of its environments. A *release* is one deployment, and an
+application's *good* release is the last one that succeeded. A *project* is the source folder from which an application is
+deployed, and the table `owners` records it. Secrets are stored *sealed*, that is encrypted. RELEASES_LEVEL is the feature level
+(protocol version) that all nodes need for these features.
 """
 
 from __future__ import annotations
@@ -31,11 +36,12 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.api.endpoints.workloads import Submit
 
-COPIES_BYTES_MAX: Final = 512 << 10  # they are in one entry of the log, with the specifications
+# The limit on a preview's copied secrets, which must fit one entry of the replicated log together with the specifications.
+COPIES_BYTES_MAX: Final = 512 << 10
 
 
 def promotable(context: Agent, call: Call, application: str, number: int) -> Promotable:
-    """Return an application's release, or its good one for 0, with the artifacts that it ran. Raises ApiError."""
+    """Return release `number` of an application, or its good release for 0, pinned to the builds that it ran. Raises ApiError."""
     machine = context.machine
     release = _done_release(context, call, application, number)
     specs = tuple(replace(spec, code=pinned_code(machine, release, spec.name)) for spec in specs_of(machine, release))
@@ -70,7 +76,11 @@ def _own_name(name: str) -> str:
 
 
 class Variation:
-    """One call of `fleet.apply`. A promotion has the project and the commit of its source, whatever the caller's folder is."""
+    """The part of one `fleet.apply` call that concerns environments, previews and promotions.
+
+    The caller continues with `arguments`. For a promotion, these have the project and the commit of the source, and not those of
+    the caller's folder.
+    """
 
     def __init__(self, context: Agent, call: Call, arguments: Submit) -> None:
         self._context = context
@@ -107,6 +117,7 @@ class Variation:
         yield from self._missing_secrets(command)
 
     def _missing_passwords(self, command: Deploy) -> Iterator[Refusal]:
+        """Yield a refusal for each service whose site `password` names a secret that the application will not have."""
         for spec in command.specs:
             if not spec.password or not spec.application:
                 continue
@@ -116,6 +127,7 @@ class Variation:
                 yield Refusal(spec.name, "password", reason)
 
     def _project_conflicts(self, environment: Environment) -> Iterator[Refusal]:
+        """Yield a refusal if an environment is deployed for the first time, and its base belongs to another project."""
         project = self.arguments.project
         owner = self._machine.owners.get(prefix_of(environment.base))
         is_first = prefix_of(self._name) not in self._machine.owners and not self.arguments.may_replace
@@ -124,6 +136,7 @@ class Variation:
             yield Refusal(self._name, "application", f"{problem}: give this one its own name, or apply with --replace")
 
     def _missing_secrets(self, command: Deploy) -> Iterator[Refusal]:
+        """Yield a refusal for each secret that a workload names, and that the application will not have."""
         present = self._secrets_after(command)
         users = {secret.name: spec.name for spec in command.specs if spec.application for secret in spec.secrets}
         for name in sorted(users.keys() - present):
@@ -134,6 +147,7 @@ class Variation:
         application = self._machine.applications.get(self._name)
         model = self._source.application if self._source else ""  # the application that this one is made from
         has_good_release = bool(application and application.good)
+        # An environment is compared with its base only until its first successful release.
         if not model and command.environment and not has_good_release:
             model = command.environment.base
         present = self._secrets_after(command)
@@ -146,7 +160,7 @@ class Variation:
             yield f"{what}: if it wrote them into its files, use apply instead; if not, list what it needs in build_variables"
 
     def _setter(self, secret: str) -> str:
-        """Return the advice on how to set a missing secret. That of a preview is set in its environment."""
+        """Return advice on how to set a missing secret. A preview's secret is set in the environment that it copies."""
         environment = self.arguments.environment
         holder = environment.secrets_from if environment and environment.branch else self._name
         return f"run `loggos secret set {_own_name(secret)} --app {holder}`"
@@ -166,14 +180,21 @@ class Variation:
         return secrets.sealing_keys() if secrets is not None else ()
 
     def _value(self, secret: Secret) -> bytes:
+        """Return a secret's decrypted value. Raises ApiError."""
         try:
             return unseal(secret.name, secret.sealed, self._keys())
         except ConfigError as error:
             raise ApiError(str(error), 500) from None
 
     def _copies(self, preview: Environment) -> tuple[tuple[str, bytes], ...]:
-        """Return the changes that give a preview its environment's secrets. One that was set for the preview itself stays."""
+        """Return the changes that give a preview its environment's secrets.
+
+        Each is a pair of a name and a sealed value, or b"" to remove the secret. A secret that a user has set for the preview
+        itself stays. A copy is recognised by its `user`, which begins with COPY_OF.
+        """
         source = self._machine.applications.get(preview.secrets_from)
+        # Secrets never come from the base or from another preview. An environment that is not deployed yet can already have
+        # secrets.
         is_environment = source is None or (source.environment is not None and not source.is_preview)
         if preview.secrets_from in ("", preview.base) or not is_environment:
             what = f"a preview gets the secrets of an environment, and {preview.secrets_from[:80]} is none"

@@ -1,4 +1,8 @@
-"""Adds to workloads' statuses what is not in the tables, and has to be asked of other agents."""
+"""Adds findings to the statuses of workloads that the replicated tables do not have, and that other nodes must be asked for.
+
+A *finding* is a problem or a remark that is shown with a workload's status, together with a remedy. `context` is the local
+*agent*, the node's process that manages tasks and serves the API.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ async def with_live_findings(context: Agent, statuses: Sequence[Status]) -> tupl
 
 
 async def _with_database_findings(context: Agent, statuses: Sequence[Status]) -> tuple[Status, ...]:
+    """Add the problems that the node of each database's primary has last found. Other statuses stay as they are."""
     views = await database_views(context, [status.name for status in statuses])
     completed = []
     for status in statuses:

@@ -1,8 +1,11 @@
-"""The routes that search and erase logs. A search asks the nodes directly, so it needs neither a quorum nor streams.
+"""Serves the API calls that search and erase logs. A search asks the nodes directly, so it needs neither a quorum nor Kafka.
 
 Each node keeps the output of its own tasks. A call names *reads*, each of which says where to continue on one node, and gets one
-*page* of entries for each. The client merges the pages. An application's output may also be in the *archive*, which is its topic
-and has what the nodes have lost. fleet/logs/entries.py explains the modes of a search.
+*page* of entries for each. The client merges the pages. An application's output may also be in the *archive*, a topic that has
+what the nodes have lost. The modes "search" and "begin" read a range of time, and "follow" continues from a position.
+
+This runs in the *agent*, a node's process that manages tasks. `machine` is its copy of the replicated tables, and
+`call.is_current` is false if that copy may be stale, as without a quorum. An application is named by its prefix, "APP.".
 """
 
 from __future__ import annotations
@@ -31,9 +34,13 @@ from loggos.protocols.api.rights import FleetRight
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-ATTEMPTS: Final = 3  # to reach a node that the cluster counts as live, and that may only be busy
-RECENT_MS: Final = 60_000  # for this long after a task's end, a client that follows may learn that its lines have no times
-ARCHIVE_NODES_S: Final = 3.0  # for the archive's list of nodes, in case the archive exceeds its own, shorter timeout
+# How often a node is asked that does not respond although the cluster counts it as live. It may only be busy.
+ATTEMPTS: Final = 3
+# An older node stores output without times ("unstamped"), which the client reads by another call. A client that follows learns
+# of such a task until this long after the task's end.
+RECENT_MS: Final = 60_000
+# The timeout for the archive's list of nodes. It is a backstop, since the archive has a shorter timeout of its own.
+ARCHIVE_NODES_S: Final = 3.0
 _BY_TIME: Final = ("search", "begin")  # the modes that read a range of time; the others continue from a position
 
 
@@ -102,16 +109,21 @@ class LogSearchApi:
             # A node that was removed is added only once, so that the client learns that its output is missing.
             nodes = {task.node for task in known_tasks(machine, query) if is_first_call or task.node in machine.nodes}
             nodes |= archived
-            if query.application:  # whose output outlasts the rows of its tasks
+            # An application's output outlasts the rows of its tasks, so any node may have some.
+            if query.application:
                 nodes.update(machine.nodes.keys())
             reads += [Read(node) for node in sorted(nodes - {read.node for read in reads})]
         pages = await asyncio.gather(*[self._page(call, query, arguments.mode, read) for read in reads])
         return replace(result, pages=tuple(zip(reads, pages, strict=True)), archived=tuple(sorted(archived)))
 
     def _result_without_pages(self, call: Call, query: Query) -> Pages:
-        """Return what the fleet's tables say. They are read before the pages, so a task that has ended in them writes no more."""
+        """Return the reply's fields that come from the tables, such as `is_finished`, which tells a follower to stop.
+
+        The tables are read before the pages. So if they show that all tasks have ended, the pages miss no output.
+        """
         machine = self._agent.machine
         tasks = known_tasks(machine, replace(query, since_us=0))
+        # A task `holds_room` from its placement on a node until it has ended.
         is_finished = not self._may_start_task(call, query) and not any(task.holds_room for task in tasks)
         result = Pages((), now_us=self._agent.env.clock.wall_ms() * 1000, is_current=call.is_current, is_finished=is_finished)
         application = machine.applications.get(query.application)
@@ -137,6 +149,7 @@ class LogSearchApi:
         workload = machine.workloads.get(query.workload)
         if workload is not None:
             rows = find_rows(machine, call, workload.name)
+            # A service or a schedule keeps starting tasks, and a batch task without a run has yet to start its first.
             is_lasting = rows.is_service or rows.spec.cron or not rows.runs
             return not workload.is_stopped and bool(is_lasting or machine.active_runs_of(workload.name))
         application = machine.applications.get(query.application)
@@ -167,18 +180,21 @@ class LogSearchApi:
             return Page(failure=str(error) or type(error).__name__)
 
     async def _page_of_node(self, call: Call, query: Query, mode: Mode, read: Read) -> Page:
+        """Ask one node for its next page. If the node is gone or does not respond, return a page with a `failure`."""
         machine = self._agent.machine
         if read.node not in machine.nodes:
             return Page(failure="was removed")
         if call.is_current and not self._is_live(read.node):
             return Page(failure=SILENT)
-        if mode not in _BY_TIME and read.position is None:  # The node is new to the client, which asks again.
+        # The client follows, but has no position on this node yet. It gets the start position, and asks again at once.
+        if mode not in _BY_TIME and read.position is None:
             return Page(position=Position(), has_more=True)
         for _ in range(ATTEMPTS if call.is_current else 1):
             page = await self._logs.ask(read.node, ReadPage(query, mode, read.position))
             if page.failure != SILENT or not self._is_live(read.node):
                 break
-        if mode == "follow":  # The output of earlier tasks was either read, or outside the range.
+        # Only recent tasks are listed as unstamped. The output of earlier ones has been read, or is outside the range.
+        if mode == "follow":
             recent = known_tasks(machine, replace(query, since_us=(self._agent.env.clock.wall_ms() - RECENT_MS) * 1000))
             page = replace(page, unstamped={task.id: task.workload for task in recent if task.id in page.unstamped})
         tasks_without_output = (machine.tasks.get(number) for number in page.absent)

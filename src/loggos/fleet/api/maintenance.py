@@ -1,6 +1,8 @@
-"""Finds out whether the proxies do what maintenance mode asks for. Each node's agent sends its own proxy a request.
+"""Verifies that the reverse proxies have switched an application's maintenance mode on or off.
 
-A proxy outlives an upgrade, and one of an earlier release passes visitors on whatever its listing says.
+In *maintenance mode*, the proxies serve a fixed page instead of the application. A proxy keeps running through an upgrade of
+Loggos, and one of an earlier release ignores the mode. So the setting alone proves nothing, and each node's *agent*, its process
+that manages tasks, sends a real HTTP request to its own proxy. `context` is the local agent.
 """
 
 from __future__ import annotations
@@ -24,8 +26,9 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 TRY_PROXY: Final = "maintenance.try"  # the request between agents
-RESPONSE_S: Final = 2.0  # without maintenance mode, the application itself responds
-CONFIRM_S: Final = 6.0  # for all proxies to take up a change
+# The timeout for a proxy's response. It allows for the application itself, which responds while maintenance mode is off.
+RESPONSE_S: Final = 2.0
+CONFIRM_S: Final = 6.0  # how long all proxies may take to apply a change
 RETRY_S: Final = 0.2
 
 
@@ -37,7 +40,7 @@ class MaintenanceCheck:
         context.answer(TRY_PROXY, tuple[str, bool], self._try_own_proxies)
 
     async def with_evidence(self, applications: Sequence[ApplicationView]) -> tuple[ApplicationView, ...]:
-        """Return the views with what the proxies do. This sends no message unless one of them is in maintenance."""
+        """Return the views, with the result of a check of the proxies for each application that is in maintenance mode."""
 
         async def checked(view: ApplicationView) -> ApplicationView:
             return replace(view, maintenance=await self._check(view.name, view.maintenance)) if view.maintenance else view
@@ -55,11 +58,15 @@ class MaintenanceCheck:
         return checked
 
     def _proxies(self) -> list[Task]:
+        """Return the proxies' tasks that have started, apart from those whose node was removed or replaced."""
         return [task for task in self._context.machine.open_tasks_of(PROXY) if task.pid and task.port and not task.is_orphaned]
 
     async def _check(self, application: str, view: MaintenanceView) -> MaintenanceView:
+        """Ask each node with a proxy once. Return the view with the nodes that confirm it, and a sentence on each other."""
+
         async def ask(node: int) -> str:
             try:
+                # The extra second lets the other agent report its own timeout.
                 return await self._context.ask(node, TRY_PROXY, (application, view.is_on), str, RESPONSE_S + 1)
             except AgentUnreachableError:
                 return "cannot be tried, because its agent does not respond: see `loggos status`"
@@ -70,10 +77,15 @@ class MaintenanceCheck:
         return replace(view, confirmed=tuple(node for node in nodes if not problems[node]), unconfirmed=unconfirmed)
 
     async def _try_own_proxies(self, request: tuple[str, bool]) -> str:
-        """Return how a proxy of this node fails to do what is wanted, as the end of a sentence about it, or ""."""
+        """Request a page of the application from this node's proxies, and return "" if they all respond as the mode demands.
+
+        `request` has the application's name, and whether the mode is on. Any other result completes the sentence "The proxy of
+        node N ...".
+        """
         application, is_on = request
         machine = self._context.machine
         routes = (split_route(route) for spec, _ in claims(machine) if spec.application == application for route in spec.routes)
+        # A route with a port is a plain TCP route.
         route = next((each for each in routes if not each.port), None)
         if route is None:
             return "has no HTTP route of the application" if is_on else ""

@@ -1,10 +1,11 @@
-"""Chooses the submitted specifications whose tasks leave TLS to the relay (docs/decisions/security.md).
+"""Decides, when workloads are deployed, which of them leave TLS to the *relay*, the local forwarder on each node.
 
-The *mark* is the variable RELAY_TLS_VARIABLE. A marked task connects to its databases and its bucket without TLS, and its node's
-relay encrypts the connection.
+The *mark* is the environment variable RELAY_TLS_VARIABLE. A marked task connects to its databases and its bucket without TLS,
+and its node's relay encrypts the connection.
 
-A program keeps the variables with which it was first deployed. So only a program that is applied for the first time gets the
-mark, and only if its rollout can try it with the variables that it will have later.
+The mark changes the connection variables that a task gets, which could break a running program. So a program (see `_program`)
+that has been deployed before keeps what it had. Only a program that is deployed for the first time gets the mark, and only if
+all nodes support it, so that its rollout tests it with the variables that it will have later.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ def with_relay_tls(tables: FleetTables, specs: Sequence[WorkloadSpec], *, is_sup
 
 
 def _gets_mark(tables: FleetTables, spec: WorkloadSpec, is_supported: bool) -> bool:
+    """Return whether the latest revision with the same program had the mark, or `is_supported` if there is no such revision."""
     for earlier in reversed(tables.revisions_of(spec.name)):
         if _program(earlier.spec) == _program(spec):
             return has_relay_tls(earlier.spec)

@@ -1,4 +1,9 @@
-"""Gives the proxies each application's pages: those of the release that serves."""
+"""Passes each application's maintenance page and error page to Loggos's reverse proxies.
+
+The proxies watch a list of `ServiceListing` entries, which normally describe services. The pages travel in an extra entry that
+is named by the application's prefix. A *release*, one deployment of an application, stores the digests of its pages, and
+`tables.pages` has the texts by digest.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +22,10 @@ if TYPE_CHECKING:
 
 
 def page_listings(tables: FleetTables) -> Iterator[ServiceListing]:
-    """Yield an entry for each application that has pages or is in maintenance. A proxy that knows neither ignores it."""
+    """Yield an entry for each application that has an error page or is in maintenance mode. Older proxies ignore such entries."""
     for application in tables.applications:
+        # The pages are those of the release that serves. A pending release, which has not begun its rollout, counts only if there
+        # is no other.
         release = intended_release(tables, replace(application, pending=0)) or intended_release(tables, application)
         digests = release.pages if release and release.pages else Pages()
         if application.maintenance or digests.error:

@@ -1,9 +1,14 @@
-"""Which choices are in effect, and which outlast a release (docs/decisions/releases.md). Nothing here changes a row.
+"""Decides which of an operator's choices are in effect, and which outlast a deployment. Nothing here changes the tables.
 
-A `Choice` is an operator's departure from the fleet file: a count of replicas, or a stop. Its key is (workload, is_stop).
-`keeps` names the workloads whose choices a release leaves in place.
+The *fleet file* declares an application's workloads, and `loggos fleet apply` deploys it as a *release*. A `Choice` is an
+operator's departure from that file, made by a command: a count of replicas, or the stop of one workload. Its key in
+`tables.choices` is (workload, is_stop). The argument `keeps` names the workloads whose choices a release leaves in place.
 
-Below RELEASES_LEVEL no choice has a row. Such a choice is read from the workload's history, until a handler gives it one.
+A choice that was made while the cluster ran an older version of Loggos has no row. `_earlier_count` and `_earlier_stop` infer it
+from the workload's history of changes.
+
+The module also has the helpers for *maintenance mode*, in which the reverse proxies serve a fixed page instead of the
+application.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Change, Workload
     from loggos.fleet.state.tables import FleetTables
 
-AUTOSCALER: Final = "autoscaler"  # in a workload's history
+AUTOSCALER: Final = "autoscaler"  # the user that a workload's history names for automatic scaling
 
 
 def is_lasting(spec: WorkloadSpec) -> bool:
@@ -34,7 +39,7 @@ def is_lasting(spec: WorkloadSpec) -> bool:
 
 
 def can_have(spec: WorkloadSpec, replicas: int) -> bool:
-    """Return whether a specification leaves this count to an operator."""
+    """Return whether an operator may scale a workload with this specification to `replicas`."""
     is_scalable = spec.kind is Kind.SERVICE and spec.autoscale is None and not spec.is_on_every_node
     return is_scalable and allowed_replicas(spec, replicas) == replicas
 
@@ -46,6 +51,7 @@ def choices_of(tables: FleetTables, workload: Workload) -> list[Choice]:
         return []
     choices = []
     count = tables.choices.get((workload.name, False)) or _earlier_count(tables, workload)
+    # `is_overridden` means that an unfinished release has replaced the count. The row is kept in case that release is reverted.
     if count and not count.is_overridden and count.replicas == workload.replicas and can_have(spec, count.replicas):
         choices.append(count)
     if workload.is_stopped:
@@ -56,7 +62,10 @@ def choices_of(tables: FleetTables, workload: Workload) -> list[Choice]:
 
 
 def outlasts(choice: Choice, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
-    """Return whether a choice stays when `spec` is applied. A stopped service starts, so that its release is tried."""
+    """Return whether a choice stays when `spec` is applied.
+
+    Only a schedule stays stopped. A stopped service is started, so that the release can test it.
+    """
     if spec.name not in keeps:
         return False
     return bool(spec.cron) if choice.is_stop else can_have(spec, choice.replicas)
@@ -69,7 +78,7 @@ def kept_choices(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]
 
 
 def is_as_applied(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
-    """Return whether a workload that has the revision of `spec` would not change if that was applied."""
+    """Return whether applying `spec` would change nothing, given that the workload already has that specification."""
     workload = tables.workloads.get(spec.name)
     kept = kept_choices(tables, spec, keeps)
     keeps_stop = any(choice.is_stop for choice in kept)
@@ -80,11 +89,16 @@ def is_as_applied(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str
 
 
 def what_to_start(tables: FleetTables, workload: Workload) -> str:
-    """Return the name with which `loggos fleet start` starts a stopped workload, or "" if only `apply` does."""
+    """Return the argument with which `loggos fleet start` starts a stopped workload: its own name, or its application's.
+
+    The result is "" if only `loggos fleet apply` can start it.
+    """
     spec = tables.spec_of(workload)
     application = tables.applications.get(spec.application)
     if application is None or workload.is_removed or spec.is_temporary or is_release_command(spec):
         return ""
+    # A stopped application is started as a whole, from its last good release. But a database that was stopped by name is started
+    # by name.
     is_database_with_choice = is_database(spec) and bool(choices_of(tables, workload))
     if application.is_stopped and not is_database_with_choice:
         return application.name if application.good else ""
@@ -115,6 +129,7 @@ def page_digests(texts: Pages | None) -> Pages | None:
 
 
 def _last_change(tables: FleetTables, name: str, start: str) -> Change | None:
+    """Return the latest entry in a workload's history whose text begins with `start`, or None."""
     return next((change for change in reversed(tables.changes_of(name)) if change.what.startswith(start)), None)
 
 

@@ -1,12 +1,12 @@
-"""Adds the hashed assets of earlier releases to a replica's folder, for the pages that are still open.
+"""Copies the static assets of a service's earlier revisions (deployed versions) into a starting replica's folder.
 
-An asset is *hashed* if its name contains a digest of its content, as bundlers write it. A name is *doubtful* if that digest could
-also be a word. Such a file is added only to a folder that has hashed files. The reasons are in docs/decisions/releases.md.
+A page that is still open in a browser refers to the scripts and styles of the revision that served it, and would break without
+them. An asset is *hashed* if its name contains a digest of its content, as bundlers write it. A name is *doubtful* if that
+digest could also be a word. A doubtful file is added only to a folder that has hashed files.
 
-The application serves them itself, with its own headers and rules. No file is replaced, and no manifest is added, so the
-application's own pages never refer to them.
-
-The files are added before the command starts, because WhiteNoise and Next.js list their files only once.
+The application serves the added files itself, with its own headers and rules. No file is replaced, and no manifest is added, so
+the current revision's pages never refer to them. The files are added before the command starts, because WhiteNoise and Next.js
+list their files only once.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ from loggos.base.errors import LoggosError
 from loggos.base.plurals import counted
 from loggos.protocols.assets import is_hashed, may_be_hashed
 
-BYTES_MAX: Final = 256 << 20
+BYTES_MAX: Final = 256 << 20  # This limit and FILES_MAX apply to all that is added to one replica.
 FILES_MAX: Final = 20_000
 SECONDS_MAX: Final = 60  # after which no further revision is read
-DOUBTFUL_BYTES_MAX: Final = 32 << 20  # in memory, of one revision
+# A revision's doubtful files are held in memory, up to this size, until all its hashed files have been added.
+DOUBTFUL_BYTES_MAX: Final = 32 << 20
 
 Files = Iterable[tuple[tarfile.TarInfo, IO[bytes]]]
-# Hidden files, paths that lead out of the folder, and manifests, because some frameworks load whichever manifest they find.
+# Files that are never added: hidden files, paths that lead out of the folder (with ".." or a leading "/"), and manifests, because
+# some frameworks load whichever manifest they find.
 _NEVER: Final = re.compile(r"(?:\A|/)(?:\.[^/]*|\.\./.*|[^/]*manifest[^/]*\.json[^/]*)\Z|\A/")
-# Folders whose files may have hashed names, but are not for browsers.
+# Folders whose files may have hashed names, but are not for browsers: migrations, Python's and Go's packages, the server side of
+# Next.js, and all hidden folders except the build outputs .next, .output and .svelte-kit.
 _NOT_SERVED: Final = re.compile(
     r"(?:\A|/)(?:migrations|site-packages|go/pkg|\.next/(?:server|cache|dev)|\.(?!(?:next|output|svelte-kit)/)[^/]*)/"
 )
@@ -89,7 +92,8 @@ class _Target:
         space_bytes = DOUBTFUL_BYTES_MAX
         for header, content in files:
             name = header.name
-            if "/node_modules/" in f"/{name}":  # these come last
+            # An archive has node_modules last, so no asset can follow.
+            if "/node_modules/" in f"/{name}":
                 break
             if self._is_asset(name):
                 has_assets = True
@@ -124,6 +128,7 @@ class _Target:
         return os.path.isdir(self._work / folder) and any(map(is_hashed, os.listdir(self._work / folder)))
 
     def _add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
+        """Write one file, unless its path exists or leads out of the folder through a link. Raises _LimitError at a limit."""
         path = self._work / name
         if os.path.lexists(path) or not Path(os.path.realpath(path)).is_relative_to(self._work):
             return

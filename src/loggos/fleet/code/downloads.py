@@ -1,4 +1,8 @@
-"""An application's caches of downloads and compiled packages on one node: one for uv, and one for its build command."""
+"""An application's caches of downloads and compiled packages on one node: one for uv, and one for its build command.
+
+The caches are the folders that package managers and compilers reuse from one build to the next. This module points the tools at
+a cache, limits its size, and removes it with its application.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from loggos.fleet.code.environments import Environments
 from loggos.fleet.code.request import CACHES
 from loggos.fleet.runner.trees import remove_tree, walk
 
-CACHE_BYTES_MAX: Final = 2 << 30  # of each cache, between two uses
+CACHE_BYTES_MAX: Final = 2 << 30  # A cache that is larger after a use is emptied.
 _BLOCK_BYTES: Final = 512  # the unit of st_blocks
 # The variables that name a tool's cache, each with its folder within ours.
 _CACHED: Final = {
@@ -24,7 +28,8 @@ _CACHED: Final = {
     "GOCACHE": "go-build",
 }
 _PNPM: Final = {"npm_config_package_import_method": "clone-or-copy"}  # With hard links, a task could change the cache.
-# What these tools download is needed when the task runs, so it stays in the folder although it follows XDG_CACHE_HOME.
+# What these tools download is needed when the task runs. By default it would follow XDG_CACHE_HOME into the cache, so these
+# variables keep it in the build's own folder.
 _KEPT: Final = {
     "PLAYWRIGHT_BROWSERS_PATH": ".cache/ms-playwright",
     "HF_HOME": ".cache/huggingface",
@@ -53,6 +58,7 @@ def using(cache: Path, bytes_max: int = CACHE_BYTES_MAX) -> Iterator[Path]:
         try:
             yield cache
         finally:
+            # The exclusive lock is refused while another build still uses the cache.
             with suppress(BlockingIOError):
                 fcntl.flock(guard, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if sum(status.st_blocks * _BLOCK_BYTES for _, _, status in walk(cache)) > bytes_max:
@@ -60,8 +66,13 @@ def using(cache: Path, bytes_max: int = CACHE_BYTES_MAX) -> Iterator[Path]:
 
 
 def remove_cache(node_cache: Path, application: str) -> None:
-    """Remove an application's caches and environments from a node whose tasks have no accounts. This blocks."""
-    removed = node_cache / CACHES / f"removed.{os.urandom(8).hex()}"  # first, since the name may soon be used again
+    """Remove an application's caches and Python environments from a node. This blocks.
+
+    It is for nodes that run all tasks as one Unix user. Elsewhere, the caches are removed with the application's own user
+    account.
+    """
+    # The folders are renamed before the slow deletion, because another application may soon use the same name.
+    removed = node_cache / CACHES / f"removed.{os.urandom(8).hex()}"
     with suppress(OSError):
         (node_cache / CACHES / application).rename(removed)
         for path in Environments(node_cache / "environments").paths_of(application):

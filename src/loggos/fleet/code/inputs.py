@@ -1,9 +1,10 @@
-"""Decides what an artifact depends on: the platform, and for a build those variables that it can be expected to read.
+"""Computes the cache key of an *artifact*: the stored result of a build command, or an installed Python environment.
 
-An *artifact* is the stored result of a build, or an installed Python environment. It is used again while its inputs are the same.
+An artifact is reused while its *inputs* are the same: the platform and, for a build, the code, the command, and the environment
+variables that the build can be expected to read.
 
-The variables from `uses` and `bucket` are no inputs, because they differ between nodes and workloads, and one release would get
-several builds.
+The variables with the addresses of used services and of the bucket are not inputs. They differ between nodes and workloads, so
+one deployment would get several builds.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from loggos.fleet.code.request import Request
 
 CHUNK_BYTES: Final = 4 << 20
 OVERLAP_BYTES: Final = 1 << 10  # between chunks; longer than any variable's name, so that none is cut in two
-# What bundlers, package managers and compilers read, although no file of the project names it.
+# The variables that bundlers, package managers and compilers read, although no file of the project names them: those with a
+# tool's prefix, such as VITE_API_URL or GOFLAGS, and a few general ones, such as CC and PATH.
 _OF_TOOLS: Final = re.compile(
     r"(?i)(VITE|NEXT|NUXT|REACT_APP|VUE_APP|NG|GATSBY|EXPO|PUBLIC|ASTRO|BABEL|NODE|NPM|YARN|PNPM|BUN|CGO|HUGO|DJANGO|FLASK|RAILS"
     r"|CARGO|PIP|UV)_\w+|(GO|PYTHON|RUST)[A-Z0-9]+|CI|CC|CXX|(C|CPP|CXX|LD)FLAGS|GENERATE_SOURCEMAP|PATH|LANG|LC_ALL|TZ"
@@ -33,6 +35,8 @@ _OF_TOOLS: Final = re.compile(
 
 def platform_name(environment: Path | None) -> str:
     """Return the platform of a task with this environment, such as "linux-x86_64-glibc2.36-python3.11"."""
+    # The file OTHER_PYTHON marks an environment with a Python other than the node's. Otherwise the path is computed from the
+    # running interpreter. Only the version in it is used.
     if environment is not None and (environment / OTHER_PYTHON).exists():
         packages = next(environment.glob("lib/*/site-packages"))
     else:
@@ -43,7 +47,11 @@ def platform_name(environment: Path | None) -> str:
 
 
 def build_inputs(archive: IO[bytes], sha256: str, request: Request) -> tuple[str, list[str]]:
-    """Return the digest of all that a build depends on, and the names of the variables among that."""
+    """Return the digest of all that a build depends on, and the names of the variables that are part of that digest.
+
+    `archive` is the uploaded code, and `sha256` its digest. The variables are those that the user lists in `build_variables`, or
+    else are guessed.
+    """
     if request.build_variables is not None:
         values = {name: request.variables.get(name) or os.environ.get(name) for name in request.build_variables}
     else:

@@ -1,4 +1,7 @@
-"""How `prepare`, the process that sets up a task's code, gets artifacts from its node's agent, and hands over new ones.
+"""The client with which a starting task gets artifacts from its node's *agent*, and hands over the ones that it has made.
+
+It runs in `prepare`, the process that sets up a task's code. The agent is the node's process that manages tasks, and it stores
+the artifacts in the cluster.
 
 An *artifact* is a stored build or Python environment. If it does not exist yet, one task gets the *claim* to make it, and the
 others wait for that task.
@@ -28,8 +31,10 @@ from loggos.fleet.code.request import Request
 if TYPE_CHECKING:
     from tarfile import TarInfo
 
-PATIENCE_S: Final = 300.0  # for the agent, a quorum and Loggos files, if the task cannot start without them
-SHORT_PATIENCE_S: Final = 10.0  # if it can
+# How long a call is retried while the agent, a quorum or the cluster's file system is unavailable: PATIENCE_S if the task cannot
+# start without the call, and SHORT_PATIENCE_S if it can.
+PATIENCE_S: Final = 300.0
+SHORT_PATIENCE_S: Final = 10.0
 RETRY_S: Final = 0.5
 REPLY_BYTES_MAX: Final = 1 << 16
 _PEER_CREDENTIALS: Final = struct.Struct("iII")  # Linux's ucred: pid, uid and gid
@@ -40,7 +45,7 @@ class UnavailableError(InputError):
 
 
 class Found(NamedTuple):
-    """The stored artifact, with its file if that was asked for. Without a digest, the task must make it."""
+    """A stored artifact, with its file if that was asked for. An empty `sha256` means that the task has the claim."""
 
     sha256: str = ""
     file: IO[bytes] | None = None
@@ -75,7 +80,8 @@ class AgentLink:
             reply, file = self._call({"action": "find", **slot, "wants_file": wants_file, "damaged": damaged}, patience_s)
             if reply.get("needs_inputs"):
                 return None
-            if file is None or digest_of(file) == reply["sha256"]:  # F11
+            # Code may run only if it has the expected digest, so the node's copy is verified.
+            if file is None or digest_of(file) == reply["sha256"]:
                 return Found(reply.get("sha256", ""), file, reply.get("note", ""))
             file.close()
             if damaged:
@@ -83,7 +89,7 @@ class AgentLink:
             damaged = reply["sha256"]
 
     def publish(self, slot: dict[str, Any], folder: Path, patience_s: float, is_wanted: Callable[[str], bool] = bool) -> bool:
-        """Store a folder as an artifact. Return False if another task's was first."""
+        """Store the folder's files that `is_wanted` accepts as an artifact. Return False if another task was first."""
         from loggos.fleet.code.trees import pack_tree
 
         with tempfile.TemporaryFile() as file:
@@ -94,7 +100,7 @@ class AgentLink:
         return bool(reply["is_own"])
 
     def fail(self, slot: dict[str, Any], failure: str) -> None:
-        """Keep other tasks from repeating a build."""
+        """Report that the build has failed, so that other tasks do not repeat it."""
         self._call({"action": "fail", **slot, "failure": failure}, SHORT_PATIENCE_S)
 
     @contextmanager
@@ -110,7 +116,11 @@ class AgentLink:
             yield members
 
     def _call(self, call: dict[str, Any], patience_s: float, file: IO[bytes] | None = None) -> tuple[Any, IO[bytes] | None]:
-        """Repeat a call while the reply is `wait`, which lasts as long as another task works, or `retry`."""
+        """Repeat a call until it has a result, and return the reply and its file. Raises UnavailableError.
+
+        The reply `wait` means that another task is making the artifact, and is accepted without a time limit. The reply `retry`
+        means that something is unavailable, and is accepted for `patience_s`.
+        """
         deadline_s = time.monotonic() + patience_s
         said = ""  # the obstacle that was last logged
         while True:
@@ -137,11 +147,13 @@ class AgentLink:
         """Send one call with its open file, if it has one, and return the reply and the file that came with it."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(self._request.agent)
-            if sys.platform == "linux":  # Any user can take an abstract address while the agent is away.
+            # The socket has an abstract address, which any user can bind while the agent is down. So the peer's user is checked.
+            if sys.platform == "linux":
                 credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
                 _, user, _ = _PEER_CREDENTIALS.unpack(credentials)
                 if user != self._request.agent_user:
                     raise OSError("another user has its socket")
+            # The ticket identifies this task to the agent.
             line = json.dumps({**call, "ticket": self._request.ticket}).encode() + b"\n"
             sent = socket.send_fds(connection, [line], [file.fileno()]) if file else 0
             if sent < len(line):

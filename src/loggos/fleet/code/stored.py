@@ -1,4 +1,9 @@
-"""Takes a task's build and its environment from the cluster, or makes and stores them if it is the first to need them."""
+"""Gets a starting task's build and Python environment from the cluster, or makes and stores them if no task has yet.
+
+Both are *artifacts*, which are made once and shared by all nodes. A *slot* is the key of an artifact: its kind, its platform and
+its inputs. If a slot is empty, the node's agent gives one task the *claim* to fill it, and the others wait. An environment's
+input is `lock`, the digest of its locked requirements.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +25,11 @@ from loggos.fleet.code.request import BUILD, ENVIRONMENT, Request
 from loggos.fleet.code.trees import unpack_tree
 from loggos.fleet.runner.trees import remove_tree
 
-FIRST_LINE_BYTES_MAX: Final = 127  # of a script, on older kernels
-SCRIPT_HEAD_BYTES: Final = 4096  # that are searched for a script's interpreter
-# What creating an environment writes. It names the node's own paths, so each node writes it for itself.
+FIRST_LINE_BYTES_MAX: Final = 127  # the longest `#!` line that older kernels accept
+# This much of a script is searched for the line that names its interpreter.
+SCRIPT_HEAD_BYTES: Final = 4096
+# The files that creating a virtual environment writes: Loggos's two marker files, pyvenv.cfg, lib64, the activation scripts and
+# the interpreter's links. They name the node's own paths, so they are not stored, and each node writes them for itself.
 _OF_NODE: Final = re.compile(
     rf"{COMPLETE}|{OTHER_PYTHON}|pyvenv\.cfg|lib64|bin/((de)?[Aa]ctivate(_this)?(\.\w+)?|(python|pypy)[\d.]*t?)"
 )
@@ -39,9 +46,13 @@ class Stored:
         self._log = log
 
     def provide_build(self, archive: IO[bytes], sha256: str, environment: Path | None, build: Callable[[], None]) -> None:
-        """Fill the working directory with the revision's artifact. `build` makes it there."""
+        """Fill the working directory with the stored build, or call `build` to make it there and then store it.
+
+        `archive` is the uploaded code, and `sha256` its digest.
+        """
         work = Path.cwd()
         slot: dict[str, Any] = {"kind": BUILD, "platform": platform_name(environment)}
+        # Computing the inputs may read the whole archive, so that is done only if the agent asks for them by returning None.
         if (found := self._link.find(slot, PATIENCE_S)) is None:
             slot["inputs"], slot["variables"] = build_inputs(archive, sha256, self._request)
             found = self._link.find(slot, PATIENCE_S)
@@ -82,7 +93,10 @@ class Stored:
         return True
 
     def store_packages(self, path: Path, lock: str) -> None:
-        """Store a complete environment, unless the cluster has it. Only a task of an unfinished release depends on that."""
+        """Store a complete environment, unless the cluster has it.
+
+        A failure is only logged, unless the request has `must_store`, which is set if a deployment is waiting for this task.
+        """
         slot = _slot(path, lock)
         patience_s = PATIENCE_S if self._request.must_store else SHORT_PATIENCE_S
         try:
@@ -105,6 +119,7 @@ def _is_installed(environment: Path, name: str) -> bool:
         return False
     if not name.startswith("bin/") or not (environment / name).is_file():
         return True
+    # WRAPPER begins the commands that Loggos itself adds to an environment.
     with (environment / name).open("rb") as file:
         return file.read(len(WRAPPER)) != WRAPPER.encode()
 
@@ -113,6 +128,8 @@ def _relocate_scripts(environment: Path) -> None:
     """Make the commands of an environment that another node has installed run this one's Python."""
     python = str(environment / "bin/python")
     is_plain = len(python.encode()) + len("#!\n") <= FIRST_LINE_BYTES_MAX and shlex.quote(python) == python
+    # A path that is too long or needs quoting cannot be in a `#!` line. The second form is valid both for sh, which runs Python
+    # on the script, and for Python, which sees only a string.
     first = f"#!{python}\n" if is_plain else f"#!/bin/sh\n'''exec' {shlex.quote(python)} \"$0\" \"$@\"\n' '''\n"
     for script in (environment / "bin").iterdir():
         if script.is_file() and not script.is_symlink():

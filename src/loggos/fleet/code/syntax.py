@@ -1,4 +1,8 @@
-"""Finds syntax errors before a first release, whose program starts only once its databases have been created."""
+"""Warns of syntax errors in the Python files that a user is about to deploy for the first time.
+
+A first deployment starts its program only once its databases have been created, so the crash would otherwise be seen late. A
+`Member` is one file of the upload.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from loggos.fleet.code.archive import Member
 
-OWN_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"  # the only one whose grammar is known here
-PARSED_BYTES_MAX: Final = 2 << 20  # which takes a few seconds
+OWN_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"  # the only version that `ast` can parse
+PARSED_BYTES_MAX: Final = 2 << 20  # over all files; parsing this much takes a few seconds
 
 
 def syntax_notes(members: Sequence[Member]) -> Iterator[str]:
@@ -30,6 +34,7 @@ def syntax_notes(members: Sequence[Member]) -> Iterator[str]:
 
 
 def _error_in(module: Member) -> SyntaxError | None:
+    """Return a file's syntax error, or None if it has none, cannot be read, or is too complex for the parser."""
     with warnings.catch_warnings(action="ignore"), suppress(OSError, ValueError, RecursionError, MemoryError):
         try:
             ast.parse(module.source.read_bytes())

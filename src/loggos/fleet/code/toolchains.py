@@ -1,4 +1,8 @@
-"""Finds a machine's own Node.js and Go, and the settings with which they reach their registries."""
+"""Finds a machine's own Node.js and Go, and the settings with which they reach their registries.
+
+An application's build runs with its own PATH and $HOME. These functions carry over what the user who started the node has set
+up, such as a Node.js in the home folder, or a company's package mirror.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 GO_FOLDER: Final = "/usr/local/go/bin"  # where Go's instructions install it
-# The variables that name registries, proxies and certificates.
+# The variables that name registries, HTTP proxies and certificates. The first line has npm's settings and the general proxy
+# variables, in any letter case. The second has those of Node.js, OpenSSL, Corepack and Yarn, and the third those of Go.
 _VARIABLES: Final = re.compile(
     r"(?i:npm_config_(registry|cafile|strict_ssl|nodedir|userconfig|(https_|no)?proxy)|(https?|all|no)_proxy)"
     r"|NODE_EXTRA_CA_CERTS|SSL_CERT_(FILE|DIR)|COREPACK_(NPM_REGISTRY|INTEGRITY_KEYS)|YARN_(REGISTRY|NPM_REGISTRY_SERVER)"
@@ -19,7 +24,10 @@ _VARIABLES: Final = re.compile(
 
 
 def program_folders(system: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the `system`'s folders of programs, with Go's and those in which a user's PATH has Node.js and Go."""
+    """Return the folders for PATH: the `system` ones, Go's default one, and those in which the user's PATH has `node` or `go`.
+
+    Go's folder comes right after the first of the system's.
+    """
     programs = [shutil.which(name, path=environment.get("PATH", "")) for name in ("node", "go")]
     user_folders = [os.path.dirname(path) for path in programs if path and os.path.isabs(path)]
     return list(dict.fromkeys([system[0], GO_FOLDER, *system, *user_folders]))
@@ -34,6 +42,7 @@ def registry_settings(environment: Mapping[str, str]) -> dict[str, str]:
     go_file = environment.get("GOENV") or Path(environment.get("XDG_CONFIG_HOME") or home / ".config", "go/env")
     npm = {f"npm_config_{key.replace('-', '_')}": value for key, value in _assignments(home / ".npmrc")}
     settings = {}
+    # Later entries win, so the environment takes precedence over the two files.
     for name, value in [*_assignments(Path(go_file)), *npm.items(), *environment.items()]:
         if _VARIABLES.fullmatch(name):
             settings[name.lower() if name.startswith("NPM_") else name] = value

@@ -1,5 +1,7 @@
 """Packs a build's result or an environment into a compressed tar archive, and unpacks it with its modes, times and links.
 
+A tree is packed on one node, and unpacked for each replica on any node. "Node's packages" are those of Node.js, in node_modules.
+
 Such a tree may have a hundred thousand files, so each gets as few system calls as possible, and none is synced.
 """
 
@@ -26,9 +28,9 @@ else:
     from backports import zstd
 
 CHUNK_BYTES: Final = 1 << 20
-CHECK_BYTES: Final = 64 << 20  # are unpacked between two checks of the free space
+CHECK_BYTES: Final = 64 << 20  # This much is unpacked between two checks of the free space.
 _HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")  # of a tar member: name, mode, size, time, type and link
-_END: Final = bytes(tarfile.BLOCKSIZE)
+_END: Final = bytes(tarfile.BLOCKSIZE)  # A block of zeros ends a tar archive.
 _OCTAL_MAX: Final = 8**11 - 1  # the largest size or time that fits a header
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _NODE_PATH: Final = re.compile(rb'(?m)^ *export NODE_PATH=".*')
@@ -39,6 +41,7 @@ def _is_package(name: str) -> bool:
 
 
 def _entries(folder: str, prefix: str = "") -> Iterator[tuple[str, os.DirEntry[str]]]:
+    """Yield everything below a folder, each with its relative path. Links are not followed."""
     with os.scandir(folder) as found:
         entries = list(found)
     for entry in entries:
@@ -76,7 +79,10 @@ def make_movable(folder: Path) -> int:
 
 
 def _make_command_movable(command: Path, folder: Path) -> None:
-    """pnpm's scripts put the builder's folder into NODE_PATH, so only the builder's own replica would find those packages."""
+    """Replace the absolute path of `folder` in one of pnpm's launch scripts by a path relative to the script.
+
+    The scripts put the folder of the build into NODE_PATH, so a replica in any other folder would not find those packages.
+    """
     script = command.read_bytes()
     relative = os.fsencode(f"$basedir/{os.path.relpath(folder, command.parent)}/")
     movable = _NODE_PATH.sub(lambda line: line[0].replace(bytes(folder) + b"/", relative), script)
@@ -101,6 +107,7 @@ def pack_tree(folder: Path, file: IO[bytes], is_wanted: Callable[[str], bool] = 
 
 
 def _add(archive: tarfile.TarFile, name: str, entry: os.DirEntry[str]) -> None:
+    """Add a link, a folder or a regular file to the archive, without its owner. Anything else is skipped."""
     header = tarfile.TarInfo(name)
     if entry.is_symlink():
         header.type = tarfile.SYMTYPE
@@ -123,6 +130,7 @@ def _add(archive: tarfile.TarFile, name: str, entry: os.DirEntry[str]) -> None:
 
 @contextmanager
 def _naming_damage() -> Iterator[None]:
+    """Turn the errors of reading a damaged archive into an InputError that says what to do."""
     try:
         yield
     except (tarfile.TarError, zstd.ZstdError, EOFError, ValueError, struct.error) as error:
@@ -132,7 +140,7 @@ def _naming_damage() -> Iterator[None]:
 def _headers(stream: IO[bytes]) -> Iterator[tuple[bytes, bytes, int, int, int, bytes]]:
     """Yield each member's type, name, mode, size, time and link. The caller reads its content.
 
-    tarfile would double the time in which a replica starts, and this needs to know only what `pack_tree` writes.
+    The headers are parsed here because `tarfile` would double a replica's start time. Only what `pack_tree` writes is supported.
     """
     long: dict[bytes, bytes] = {}  # GNU tar writes a long name or link as a member of its own, before the one that it belongs to
     while (block := stream.read(tarfile.BLOCKSIZE)) != _END:
@@ -189,6 +197,7 @@ def _extract(stream: IO[bytes], path: bytes, mode: int, size_bytes: int, mtime_s
 def regular_files(file: IO[bytes]) -> Generator[tuple[tarfile.TarInfo, IO[bytes]], None, None]:
     """Yield the files of a build or of uploaded code, apart from Node's packages. Their names are not checked."""
     file.seek(0)
+    # A build is compressed with zstd, while uploaded code is a plain tar archive.
     is_build = file.read(len(_ZSTD_MAGIC)) == _ZSTD_MAGIC
     file.seek(0)
     stream = zstd.ZstdFile(file) if is_build else file

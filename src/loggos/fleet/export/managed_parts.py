@@ -1,6 +1,8 @@
-"""The interface through which `loggos fleet export` translates a managed service, such as a database, for Kubernetes.
+"""The interface through which `loggos fleet export` translates a managed service into Kubernetes manifests.
 
-A *part* is a module with a fixed name in the service's package, and is imported on first use. The protocols describe `export`.
+A *managed service* is one that Loggos configures and operates itself: PostgreSQL, Redis or the reverse proxy. A *part* is a
+module with a fixed name in such a service's package, and is imported on first use. The two protocols describe the part named
+`export`.
 """
 
 from __future__ import annotations
@@ -15,26 +17,29 @@ if TYPE_CHECKING:
 
 
 class DifferencesPart(Protocol):
-    """The module `export`."""
+    """What the module `export` of every managed service provides."""
 
     def differences(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield what behaves differently on Kubernetes, each with the key that causes it."""
+        """Yield what behaves differently on Kubernetes, as pairs of the configuration key that causes it and an explanation."""
 
 
 class ExportPart(DifferencesPart, Protocol):
     """The module `export` of a database."""
 
     def manifests(self, spec: WorkloadSpec) -> list[Manifest]:
-        """Return its objects on Kubernetes."""
+        """Return the Kubernetes objects that run the database."""
 
     def address(self, spec: WorkloadSpec) -> tuple[str, int]:
         """Return the host and the port at which pods reach its primary."""
 
     def login_references(self, prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
-        """Return a client's variables, apart from the address. `is_only` is true if it uses no other of this kind."""
+        """Return the `env` entries with which a client's pod logs in to the database, apart from the address.
+
+        `prefix` begins the variables' names. `is_only` is true if the client uses no other database of this kind.
+        """
 
     def client_differences(self, prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield the differences of a workload that uses it."""
+        """Like `differences`, for a workload that uses the database. `prefix` begins the names of its variables for it."""
 
 
 def differences_part(managed: Managed) -> DifferencesPart:

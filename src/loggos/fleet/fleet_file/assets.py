@@ -1,4 +1,9 @@
-"""Reads the key `assets`, which says what a replica gets from earlier releases."""
+"""Reads a service's key `assets` from a fleet file, the TOML file that declares an application.
+
+A starting replica gets the static files of earlier deployments, so that pages which are still open in browsers keep working.
+With `true`, the default, it gets the files whose names contain a hash. With a list of folders, it gets all files in those. With
+`false`, it gets none.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ FOLDERS_MAX: Final = 16
 
 
 def read_assets(section: Section, spec: WorkloadSpec) -> dict[str, object]:
-    """Return the fields of the key. Raises InputError."""
+    """Return the values of the specification's fields `drops_assets` and `asset_folders`, by name. Raises InputError."""
     if "assets" in section and not spec.routes:
         raise section.error("assets", "only a service with a route serves assets: add route, or remove assets")
     return section.get("assets", _parse_assets, default=_parse_assets(True))

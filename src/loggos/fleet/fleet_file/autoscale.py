@@ -1,4 +1,9 @@
-"""Reads a service's `autoscale`, and puts it into words."""
+"""Reads a service's table `autoscale` from a fleet file (an application's TOML file), and describes it for `loggos fleet show`.
+
+The table names exactly one *signal*, the measurement by which the replicas are scaled. Its value is the *target*, the amount
+that each replica should handle. `objective = true` has no amount: it scales to meet the service's objective for latency and
+availability.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +38,7 @@ def read_autoscale(service: Section) -> Autoscale | None:
     section = service.table("autoscale")
     section.check_keys(AUTOSCALE_KEYS)
     by_objective = section.get("objective", parse_flag, False)
+    # `objective = false` does not count as a signal.
     signals = [key for key in section.values if key in _SIGNALS and (by_objective or key != "objective")]
     if len(signals) != 1:
         amounts = "set exactly one of cpu, requests, lag and backlog to the amount that each replica should handle"
@@ -47,7 +53,7 @@ def read_autoscale(service: Section) -> Autoscale | None:
         raise section.error("queue", "only backlog reads a queue: set backlog to the waiting jobs for each replica")
     replicas_min = section.integer("min", 1, COUNT_MAX, default=1)
     if by_objective:
-        target = 1
+        target = 1  # a placeholder, since this signal has no amount
     else:
         target = section.get("cpu", parse_cpu, 0) or section.integer(signal_key, 1, TARGET_MAX, default=0)
     return Autoscale(
@@ -69,6 +75,7 @@ def _read_down_after_ms(section: Section) -> int:
 
 def autoscale_words(scaling: Autoscale) -> str:
     """Return the range and the target of autoscaling."""
+    # A CPU target is stored in thousandths of a core.
     amount = scaling.target / (1000 if scaling.signal is Signal.CPU else 1)
     target = "its objective" if scaling.signal is Signal.OBJECTIVE else f"{amount:g} {_UNITS[scaling.signal]} for each"
     return f"{scaling.replicas_min} to {scaling.replicas_max} replicas, aiming at {target}"

@@ -1,4 +1,7 @@
-"""Asks git which commit a fleet file and its code are from."""
+"""Asks git which commit is being deployed, so that the deployment (a *release*) can record it.
+
+A *fleet file* is the TOML file that declares an application. It names the folders whose code is uploaded.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,17 @@ if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
 
 TEXT_CHARS_MAX: Final = 200  # of a subject or an author
+# Prints the hash, the subject and the author's name, separated by NUL.
 _LAST_COMMIT: Final = ("log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H%x00%s%x00%an")
 _STATUS: Final = ("status", "--porcelain", "-z", "--no-renames", "--untracked-files=all")
 
 
 def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
-    """Return the commit that is checked out, or None if git tracks nothing of the project."""
+    """Return the commit that is checked out, or None if git tracks nothing of the project.
+
+    The commit is marked as dirty if the fleet file or the uploaded code differs from it. If git fails, `warn` gets a message,
+    and the result is None.
+    """
     fleet_file = file.path.resolve()
     folders = _code_folders(file)
     top = _repository(file)
@@ -45,7 +53,10 @@ def commit_of(file: FleetFile, warn: Callable[[str], None]) -> GitCommit | None:
 
 
 def lacks_commit(file: FleetFile, digest: str) -> bool:
-    """Return whether the history of the checked-out commit is known to lack another. That of a shallow clone is unknown."""
+    """Return whether the commit `digest` is certainly not in the history of HEAD.
+
+    The result is False if that cannot be known, as in a shallow clone.
+    """
     top = _repository(file)
     if top is None or not re.fullmatch("[0-9a-f]{40,64}", digest):
         return False
@@ -55,7 +66,7 @@ def lacks_commit(file: FleetFile, digest: str) -> bool:
         if not run_git(top, "rev-list", "--ignore-missing", "--max-count=1", digest):
             return True  # It was never fetched.
         return bool(run_git(top, "rev-list", "--max-count=1", digest, "--not", "HEAD"))
-    except GitError:  # `commit_of` reports that.
+    except GitError:  # `commit_of` warns of a failing git.
         return False
 
 
@@ -64,13 +75,14 @@ def _code_folders(file: FleetFile) -> list[Path]:
 
 
 def _repository(file: FleetFile) -> Path | None:
+    """Return the top of the work tree that has the first code folder, or the fleet file if there is no code. None without git."""
     folders = _code_folders(file)
     return repository_of(folders[0] if folders else file.path.resolve().parent)
 
 
 def _uploads_any(folders: list[Path], paths: set[Path]) -> bool:
     """Return whether one of `paths` is uploaded with the code. If a folder cannot be listed, that is assumed."""
-    with suppress(InputError):  # the upload reports it
+    with suppress(InputError):  # The upload reports this error later.
         return bool(paths) and any(folder / member.name in paths for folder in folders for member in list_folder(folder))
     return True
 

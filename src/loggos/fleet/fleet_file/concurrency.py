@@ -1,4 +1,8 @@
-"""Reads a service's `concurrency`, and the proxy's option of that name."""
+"""Reads the key `concurrency` of a fleet file, the TOML file that declares an application.
+
+The key limits the requests that each of Loggos's reverse proxies sends to one replica at a time. It can be set for a service, or
+in the proxy's own table. With "auto", the proxies find the limit by themselves.
+"""
 
 from __future__ import annotations
 

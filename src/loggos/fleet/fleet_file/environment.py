@@ -1,4 +1,8 @@
-"""Reads the keys `env` and `secrets`, which must not set the same variable."""
+"""Reads a workload's environment variables from a fleet file, the TOML file that declares an application.
+
+The key `env` has plain values, and the key `secrets` names stored secrets. The two must not set the same variable. A `Section`
+is one table of the file, and its `get(key, parse, default)` adds the key's place to any error of `parse`.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ def read_environment(section: Section) -> Pairs:
 
 
 def read_secrets(section: Section, environment: Pairs) -> tuple[SecretRef, ...]:
-    """Return the secrets of a workload whose `env` is `environment`, sorted by name. Raises InputError."""
+    """Return the secrets of a workload whose `env` is `environment`, sorted by name. Raises InputError.
+
+    The key is either a list of secrets' names, or a table from the name of a variable to the name of a secret.
+    """
     written: object = section.get("secrets", lambda value: value, None)
     if not isinstance(written, dict):
         return tuple(SecretRef(name) for name in sorted(section.each("secrets", parse_word)))
@@ -28,6 +35,7 @@ def read_secrets(section: Section, environment: Pairs) -> tuple[SecretRef, ...]:
 
 
 def _parse_variables(table: dict[str, object], environment: Pairs) -> tuple[SecretRef, ...]:
+    """Parse the table form of `secrets`. Raises InputError for an invalid or conflicting variable, or a secret named twice."""
     variables: dict[str, str] = {}  # by secret
     for variable, name in table.items():
         if problem := variable_problem(variable):

@@ -1,11 +1,11 @@
-"""The declaration of one key of a fleet file. keys.py and the managed services' tables have the keys.
+"""Defines `Key`, which declares one key of a *fleet file*, the TOML file that describes an application's workloads.
 
-A `Key` says how the key is read into a WorkloadSpec, which feature level it needs, how `loggos fleet show` prints it, what an
-export to Kubernetes says about it, and which temporary tasks inherit it.
+A `Key` says how the key is read from a `Section` (a table of the file) into a WorkloadSpec, and how `loggos fleet show` prints
+it. It also says what an export to Kubernetes advises, which temporary tasks inherit the key, and which *feature level* (protocol
+version) all nodes need before the key can be used.
 
-The reasons are in docs/decisions/fleet.md.
-
-The state machine must not import the keys, because their parsers look at the machine, for example for its time zones.
+The replicated state machine must not import the keys. It must be deterministic, and their parsers depend on the host, for
+example on its time zones.
 """
 
 from __future__ import annotations
@@ -21,13 +21,18 @@ from msgspec.structs import replace
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.specs.workloads import WorkloadSpec
 
-# A template for the field's value, which gives "" for a zero value; or a function, which returns None to leave its label out.
+# How a value is printed. A string is a `str.format` template for the field's value, and gives "" if that value is zero or empty.
+# A function returns the text, or None to leave the label out.
 Words = str | Callable[[WorkloadSpec], str | None]
 PAIR: Final = "{0[0]} = {0[1]}"  # a template for the items of Pairs
 
 
 class Heir(Enum):
-    """A temporary task that is made from a workload. A spare also gets all that a session gets."""
+    """A kind of temporary task that inherits settings from a workload.
+
+    A *session* runs a user's command in the workload's environment. A *spare* is an extra replica for a load test, and also
+    inherits all that a session does.
+    """
 
     SESSION = "session"
     SPARE = "spare"
@@ -44,13 +49,18 @@ class Key:
     default: object = None  # the field's value if the key is not set; None leaves it as it is
     # In the place of `parse`, for a key that depends on others. It returns the field's value, or a dict with several fields.
     read: Callable[[Section, WorkloadSpec], object] | None = None
-    level: int = 0  # the feature level that added the field, if that is above SPEC_LEVEL
-    further_fields: Mapping[str, int] | None = None  # that it also sets, each with its `level`
-    level_of_value: Callable[[WorkloadSpec], int] | None = None  # if only some values need a later level than their field
-    shown: str | Mapping[str, Words] = ""  # its label in `fleet show`, or words by label. Keys with one label share a line
-    after: str = "port"  # the label that its lines follow, unless api/settings.py places them
-    export: str = ""  # what to do on Kubernetes, if it is not exported
-    heir: Heir | None = None
+    # The feature level that added the field. 0 stands for SPEC_LEVEL, the baseline, or an earlier level.
+    level: int = 0
+    # Other fields that the key sets, each with the feature level that added it.
+    further_fields: Mapping[str, int] | None = None
+    # Returns the level that a specification's value needs, or 0. It is for keys of which only some values need a later level.
+    level_of_value: Callable[[WorkloadSpec], int] | None = None
+    # The key's label in `fleet show`, or its `Words` by label. Keys with the same label share a line.
+    shown: str | Mapping[str, Words] = ""
+    # The label after which the key's lines are printed, unless `fleet show` has a fixed place for them.
+    after: str = "port"
+    export: str = ""  # the advice that an export to Kubernetes prints, if it cannot translate the key
+    heir: Heir | None = None  # the kind of temporary task that inherits the key
 
     @property
     def fields(self) -> dict[str, int]:
@@ -89,6 +99,7 @@ class Key:
                 yield label, text
 
     def _filled(self, template: str, spec: WorkloadSpec) -> str:
+        """Format the field's value with a template: a tuple item by item, True as "yes", and a field named *_ms in seconds."""
         if not (value := _field(spec, self.field)):
             return ""
         if isinstance(value, tuple):

@@ -1,12 +1,18 @@
-"""Declares the keys of [service.NAME], [task.NAME] and [defaults]. A key is allowed in the tables that list it here.
+"""Declares the keys of [service.NAME], [task.NAME] and [defaults] in a *fleet file*, the TOML file of an application.
+
+A key is allowed in the tables that list it here. A `_read_*` or `_parse_*` function reads a value, and a `*_words` function
+describes it for `loggos fleet show`, or returns None to leave its line out.
 
 A declaration reads `Key(name in the file, field of WorkloadSpec, parser, ...)`. Its options are:
 
 - `read`: a function in the place of the parser, for a key that depends on other keys.
-- `level`: the feature level that all nodes need before the key can be used.
+- `level`: the feature level (protocol version) that all nodes need before the key can be used. Each *_LEVEL is such a number.
+- `level_of_value`: a function that returns the level, if only some values of the key need one.
+- `further_fields`: other fields that the key sets, each with its level.
 - `shown` and `after`: its label and its words in `loggos fleet show`, and the label that it follows there.
 - `export`: the advice that an export to Kubernetes gives, if it cannot translate the key.
-- `heir`: the temporary tasks that inherit the key from their workload.
+- `heir`: the temporary tasks that inherit the key from their workload. A SESSION runs a user's command in the workload's
+  environment, and a SPARE is an extra replica for a load test.
 """
 
 from __future__ import annotations
@@ -67,6 +73,7 @@ parse_port: Final = integer(1, 65_535)
 
 
 def _read_cpu(section: Section, spec: WorkloadSpec) -> int:
+    """Return the reserved CPU in thousandths of a core. The default is lowered to `cpu_limit`, but a higher value is an error."""
     default_milli = spec.resources.cpu_milli
     limit_milli = spec.resources.cpu_limit_milli
     cpu_milli = section.get("cpu", values.parse_cpu, min(default_milli, limit_milli or default_milli))
@@ -83,7 +90,7 @@ def _parse_bucket(value: object) -> str:
 
 
 def _parse_bucket_url(value: object) -> str:
-    """Return the URL as a browser sends its host, which is signed: in lower case, and without the scheme's own port."""
+    """Return the URL in lower case and without a default port. Browsers send the host that way, and S3 signatures cover it."""
     url = values.parse_text(value).lower().removesuffix("/")
     if problem := bucket_url_problem(url):
         raise InputError(problem)
@@ -91,6 +98,7 @@ def _parse_bucket_url(value: object) -> str:
 
 
 def _parse_bucket_public(value: object) -> tuple[str, ...]:
+    """Return the key prefixes that anyone may read. `true` becomes the empty prefix, which matches every key."""
     if isinstance(value, bool):
         return ("",) if value else ()
     if not isinstance(value, list) or not all(prefix and isinstance(prefix, str) for prefix in value):
@@ -109,6 +117,7 @@ def _read_of_bucket(key: str, parse: Callable[[object], object], section: Sectio
 
 
 def _read_surge(section: Section, _: WorkloadSpec) -> int:
+    """Read how many replicas a rollout replaces at a time."""
     surge = section.get("surge", integer(1, COUNT_MAX), 1)
     for other in "singleton", "every_node", "volumes":
         if surge > 1 and section.values.get(other):
@@ -117,12 +126,14 @@ def _read_surge(section: Section, _: WorkloadSpec) -> int:
 
 
 def _read_image_port(section: Section, _: WorkloadSpec) -> int:
+    """Read the fixed port on which a container image listens. The result is 0 if the key is false or not set."""
     if "image_port" in section and "image" not in section:
         raise section.error("image_port", "the service has no image: listen on $PORT, or set port")
     return 0 if section.values.get("image_port") is False else section.integer("image_port", 1, 65_535, 0)
 
 
 def _read_task_port(section: Section, _: WorkloadSpec) -> dict[str, object]:
+    """Read a batch task's `port`: a number for a fixed port, or `true` for any free one."""
     written = section.values.get("port")
     return {"port": 0 if isinstance(written, bool) else section.get("port", parse_port, 0), "needs_port": bool(written)}
 
@@ -157,6 +168,7 @@ def _constraint_words(spec: WorkloadSpec) -> str:
 
 
 def _count_words(spec: WorkloadSpec, kind: Kind) -> str | None:
+    """Describe `count`, which services and tasks show under different labels. The result is None for the other kind."""
     if spec.kind is not kind:
         return None
     return "" if spec.is_on_every_node or spec.autoscale else str(spec.count)
@@ -182,18 +194,21 @@ def _redirect_words(spec: WorkloadSpec) -> str:
 
 
 def _autoscale_level(spec: WorkloadSpec) -> int:
+    """Return the feature level that the autoscaling signal needs, or 0."""
     if spec.autoscale is not None and spec.autoscale.signal is Signal.BACKLOG:
         return BACKLOG_LEVEL
     is_by_objective = spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE
-    return CAPACITY_LEVEL if is_by_objective and spec.objective is None else 0  # otherwise the objective is the reason
+    # If the service declares an `objective`, that key already needs this level, and errors should name that key.
+    return CAPACITY_LEVEL if is_by_objective and spec.objective is None else 0
 
 
 def _route_level(spec: WorkloadSpec) -> int:
+    """Return the feature level that routes with a path or a port need, or 0 if all routes are plain hosts."""
     return SPEC_LEVEL if any(route.path or route.port for route in map(split_route, spec.routes)) else 0
 
 
 # fmt: off
-# A session gets the resources and the timing as wholes, and the priority, all within its own limits (api/sessions.py).
+# The resources, the timing and the priority have no `heir`. The code that opens a session copies them, within a session's limits.
 RESOURCE_KEYS: Final = key_table(
     Key("cpu", "resources.cpu_milli", read=_read_cpu, shown={"resources": _cpu_words}),
     Key("cpu_limit", "resources.cpu_limit_milli", values.parse_cpu),
@@ -221,7 +236,8 @@ TIMING_KEYS: Final = key_table(
     Key("lease", "timing.lease_ms", parse_positive_duration, shown="lease", export="pods have no leases"),
 )
 
-# The keys of [defaults], and so of every service and task. reader.py reads those that name what is uploaded.
+# The keys of [defaults], and so of every service and task. Those without a parser, such as `code` and `python`, name what is
+# uploaded, and the file's reader handles them itself.
 SHARED_KEYS: Final = key_table(
     Key("code", "code", shown={"code": lambda spec: spec.code.archive[:12] if spec.code else ""}, heir=Heir.SESSION),
     Key("image", "image", heir=Heir.SESSION,
@@ -278,6 +294,7 @@ SERVICE_KEYS: Final = key_table(
     Key("ready", "ready", read=lambda section, spec: read_check(section, "ready", READY_TCP if spec.routes else ""),
         shown="ready"),
     Key("live", "live", read=lambda section, _: read_check(section, "live"), shown="live"),
+    # A stored 0 means the default, so a written 0 is stored as NO_TRIAL_MS (1 ms).
     Key("healthy_after", "timing.healthy_ms", lambda value: max(parse_duration(value), NO_TRIAL_MS), shown="healthy after",
         export="set minReadySeconds"),
     Key("surge", "surge", read=_read_surge, level=RELEASES_LEVEL, shown={"surge": "{} replicas at a time"}),
@@ -347,7 +364,7 @@ COMMON_KEYS: Final = tuple(dict.fromkeys(key for table in _TABLES for key in tab
 
 
 def own_keys(spec: WorkloadSpec) -> list[Key]:
-    """Return the keys that only the table of this managed service has."""
+    """Return the keys that only the workload's managed service, such as PostgreSQL, has. An ordinary workload has none."""
     managed = managed_of(spec)
     keys = table_part(managed).KEYS.values() if managed in WITH_TABLES else ()
     return [key for key in keys if key not in COMMON_KEYS]

@@ -1,7 +1,11 @@
-"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/state.md).
+"""Finds the feature level that a workload's specification needs, and the key in the user's fleet file that is the reason.
 
-A setting can need a level because its field is new (`_by_field`), or because only this value of an older field is (`_by_value`).
-Both yield pairs of a level and the key in the fleet file.
+A *feature level* is the protocol version that all nodes of a cluster support. Nodes of an earlier level cannot decode a setting
+that came later. LEVEL_5_FIELDS lists the fields of level 5, and any other field needs at least SPEC_LEVEL, which is 6.
+
+A setting can need a level because of its field (`_by_field`), or because of its particular value in an older field
+(`_by_value`). Both yield pairs of a level and a key. A *managed* service, such as PostgreSQL, has its own table of keys, and may
+need a level as a whole.
 """
 
 from __future__ import annotations
@@ -18,8 +22,10 @@ from loggos.fleet.specs.levels import LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.specs.workloads import WorkloadSpec
 
 _KEYS: Final = (*COMMON_KEYS, *(key for managed in WITH_TABLES for key in table_part(managed).KEYS.values()))
+# The key that sets each field, by the field's dotted path. If several keys set a field, the first one counts.
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
-LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
+# The level of each field that was added after SPEC_LEVEL, by the field's dotted path.
+LATER_FIELDS: Final = {
     **{field: level for key in _KEYS for field, level in key.fields.items() if level},
     **{managed.table: managed.level for managed in WITH_TABLES if managed.level},
 }
@@ -47,6 +53,7 @@ def _by_value(spec: WorkloadSpec) -> Iterator[tuple[int, str]]:
 
 
 def _by_field(spec: WorkloadSpec) -> Iterator[tuple[int, str]]:
+    # `to_builtins` leaves out the fields that have their default, so only the settings in use are seen.
     for path in _paths("", msgspec.to_builtins(spec)):
         holder, _, field = path.rpartition(".")
         if field not in LEVEL_5_FIELDS.get(holder, "").split():

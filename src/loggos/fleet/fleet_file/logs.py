@@ -1,4 +1,7 @@
-"""Reads the key `logs` of [application]."""
+"""Reads the key `logs` in the table [application] of a fleet file, the TOML file that declares an application.
+
+The key says for how long the application's output is kept (`keep`), and how much space it may take on each node (`size`).
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,8 @@ from loggos.fleet.fleet_file.values import parse_disk, parse_positive_duration
 from loggos.fleet.specs.workloads import LogRetention, WorkloadSpec
 
 KEEP_MS_MIN: Final = 1_000
-SIZE_MIB_MIN: Final = 8  # four segments, so that removing one leaves most of the output
+# Output is stored and deleted in segment files. This size holds four, so that deleting one leaves most of the output.
+SIZE_MIB_MIN: Final = 8
 
 
 def read_retention(section: Section) -> LogRetention | None:

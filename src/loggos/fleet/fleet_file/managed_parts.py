@@ -1,6 +1,7 @@
-"""The interface through which a managed service, such as a database, reads its own table in a fleet file.
+"""The interface through which a managed service reads its own table in a *fleet file*, the TOML file of an application.
 
-A *part* is a module with a fixed name in the service's package, and is imported on first use. The protocol describes `table`.
+A *managed service* is one that Loggos configures and operates itself: PostgreSQL, Redis or the reverse proxy. A *part* is a
+module with a fixed name in such a service's package, and is imported on first use. `TablePart` describes the part named `table`.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ class TablePart(Protocol):
 
     @property
     def KEYS(self) -> Mapping[str, Key]:
-        """All keys of its table."""
+        """The keys that the service's table may have, by name."""
 
     def expand(self, name: str, section: Section) -> WorkloadSpec:
-        """Return the specification of the table with this full name. Raises InputError."""
+        """Turn the table `section` into the complete specification of a workload with this full name. Raises InputError."""
 
 
 def table_part(managed: Managed) -> TablePart:

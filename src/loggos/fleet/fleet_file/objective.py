@@ -1,4 +1,8 @@
-"""Reads a service's `objective`."""
+"""Reads a service's `objective`, its service-level objective, from a fleet file (the TOML file that declares an application).
+
+`availability` is the share of requests that must succeed, `latency` is the time within which they should be answered, and
+`probe` is what Loggos requests to test the service. A key that is not set is stored as 0 or "".
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,10 @@ def parse_availability(value: object) -> int:
         raise InputError(f"{shown(value)} is not a share of requests: {_HINT}")
     digits, percent_sign = match.groups()
     number = float(digits)
+    # A number above 1 cannot be a fraction, so it is read as a percentage even without the sign.
     share = number / 100 if percent_sign or number > 1 else number
-    share_ppm = round(min(share, 2) * 1e6)  # The bound keeps an infinite number from being rounded.
+    # Very many digits parse as infinity, which `round` rejects. Any bound above 1 avoids that, and is still rejected below.
+    share_ppm = round(min(share, 2) * 1e6)
     if share_ppm >= 1_000_000:
         raise InputError(f"{shown(value)} allows no request to fail, and the highest availability is 99.9999%: {_HINT}")
     if share_ppm < AVAILABILITY_PPM_MIN:

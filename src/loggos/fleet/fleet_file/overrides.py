@@ -1,4 +1,4 @@
-"""Reads the tables [env.NAME], and merges one of them into the rest of the file. separation.py continues from there.
+"""Reads the tables [env.NAME] of a *fleet file*, an application's TOML file, and merges one of them into the rest of the file.
 
 An *environment*, such as staging, is a second application that is made from the same file with some values overridden. A
 *preview* is a temporary copy of an environment for one branch. Either is a `Variant` of the file's own application, the *base*.
@@ -24,17 +24,21 @@ from loggos.protocols.routes import split_route
 
 ENVIRONMENT_KEYS: Final = ("host", "without", "preview_expires")
 TABLES: Final = ("application", "defaults", "service", "task", *(database.table for database in DATABASES))
-SHARED_TABLES: Final = ("queue", *BUILT_IN)  # of the whole cluster
-ENVIRONMENTS_MAX: Final = 20  # each is read whenever the file is
+# These tables configure the whole cluster, so an environment cannot override them.
+SHARED_TABLES: Final = ("queue", *BUILT_IN)
+# The number is limited because all environments are parsed whenever the file is read.
+ENVIRONMENTS_MAX: Final = 20
 PREVIEW: Final = "preview"  # the environment of previews by default, which needs no table
-LOCAL: Final = "local"  # that of `loggos fleet local`, which needs no table either
+LOCAL: Final = "local"  # the environment of `loggos fleet local`, which needs no table either
 PREVIEW_LIFETIME_MS: Final = 7 * 86_400_000
 BRANCH_CHARS_MAX: Final = 255
-PREVIEW_CHARS: Final = 40  # to which a preview's name is cut, unless that leaves no room for the digest
+# A preview's application name is cut to this length, unless that leaves no room for the digest of its branch.
+PREVIEW_CHARS: Final = 40
 DIGEST_CHARS: Final = 6
 
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,8}[a-z0-9])?")
-_ALTERNATIVES: Final = ({"replicas", "autoscale", "every_node"}, {"code", "image"})  # an override of one replaces the others
+# Groups of keys that exclude each other. If an environment sets one key of a group, it does not inherit the others.
+_ALTERNATIVES: Final = ({"replicas", "autoscale", "every_node"}, {"code", "image"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +47,8 @@ class Choice:
 
     environment: str = ""
     branch: str = ""
-    host: str = ""
-    lifetime_ms: int = 0
+    host: str = ""  # a preview's host name, if the user has given one
+    lifetime_ms: int = 0  # a preview's lifetime, or 0 for the file's `preview_expires`
     is_local: bool = False  # it runs on a node of its own, so it shares no address with the file's application
 
 
@@ -56,7 +60,7 @@ class Variant:
     application: str
     environment: Environment
     host: str  # of the environment, or ""
-    label: str = ""  # of a preview, in its name and its host
+    label: str = ""  # a preview's branch as a DNS label, which is part of its name and its host
     is_local: bool = False
 
 
@@ -76,7 +80,7 @@ def environment_names(root: Section, application: str) -> list[str]:
 
 
 def read_variant(root: Section, base: str, choice: Choice) -> Variant:
-    """Return what was chosen of the file whose own application is `base`. Raises InputError."""
+    """Return the environment or preview that `choice` names. `base` is the file's own application. Raises InputError."""
     name = choice.environment or PREVIEW
     known = environment_names(root, base)
     if not base and choice.is_local:
@@ -107,11 +111,12 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
 
 
 def branch_label(base: str, branch: str) -> str:
-    """Return a DNS label for a branch. Unless that is the branch itself, it ends with a digest, so that no other has it."""
+    """Return a DNS label for a branch. A name that had to be changed gets a digest, so that two branches never share a label."""
     if not branch.isprintable() or len(branch) > BRANCH_CHARS_MAX:
         raise InputError(f"--preview {shown(branch)}: name a branch, with up to {BRANCH_CHARS_MAX} printable characters")
     chars_max = max(PREVIEW_CHARS - len(preview_prefix(base)), DIGEST_CHARS)
     label = "-".join(re.findall("[a-z0-9]+", branch.lower()))
+    # A branch whose own name ends like a digest could equal another branch's label, so it gets a digest too.
     seems_to_have_digest = re.fullmatch(rf"(.*-)?[0-9a-f]{{{DIGEST_CHARS}}}", label)
     if label == branch and len(label) <= chars_max and not seems_to_have_digest:
         return label
@@ -129,6 +134,7 @@ def parse_host(value: object) -> str:
 
 
 def _check_keys(table: Section) -> None:
+    """Raise InputError for a key that [env.NAME] cannot have, with advice on where the key belongs."""
     place = ".".join(table.path)
     for key in table.values:
         if key in SHARED_TABLES:
@@ -139,6 +145,7 @@ def _check_keys(table: Section) -> None:
 
 
 def _application_name(table: Section, base: str) -> str:
+    """Return the name of an environment's application, which is BASE-ENVIRONMENT unless its table sets another."""
     section = table.table("application")
     name = section.get("name", parse_application_name, f"{base}-{table.path[-1]}")
     if name == base:
@@ -161,6 +168,7 @@ def _without(values: Mapping[str, Any], parts: list[str], table: Section, path: 
 def _merged(values: Mapping[str, Any], overrides: Mapping[str, Any], path: tuple[str, ...] = ()) -> dict[str, Any]:
     """Return the table at `path` with its overrides. Tables are merged, and all other values are replaced."""
     is_workload = path == ("defaults",) or (len(path) == 2 and path[0] != "defaults")  # such as [service.web]
+    # A value of false, as in `every_node = false`, does not displace the key's alternatives.
     given = {key for key, value in overrides.items() if is_workload and value is not False}
     alternatives = {key for group in _ALTERNATIVES if group & given for key in group}
     replaced = alternatives - overrides.keys()

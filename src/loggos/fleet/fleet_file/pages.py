@@ -1,4 +1,8 @@
-"""Reads the pages that [application] names. They go into the release, and not into its code, so a change restarts nothing."""
+"""Reads the HTML files that the keys `maintenance_page` and `error_page` (PAGE_KEYS) of an application's fleet file name.
+
+The reverse proxy serves these pages in place of the application. They are stored with each deployment, apart from its code, so
+changing a page restarts no replica.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,7 @@ def read_pages(file: FleetFile) -> Pages | None:
 
 
 def _read_page(path: Path) -> str:
+    """Return a page's text. Raises InputError if the file is missing, unreadable, empty or too large."""
     try:
         if not path.is_file():
             raise InputError(f"{path} is not a file: write the path of an HTML page, relative to the fleet file")

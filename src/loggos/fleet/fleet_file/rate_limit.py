@@ -1,4 +1,8 @@
-"""Reads a service's `rate_limit` and `rate_burst`, and puts them into words."""
+"""Reads a service's `rate_limit` and `rate_burst` from a fleet file (an application's TOML file), and describes them for users.
+
+`rate_limit`, such as "20/s", is the sustained rate that the reverse proxy allows each client. `rate_burst` is how many requests
+a client may send at once.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ def read_rate(section: Section, _: WorkloadSpec) -> Rate | None:
             raise section.error("rate_burst", 'the service has no rate limit: add one, such as rate_limit = "20/s"')
         return None
     requests, period_s = section.get("rate_limit", _parse_rate, (0, 0))
+    # The default is the requests of one period, or of BURST_S if the period is shorter than that.
     default_burst = max(requests, requests * BURST_S // period_s)
     burst = section.integer("rate_burst", 1, REQUESTS_MAX, default=min(default_burst, REQUESTS_MAX))
     return Rate(requests, period_s, burst)

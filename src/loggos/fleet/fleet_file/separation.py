@@ -1,4 +1,8 @@
-"""Keeps an environment or a preview apart from the file's own application.
+"""Gives an environment or a preview its own hosts and buckets, so that it cannot take the traffic or the data of production.
+
+A fleet file declares an application. An *environment*, such as staging, is a second application made from the same file, with
+the overrides in [env.NAME]. A *preview* is a temporary copy of an environment for one branch. `sections` has each workload's
+table in the file, by the workload's name. A *redirected* host is one that only redirects to a service's main host.
 
 Hosts and buckets that it does not set get names of their own, also in its variables. What cannot be derived is rejected: ports,
 services of other applications, and databases outside the cluster. Redirected hosts are not inherited.
@@ -28,8 +32,10 @@ from loggos.protocols.routes import ANY_HOST, split_route
 
 Names = dict[str, str]  # from an old name of a host or a bucket to the name that replaces it
 
-# A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
+# A whole host name, which may follow a lone dot, as in Django's ALLOWED_HOSTS. The two lookbehinds exclude the domain of a mail
+# address, and a match that begins in the middle of a longer name.
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
+# The URL of a database or a message broker, unless it has a reference such as ${HOST}, which differs between environments.
 DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!\S*\$\{)")
 
 
@@ -58,6 +64,7 @@ def _as_environment(
         own_host = _local_host(base, variant)
     hosts = _derived_hosts(base, own_host) | _overridden_hosts(base, specs, sections)
     hosts = _with_redirected(hosts, base)
+    # A preview's buckets get no suffix here, because `_as_preview` renames them.
     bucket_suffix = "" if variant.label else f"-{variant.environment.name}"
     buckets = _own_buckets(base, specs, sections, bucket_suffix)
     return [_renamed(spec, sections[spec.name], hosts, buckets, may_change=_is_inherited) for spec in specs]
@@ -88,11 +95,16 @@ def _is_inherited(section: Section, key: str) -> bool:
 
 
 def _hosts(specs: Iterable[WorkloadSpec]) -> list[str]:
+    """Return the distinct hosts of the workloads' routes, in their order."""
     return list(dict.fromkeys(host for spec in specs for route in spec.routes if (host := split_route(route).host)))
 
 
 def _derived_hosts(specs: Sequence[WorkloadSpec], host: str) -> dict[str, str]:
-    """The first host becomes `host`. Another, such as api.example.org, becomes api-HOST, which the same DNS wildcard covers."""
+    """Map the hosts of `specs` to names derived from `host`, or return {} if `host` is "".
+
+    The first host that is not a wildcard becomes `host`, and so does "*" (ANY_HOST). *.example.org becomes *.HOST. Any other,
+    such as api.example.org, becomes api-HOST, which the same DNS wildcard covers as HOST.
+    """
     old = _hosts(specs) if host else []
     first = next((name for name in old if not name.startswith(ANY_HOST)), "")
     new = dict.fromkeys(old, host)
@@ -104,7 +116,7 @@ def _derived_hosts(specs: Sequence[WorkloadSpec], host: str) -> dict[str, str]:
 
 
 def _with_redirected(hosts: Names, specs: Sequence[WorkloadSpec]) -> Names:
-    """A redirected host in a variable is replaced like the host to which it leads."""
+    """Return `hosts`, extended so that each redirected host is renamed like the host to which it redirects."""
     return {old: new for spec in specs for old in spec.redirected if (new := hosts.get(redirect_target(spec)))} | hosts
 
 
@@ -130,13 +142,13 @@ def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec
         new = [name for name in _hosts([spec]) if not name.startswith(ANY_HOST)]
         if new and sections[spec.name].is_overridden("route"):
             old_hosts = _hosts([old])
-            hosts |= dict.fromkeys(old_hosts, new[0])  # for those that are left without a partner
+            hosts |= dict.fromkeys(old_hosts, new[0])  # Surplus old hosts map to the first of the new ones.
             hosts |= dict(zip(old_hosts, new, strict=False))
     return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
 
 
 def own_variables(spec: WorkloadSpec, section: Section) -> dict[str, str]:
-    """Return the variables that a workload's environment sets, without those that it inherits."""
+    """Return the variables of a workload that [env.NAME] sets, without those that are inherited from the rest of the file."""
     return {name: value for name, value in spec.environment if _variables_with(section, name).is_overridden(name)}
 
 
@@ -155,6 +167,11 @@ def _renamed(
         return _HOST.sub(lambda found: hosts.get(found[0].lower(), found[0]), text)
 
     def in_variable(name: str, value: str) -> str:
+        """Rename the hosts and buckets in a variable's value.
+
+        A bucket's name could be an ordinary word. So it is replaced only as the whole value of a variable with BUCKET in its
+        name, or directly after "s3://" or the workload's `bucket_url`.
+        """
         for old, new in buckets.items():
             if value == old and "BUCKET" in name.upper():
                 return new
@@ -167,6 +184,7 @@ def _renamed(
     routes = spec.routes
     if may_change(section, "route"):
         moved = (route._replace(host=hosts.get(route.host, route.host)) for route in map(split_route, routes))
+        # The renamed routes are validated inside `section.get`, so that an error names the key's place in the file.
         routes = section.get("route", lambda _: tuple(dict.fromkeys(parse_route(str(route)) for route in moved)), ())
     variables = [
         (name, in_variable(name, value) if may_change(_variables_with(section, name), name) else value)

@@ -1,4 +1,11 @@
-"""The endpoints for the cluster's present and past use."""
+"""Declares the API endpoints that return the cluster's present and past use of resources, such as CPU, memory and disk.
+
+Each node samples its own metrics every `sample_s` seconds, and a reply adds up the samples of the nodes. A *series* is one
+metric of one named thing, and its *scope* is the kind of that thing: node, service, topic, group or files.
+
+An `Endpoint` has a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the
+cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -50,8 +57,8 @@ class CurrentUse(msgspec.Struct, frozen=True):
     nodes: list[int]
     missing: dict[int, str]
     values: dict[Scope, dict[str, dict[str, float]]]
-    near_limits: list[NearLimit] = []
-    backlogs: Backlogs = {}
+    near_limits: list[NearLimit] = []  # the tasks that use most of their limit on memory, disk or processes
+    backlogs: Backlogs = {}  # the number of waiting jobs, by Redis database and job queue
 
 
 HISTORY_CURRENT: Final = Endpoint("history.current", FleetRight.VIEW, Arguments, CurrentUse, level=5)

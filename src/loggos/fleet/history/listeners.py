@@ -14,12 +14,13 @@ from contextlib import suppress
 from typing import Final
 
 _NETLINK_SOCK_DIAG: Final = 4
-_BY_FAMILY: Final = 20  # the type of the request and of each socket's message; any other ends the reply
+# SOCK_DIAG_BY_FAMILY, the type of the request and of each socket's message. A message of any other type ends the reply.
+_BY_FAMILY: Final = 20
 _DUMP: Final = 0x301  # NLM_F_REQUEST | NLM_F_DUMP
-_LISTEN: Final = 1 << 10  # among the states
+_LISTEN: Final = 1 << 10  # the bit of TCP_LISTEN in the mask of socket states
 _HEADER: Final = struct.Struct("=IHH8x")  # nlmsghdr: length, type and flags
 _REQUEST: Final = struct.Struct("=BB2xI48x")  # inet_diag_req_v2: family, protocol and states
-_SOCKET: Final = struct.Struct("=4x2s50xI")  # inet_diag_msg: the port in network order, and idiag_rqueue
+_SOCKET: Final = struct.Struct("=4x2s50xI")  # inet_diag_msg: the port in network order, and the accept queue's length
 _REPLY_BYTES_MAX: Final = 32 << 10
 
 

@@ -1,9 +1,12 @@
-"""Measures what takes up a node's disk and memory, so that the history shows what grows: topics, files, volumes, logs, services.
+"""Measures what takes up a node's disk and memory, so that the history of metrics shows what grows.
 
-Each such *part* is a series of the scope "node" that is named NODE/KIND/NAME. These series are stored, but are not in the samples
-that agents exchange. Volumes and logs are measured once a minute, because that reads directories.
+A *part* is one such consumer, named KIND/NAME: a topic, a bucket, a volume, a log, a workload's output, or a service's memory.
+Its size is stored as a time series named NODE/KIND/NAME. The series have the scope (category) "node", because older nodes could
+not decode a scope of their own.
 
-Parts have no scope of their own, because older agents could not decode one.
+This runs in the *agent*, the node's process that manages tasks and takes a `Sample` of its metrics every `sample_s`. Parts are
+stored with each sample, but are not sent to other agents. Volumes and logs are measured only about once a minute, because that
+reads directories.
 """
 
 from __future__ import annotations
@@ -24,12 +27,13 @@ from loggos.storage import journal, snapshots
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-PART: Final = "part"  # the metric
+PART: Final = "part"  # the name of the metric of all these series
 SEPARATE_VOLUME: Final = "separate-volume"  # the kind of a volume that is not on the disk of the data directory
 NODE_LOGS: Final = "log/node"  # This part is always recorded, so its first sample shows when the recording of parts began.
 # How many parts of each kind are recorded by name. The smaller ones are added up as "KIND/".
 LARGEST: Final = {"topic": 15, "bucket": 15, "service": 15, "output": 5, "volume": 50, SEPARATE_VOLUME: 50}
-MEASURE_SAMPLES: Final = 6  # between two measurements of volumes and logs
+# Volumes and logs are measured once in this many samples.
+MEASURE_SAMPLES: Final = 6
 
 
 class Parts:
@@ -42,11 +46,12 @@ class Parts:
         context.env.spawner.spawn(self._run(), "history parts")
 
     def of(self, sample: Sample) -> dict[Key, float]:
-        """Return the series that are stored with `sample`."""
+        """Return the size of each part by its series, to be stored with `sample`, or {} before the first measurement."""
         if not self._measured:
             return {}
         sizes = {**self._measured, **{f"bucket/{name}": size for name, size in self._buckets().items()}}
         for key, value in sample.values.items():
+            # A service is measured by its memory, and anything else, such as a topic, by its size on disk.
             if key.metric == ("memory" if key.scope == "service" else "size"):
                 sizes[f"{key.scope}/{key.name}"] = value
         for kind, count in LARGEST.items():
@@ -56,6 +61,7 @@ class Parts:
         return {Key("node", f"{self._context.config.id}/{name}", PART): size for name, size in sizes.items()}
 
     async def _run(self) -> None:
+        """Measure the volumes and logs periodically, and keep the result for `of`."""
         context = self._context
         data = Path(context.config.data)
         layout = Layout(Path(context.section.directory))
@@ -63,6 +69,7 @@ class Parts:
             machine = context.machine
             labels = {volume.directory: volume.label for volume in machine.volumes if volume.node == context.config.id}
             specs = {str(task.id): machine.spec_of(task) for task in machine.tasks_on(context.config.id)}
+            # Temporary workloads each have another name, so they are added up under the one name TEMPORARY.
             workloads = {task: TEMPORARY if spec.is_temporary else spec.name for task, spec in specs.items()}
             volumes: dict[str, float] = {}
             with suppress(RunnerUnavailableError):

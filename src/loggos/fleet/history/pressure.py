@@ -1,7 +1,11 @@
-"""Reads for how long work on a machine has waited (https://docs.kernel.org/accounting/psi.html), and names the largest users.
+"""Reads how long work on a machine has waited for CPU, memory and I/O, and names the largest user of each resource.
 
-A *user* is what consumes a resource: a workload, a process, another program, or the host of a virtual machine, which steals CPU
-time. *Foreign* programs are those outside Loggos.
+The waiting times are Linux's pressure stall information (https://docs.kernel.org/accounting/psi.html). A *user* is what consumes
+a resource: a workload, a process, another program, or the host of a virtual machine, which steals CPU time. *Foreign* programs
+are those outside Loggos.
+
+`values` is a sample of the node's metrics, by `Key(scope, name, metric)`. `programs` is a reading of the machine's processes, or
+None if there is none.
 """
 
 from __future__ import annotations
@@ -37,6 +41,8 @@ def read_pressure(proc: Path, cores: int) -> tuple[dict[str, float], dict[str, f
     else:  # some distributions turn the pressure files off
         with suppress(OSError, ValueError, LookupError):
             load = float((proc / "loadavg").read_text().split()[0])
+            # The load average stands in for the stall time. The load in excess of the cores is waiting, and is capped at a share
+            # of 1.
             waiting_per_core = load / cores - 1
             levels["cpu_stall"] = min(max(waiting_per_core, 0), 1)
     return levels, counters
@@ -48,6 +54,7 @@ def foreign_use(node: int, values: Mapping[Key, float], programs: Programs | Non
         return {}
     name = str(node)
     besides_tasks = values.get(Key("node", name, "memory"), 0) - values.get(Key("node", name, "task_memory"), 0)
+    # The programs' total counts shared pages several times, so it is capped by the memory that is in use outside tasks.
     foreign_bytes = min(programs.foreign_bytes, besides_tasks)
     return {
         Key("node", name, "foreign_cpu"): programs.foreign_cores,
@@ -63,8 +70,8 @@ def largest_users(node: int, values: Mapping[Key, float], programs: Programs | N
     for kind in ("cpu", "memory"):
         by_tasks = values.get(Key("node", str(node), f"task_{kind}"), 0)
         by_programs = sum(user.amount for user in candidates[kind] if user.kind == "program")
-        # This is used by the nodes' own processes, by other nodes' tasks, or by programs that cannot be seen. A user that is
-        # small in comparison is not named.
+        # The rest is used by Loggos's own processes, by the tasks of other nodes on this machine, or by programs that cannot be
+        # seen. A user with at most half of that amount is unlikely to be the cause, and is not named.
         unexplained = values.get(Key("node", str(node), kind), 0) - (by_tasks + by_programs)
         candidates[kind] = [user for user in candidates[kind] if user.amount > unexplained / 2]
     return {kind: max(users, key=lambda user: user.amount) for kind, users in candidates.items() if users}

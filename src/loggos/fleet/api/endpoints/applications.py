@@ -1,4 +1,9 @@
-"""The endpoints that show, revert, start and stop applications. `fleet.apply` makes their releases."""
+"""Declares the API endpoints that show, revert, start and stop applications.
+
+An *application* is a set of workloads that are deployed together, and each deployment is a numbered *release*. An `Endpoint` has
+a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the cluster's protocol
+version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ class OfApplication(Arguments, frozen=True):
 
     @property
     def name(self) -> str:
-        """The name on which the server checks the caller's right, also after a long poll."""
+        """The application's prefix "APP.", on which the server checks the caller's right, also after a long poll."""
         return prefix_of(self.application)
 
 
@@ -37,7 +42,7 @@ class Switch(OfApplication, frozen=True):
 
 
 class Show(OfApplication, frozen=True):
-    """Asks for an application, once its version differs from `after` or `wait_ms` have passed."""
+    """A long poll for an application. It returns once the version differs from `after`, or when `wait_ms` have passed."""
 
     after: int = 0
     wait_ms: WaitMs = 0
@@ -66,6 +71,7 @@ _OPTIONAL_RELEASE: Final = cast(type[ReleaseView | None], ReleaseView | None)  #
 APP_LIST: Final = Endpoint("app.list", FleetRight.VIEW, Arguments, ApplicationListing, level=6)
 APP_SHOW: Final = Endpoint("app.show", FleetRight.VIEW, Show, ApplicationDetails, level=6)
 APP_CHANGES: Final = Endpoint("app.changes", FleetRight.VIEW, OfRelease, ReleaseChanges, level=6)
+# The reply has what is needed to promote a release, which is to deploy its code to another application.
 APP_PROMOTABLE: Final = Endpoint("app.promotable", FleetRight.DEPLOY, OfRelease, Promotable, level=7)
 APP_REVERT: Final = Endpoint("app.revert", FleetRight.DEPLOY, RevertTo, ReleaseView, level=6)
 APP_STOP: Final = Endpoint("app.stop", FleetRight.REMOVE, StopAll, NoneType, level=6)

@@ -1,4 +1,9 @@
-"""The endpoints that search and erase logs."""
+"""Declares the API endpoints that search and erase the output of tasks.
+
+Each node stores the output of its own tasks, and returns it in *pages* of entries. A `Read` names the next page of one node. An
+`Endpoint` has a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the
+cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +16,21 @@ from loggos.fleet.logs.messages import Pages, Read
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
 
-READS_MAX: Final = 512  # in one call: two for each node that a cluster can have
+# The most reads in one call. Each node that a cluster can have may need two: of its own disk, and of the copy in a topic.
+READS_MAX: Final = 512
 
 
 class SearchLogs(Arguments, frozen=True):
-    """Asks for pages of an application, as "APP.", or of a workload. With `adds_nodes`, also of the nodes not in `reads`."""
+    """Asks for pages of the output of a workload, or of an application, which is named as "APP."."""
 
     name: str
     filter: Filter = Filter()
+    # "search" and "begin" read a range of time, and "follow" continues from the position that "begin" has returned.
     mode: Mode = "search"
-    is_backward: bool = False
-    entries_max: Annotated[int, msgspec.Meta(ge=0)] = 0
+    is_backward: bool = False  # whether the newest entries come first
+    entries_max: Annotated[int, msgspec.Meta(ge=0)] = 0  # in one page, or 0 for the server's limit
     reads: Annotated[tuple[Read, ...], msgspec.Meta(max_length=READS_MAX)] = ()
-    adds_nodes: bool = True
+    adds_nodes: bool = True  # whether to add the first page of each node that is not in `reads`
 
 
 class EraseLogs(Arguments, frozen=True):

@@ -1,4 +1,8 @@
-"""The endpoint that reads the output of a workload's tasks as bytes."""
+"""Declares the API endpoint that reads the output of a workload's tasks as bytes.
+
+A workload is a service or a batch task. A *run* is one execution of a batch task, and a *task* is one replica of a service or
+one attempt of a run. The endpoint's `level` is the first feature level (the cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ from loggos.protocols.api.rights import FleetRight
 class ReadLogs(Arguments, frozen=True):
     """Asks for the output of one `task`, of one `run`, or else of a service's replicas or a batch task's latest run.
 
-    Without a `cursor` it begins `tail_bytes` before each stream's end, or at the beginning if that is 0. If there is nothing to
-    tell, the call waits for up to `wait_ms`.
+    Without a `cursor` it begins `tail_bytes` before each stream's end, or at the beginning if that is 0. If there is no further
+    output, the call waits for up to `wait_ms`. `name` is the workload's, and a `task` or `run` of 0 selects none in particular.
     """
 
     name: str

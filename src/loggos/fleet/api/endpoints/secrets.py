@@ -1,4 +1,9 @@
-"""The endpoints of `loggos secret`. No reply has the value of a secret."""
+"""Declares the API endpoints of the command `loggos secret`. No reply has the value of a secret, and no `repr` shows one.
+
+A secret of an application has the full name "APP.NAME", and NAME is its name *within* the application. A changed secret reaches
+the application's workloads through a *release*, which is one deployment of it. An `Endpoint` has a name, the right that a caller
+needs, the types of its arguments and reply, and the first feature level (the cluster's protocol version) that serves it.
+"""
 
 from typing import Final, NotRequired, TypedDict
 
@@ -16,7 +21,7 @@ class Value(Name, frozen=True):
     """The name of a secret and its value, which is Base64 in JSON."""
 
     value: bytes
-    is_temporary: bool = False
+    is_temporary: bool = False  # whether the secret is dropped with the last workload that receives it
 
     def __repr__(self) -> str:
         return f"Value({self.name!r})"
@@ -38,10 +43,10 @@ class SecretView(TypedDict):
 
     name: str
     version: int
-    user: str
-    wall_ms: int
-    protection: str  # a value of `security.sealing.Protection`
-    workloads: list[str]  # those that receive it, and that the caller may view
+    user: str  # who set this version
+    wall_ms: int  # when it was set, in Unix time
+    protection: str  # how the stored value is protected, as a value of `security.sealing.Protection`
+    workloads: list[str]  # the workloads that receive the secret, and that the caller may view
 
 
 class SecretListing(TypedDict):
@@ -58,8 +63,8 @@ class ChangedSecrets(TypedDict):
     removed: list[str]  # by their full names
     also_in_env: list[str]  # the given names that a workload of the application also has in `env`
     release: int  # the release that delivers the change, or 0
-    is_deployed: bool
-    is_stopped: NotRequired[bool]  # agents of feature level 6 do not send it
+    is_deployed: bool  # whether the application has any release
+    is_stopped: NotRequired[bool]  # whether the application is stopped; servers of feature level 6 leave this out
 
 
 class RemovedSecret(TypedDict):

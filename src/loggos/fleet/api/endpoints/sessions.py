@@ -1,4 +1,12 @@
-"""The endpoints of sessions, which run a command in a workload's environment for `loggos fleet exec` and `loggos db`."""
+"""The endpoints of sessions, which run a command in a workload's environment for `loggos fleet exec` and `loggos db`.
+
+A *session* is like an ssh connection. Its command runs as a temporary task, with the code, variables and secrets of the
+workload. The client opens the session, polls for output, writes input, and closes it. Offsets count bytes from the start of a
+stream, so each call can be repeated.
+
+An `Endpoint` has a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the
+cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +20,7 @@ from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import FleetRight
 
+# A terminal's number of rows or columns.
 _Cells = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 
@@ -42,8 +51,8 @@ class OpenSession(OfSession, frozen=True):
 
     command: tuple[str, ...] = ()
     window: tuple[_Cells, _Cells] | None = None
-    term: str = ""
-    memory_mib: _Offset = 0  # in place of the workload's
+    term: str = ""  # the value of $TERM
+    memory_mib: _Offset = 0  # the command's memory, or 0 for the workload's setting
 
 
 class OpenDatabaseSession(OpenSession, frozen=True):
@@ -65,7 +74,7 @@ class WriteSession(OfSession, frozen=True):
 
     offset: _Offset
     data: Annotated[bytes, msgspec.Meta(max_length=SESSION_CHUNK_BYTES)] = b""
-    is_last: bool = False
+    is_last: bool = False  # whether the input ends after `data`
     window: tuple[_Cells, _Cells] | None = None
 
 

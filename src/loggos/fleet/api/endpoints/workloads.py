@@ -1,4 +1,11 @@
-"""The endpoints that submit, change, check and show workloads."""
+"""Declares the API endpoints that submit, change, check and show workloads.
+
+A *workload* is a service or a batch task. A *revision* is one version of its specification, and a *run* is one execution of a
+batch task. An *application* is a set of workloads that are deployed together, and each deployment is a *release*.
+
+An `Endpoint` has a name, the right that a caller needs, the types of its arguments and reply, and the first feature level (the
+cluster's protocol version) that serves it.
+"""
 
 from __future__ import annotations
 
@@ -38,13 +45,16 @@ class Submit(Arguments, frozen=True):
     specs: tuple[WorkloadSpec, ...] = ()
     queues: tuple[QueueSpec, ...] = ()
     is_dry_run: bool = False
-    project: Project | None = None  # without one, no owner is checked or changed
-    may_replace: bool = False  # the workloads of another project
+    # The source project that submits, and so owns, the workloads. With None, ownership is neither checked nor changed.
+    project: Project | None = None
+    may_replace: bool = False  # whether to take over workloads that another project owns
     commit: GitCommit | None = None
-    environment: Environment | None = None
-    promoted: tuple[str, int] | None = None  # the application and the release whose artifacts the specifications have
-    keeps: tuple[str, ...] | None = None  # as in AppRelease
-    pages: Pages | None = None
+    environment: Environment | None = None  # set if the application is a copy of another, such as staging or a preview
+    # For a promotion, which deploys another application's code and builds: that application, and the number of its release.
+    promoted: tuple[str, int] | None = None
+    # The workloads for which a replica count or a stop that an operator has set by a command stays in effect.
+    keeps: tuple[str, ...] | None = None
+    pages: Pages | None = None  # the application's own maintenance page and error page
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -80,7 +90,7 @@ class RestartTarget(Arguments, frozen=True):
 
 
 class Check(Arguments, frozen=True):
-    """Names workloads. Those that the caller may not view, or that are no running services of a user, get no findings."""
+    """Asks for the problems of these workloads. Only users' running services that the caller may view are checked."""
 
     names: tuple[str, ...]
 
