@@ -1,4 +1,8 @@
-"""Waits while a node hands over its data in a drain, or its leaderships and tasks for maintenance."""
+"""Polls the cluster for `loggos members` until a node has handed over its work, and reports the progress to the user.
+
+In a *drain*, the node's data moves to other nodes. For *maintenance*, the node keeps its data, but gives up its tasks, and its
+leadership of the cluster and of topic partitions. The cluster carries out both, so they continue if the wait is interrupted.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from loggos.client.admin_api import AdminClient
 from loggos.client.membership import describe_remaining, member_id, send_repeatable
 from loggos.protocols.api.members import MEMBERS_MAINTENANCE, MEMBERS_PROGRESS, DrainProgress, MaintenanceProgress, MemberView
 
-STALLED_AFTER_S: Final = 300.0  # a drain that is blocked and unchanged for this long needs the operator
+STALLED_AFTER_S: Final = 300.0  # After this long without progress, a wait fails so that the operator can act.
 _MAINTENANCE_POLL_S: Final = 0.5
 _DRAIN_POLL_S: Final = 1.0
 
@@ -53,6 +57,7 @@ def wait_for_drain(
             if not progress.is_draining:
                 raise OperationError(f"the drain of node {node} was cancelled")
             line.update("; ".join([f"node {node} still holds {describe_remaining(progress)}", *progress.blockers]))
+            # The blockers are the cluster's reasons why data cannot move. Without any, the drain is only slow.
             if progress.blockers and line.is_stalled():
                 raise OperationError(f"the drain of node {node} is blocked, so this command ends; {continues}")
             time.sleep(_DRAIN_POLL_S)

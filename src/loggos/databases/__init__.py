@@ -1,9 +1,12 @@
-"""The databases that Loggos operates on its fleet. The traits that the fleet itself reads are in fleet/managed/.
+"""Runs managed PostgreSQL and Redis databases on the *fleet*, the part of Loggos that schedules programs on its nodes.
+
+Each node has an *agent*, which starts those programs and serves the fleet's API. What the scheduler itself must know about
+databases is in fleet/managed/.
 
     api/        what the agents do for `loggos db`: archives, restores, switchovers, upgrades and rotations
     redis/      Redis or Valkey, with fail-over by Sentinel
     postgres/   PostgreSQL under Patroni
 
-Stored specifications start their programs by the names `loggos.fleet.postgres.*` and `loggos.fleet.redis.*`, which nodes of
-every release can run. base/moved_modules.py leads those names here.
+The cluster stores the command line of each database. Those commands name the modules `loggos.fleet.postgres.*` and
+`loggos.fleet.redis.*`, because nodes of every release can run those. An import hook (base/moved_modules.py) maps the names here.
 """

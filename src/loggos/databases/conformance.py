@@ -1,4 +1,9 @@
-"""Lets mypy check each part of each managed service against its protocol. The parts are otherwise loaded by name."""
+"""Lets mypy check that the modules of each managed service implement their protocols. This file is only for type checking.
+
+A *managed service* is software that Loggos configures and runs for the user: PostgreSQL, Redis, or the HTTP proxy. Each has
+several *parts*, which are modules with one duty each, such as reading the service's configuration or reporting its status. At run
+time the parts are imported by name, which mypy cannot follow. So each list here assigns the modules to their protocol.
+"""
 
 from loggos.databases.postgres import environment as postgres_environment
 from loggos.databases.postgres import export as postgres_export

@@ -1,4 +1,7 @@
-"""Reads and commits a consumer group's offsets together with the metadata that its consumers have stored with them."""
+"""Reads and commits a Kafka consumer group's offsets, together with the metadata that its consumers have stored with them.
+
+The mirror of topics uses this to carry a group's position from one cluster to another.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from loggos.client.kafka_admin import PartitionKey, committed_in
 from loggos.protocols.kafka.client import Kafka, raise_for_error
 from loggos.protocols.kafka.errors import Code
 
+# These errors mean that the group's coordinator is moving or loading, so the request is retried.
 _NO_COORDINATOR: Final = (Code.COORDINATOR_NOT_AVAILABLE, Code.COORDINATOR_LOAD_IN_PROGRESS, Code.NOT_COORDINATOR)
 
 
@@ -23,7 +27,7 @@ def fetch(kafka: Kafka, group: str) -> dict[PartitionKey, Commit]:
     """Return a group's commits by topic and partition. Raises KafkaFailure."""
 
     def ask() -> dict[PartitionKey, Commit]:
-        wanted = {"group_id": group, "topics": None}
+        wanted = {"group_id": group, "topics": None}  # With None for the topics, the broker returns the offsets of all topics.
         # Older versions of the request and its response have one group's fields, and later ones a list of groups.
         response = kafka.coordinator(group).ask("OffsetFetch", {**wanted, "groups": [wanted]})
         answer = response.groups[0] if response.groups else response
@@ -39,7 +43,7 @@ def fetch(kafka: Kafka, group: str) -> dict[PartitionKey, Commit]:
 
 
 def store(kafka: Kafka, group: str, commits: Mapping[PartitionKey, Commit]) -> None:
-    """Commit for a group without members. Raises KafkaFailure, with the code UNKNOWN_MEMBER_ID if it has some."""
+    """Commit offsets on behalf of a group. Raises KafkaFailure, with the code UNKNOWN_MEMBER_ID if the group has members."""
     partitions: dict[str, list[dict[str, Any]]] = {}
     for (topic, number), commit in sorted(commits.items()):
         entry = {"partition_index": number, "committed_offset": commit.offset, "committed_metadata": commit.metadata}

@@ -2,6 +2,10 @@
 
 Client libraries retry for a long time, which suits an application but hides a mistyped port from a person. A probe is one small
 request. If the response is not the expected one, further probes find out which protocol the port does speak.
+
+A `cluster` argument is the value of --cluster: addresses separated by commas, optionally with a ZooKeeper chroot. A `Profile`
+holds the user's credentials and TLS settings, and is None for a cluster without security. The last functions here read the
+settings that a node reports on its ZooKeeper port.
 """
 
 from __future__ import annotations
@@ -30,13 +34,15 @@ from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT, describe_connec
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
-# Every address first gets a short time, so that one hung node delays a command only briefly. Silent ones then get a longer one.
+# Every address first gets the quick timeout, so that one hung node delays a command only briefly. If none responds, the addresses
+# that timed out are tried again with the patient timeout.
 QUICK_TIMEOUT_S: Final = 0.5
 PATIENT_TIMEOUT_S: Final = 5.0
-NOT_SERVING: Final = "not currently serving requests"  # the response of Loggos and Apache ZooKeeper without a leader
+# Loggos and Apache ZooKeeper respond with this text while they have no leader.
+NOT_SERVING: Final = "not currently serving requests"
 _RESPONSE_BYTES: Final = 4096
 _CORRELATION_ID: Final = b"prob"
-_RECOGNISED_BYTES: Final = 8  # of a response, which suffice to recognise each protocol
+_RECOGNISED_BYTES: Final = 8  # The first 8 bytes of a response suffice to recognise each protocol.
 
 
 class Protocol(NamedTuple):
@@ -49,7 +55,8 @@ class Protocol(NamedTuple):
 
 
 ZOOKEEPER: Final = Protocol("ZooKeeper", ZOOKEEPER_PORT, b"conf", is_zookeeper)
-_API_VERSIONS: Final = struct.pack(">ihh4sh", 10, 18, 0, _CORRELATION_ID, 0)  # version 0, with an empty client id
+# Kafka's ApiVersions request: its length (10), the API key (18), the version (0), the correlation id, and an empty client id.
+_API_VERSIONS: Final = struct.pack(">ihh4sh", 10, 18, 0, _CORRELATION_ID, 0)
 KAFKA: Final = Protocol("Kafka", 9092, _API_VERSIONS, lambda response: response[4:8] == _CORRELATION_ID)
 HTTP: Final = Protocol("HTTP", 80, b"OPTIONS / HTTP/1.0\r\n\r\n", lambda response: response.startswith(b"HTTP/"))
 
@@ -61,10 +68,10 @@ class SignInError(LoggosError):
 class Cause(Enum):
     """The kinds of failure that a probe distinguishes."""
 
-    NO_RESPONSE = auto()
-    WRONG_PORT = auto()
-    NOT_ADMITTED = auto()
-    NO_SSH = auto()
+    NO_RESPONSE = auto()  # The connection failed or timed out.
+    WRONG_PORT = auto()  # The port speaks another protocol.
+    NOT_ADMITTED = auto()  # The TLS handshake failed, or the port requires TLS and the client used none.
+    NO_SSH = auto()  # The SSH tunnel to the address failed.
 
 
 class Failure(NamedTuple):
@@ -111,6 +118,7 @@ def _identify(endpoint: tuple[str, int], profile: Profile | None, expected: Prot
 
 def probe(address: str, profile: Profile | None, protocol: Protocol, timeout_s: float) -> Failure | None:
     """Return None if the address responds in the protocol within `timeout_s`, and otherwise the reason."""
+    # The address may be a URL, whose scheme and path are dropped.
     endpoint = split_endpoint(address.rpartition("://")[2].partition("/")[0], protocol.default_port)
     try:
         response = _exchange(endpoint, profile, protocol, timeout_s)
@@ -148,12 +156,14 @@ def probe_until_one_responds(addresses: Sequence[str], profile: Profile | None, 
 
 
 def node_configuration(address: str, profile: Profile | None, timeout_s: float) -> dict[str, str]:
-    """Return a node's settings, or none if it is unreachable or has no leader. Raises SignInError if it rejects the secret."""
+    """Return a node's settings, or {} if it is unreachable or has no leader. Raises SignInError if it rejects the secret."""
     return parse_settings(_read_configuration(address, profile, timeout_s))
 
 
 def _read_configuration(address: str, profile: Profile | None, timeout_s: float) -> str:
-    response_s = max(timeout_s, PATIENT_TIMEOUT_S) if profile else timeout_s  # a rejection is delayed
+    """Return the text in which a node reports its settings, or "" if the node is unreachable. Raises SignInError."""
+    # A node delays its rejection of a wrong secret, so a client with credentials must wait longer for the response.
+    response_s = max(timeout_s, PATIENT_TIMEOUT_S) if profile else timeout_s
     try:
         return read_listeners(*split_endpoint(address), profile, timeout_s, response_s)
     except WrongSecretError as error:

@@ -2,6 +2,10 @@
 
 `StatementsApi` serves a database's slowest statements and its locks. `ActivityReader` collects measurements, such as the number
 of connections and the lengths of job queues, for the history of metrics that the agent records.
+
+Both are components of the *agent*, the program on each node that runs tasks and serves the API for them. `agent.machine` is its
+copy of the replicated state, with all workloads and tasks. A database's measurements are recorded only on the node of its
+primary, so that each is recorded once.
 """
 
 from __future__ import annotations
@@ -29,20 +33,26 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.launch import DatabaseStep
     from loggos.fleet.agent.agent import Agent
 
-READ_S: Final = 10.0  # between two readings of the measurements
-TROUBLED_READ_S: Final = 2.0  # while a database has a problem, so that `loggos fleet why` soon shows its end
+READ_S: Final = 10.0  # The measurements are read at this interval.
+# This interval applies while a database has a problem, so that `loggos fleet why` soon shows when the problem has ended.
+TROUBLED_READ_S: Final = 2.0
 
 
 class StatementsApi:
-    """Serves `db.statements`. A user who may only view the database gets a reason, since a refusal would be audited."""
+    """Serves the endpoint `db.statements`, with the slowest statements and the locks of a PostgreSQL database.
+
+    A user without the right `exec` gets an explanation in a normal reply, because a refused call would enter the audit log.
+    """
 
     def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
         self._agent = agent
         self._databases = databases
-        self._reading = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
+        # Callers take turns, so that together they hold at most one of the connections that are reserved for the superuser.
+        self._reading = asyncio.Lock()
         self.routes: Routes = route_table(serve(DB_STATEMENTS, self._statements))
 
     async def _statements(self, call: Call, arguments: OfDatabase) -> Statements:
+        """Query the database's primary. The reply is empty if the database is not PostgreSQL, or has no running primary."""
         from loggos.databases.postgres.locks import read_lock_sessions
         from loggos.databases.postgres.statements import slowest_statements
 
@@ -67,9 +77,10 @@ class StatementsApi:
 
 
 class ActivityReader:
-    """Periodically reads the status of all databases from its node's page /databases, while the node runs one of them.
+    """Periodically reads the status of all databases from this node's HTTP page /databases, while the node runs any database.
 
-    `values` and `backlogs` have the latest measurements of the databases whose primaries are on this node.
+    `values` has the latest value of each metric, and `backlogs` the number of jobs in each queue of each Redis. Both cover only
+    the databases whose primaries are on this node.
     """
 
     def __init__(self, agent: Agent) -> None:
@@ -87,7 +98,7 @@ class ActivityReader:
             await asyncio.sleep(TROUBLED_READ_S if has_problem else READ_S)
             listed = DatabaseList((), is_current=False)
             if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
-                with suppress(LoggosError, OSError):  # the history then has a gap
+                with suppress(LoggosError, OSError):  # A failed reading leaves a gap in the history.
                     listed = await asyncio.to_thread(self._read)
             queues_by_redis = job_queues_of(listed, agent.config.id)
             self.values = series_of(listed, agent.config.id) | queue_series(queues_by_redis)
@@ -95,9 +106,11 @@ class ActivityReader:
             self._views = listed.databases
 
     async def _answer_views(self, names: list[str]) -> list[DatabaseView]:
+        """Answer an agent's request for the latest status of the named databases."""
         return [each for each in self._views if each.name in names]
 
     def _read(self) -> DatabaseList:
+        """Fetch the page from this node's admin port, with the node's own credentials. This blocks."""
         from loggos.client.admin_api import AdminClient
         from loggos.security.profile import node_profile
         from loggos.security.secrets_directory import SecretsDirectory
@@ -113,6 +126,7 @@ def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
     values: dict[Key, float] = {}
     for view in listed.databases:
         if view.activity and view.primary and view.primary.node == node:
+            # DATABASE_METRICS names the fields of `activity`, in their order.
             measured = zip(DATABASE_METRICS, astuple(view.activity), strict=True)
             values |= {Key("service", view.name, metric): value for metric, value in measured if value is not None}
             for connections in view.connections:  # A service that uses several databases gets its highest count.
@@ -128,7 +142,7 @@ def job_queues_of(listed: DatabaseList, node: int) -> dict[str, tuple[QueueView,
 
 
 def queue_series(queues_by_redis: Mapping[str, Iterable[QueueView]]) -> dict[Key, float]:
-    """Return the history's values of job queues."""
+    """Return two metrics for each job queue: its number of jobs, and the seconds for which it has been stalled."""
     values: dict[Key, float] = {}
     for redis, queues in queues_by_redis.items():
         for queue in queues:

@@ -1,8 +1,10 @@
-"""Serves the endpoints that start a restore drill and that ask for a base backup.
+"""Serves the endpoints that start a restore drill and that ask for a base backup of a PostgreSQL database.
 
-A drill tests a backup by recovering a scratch copy of a database. It runs as a temporary task, which reads the backup from a
-bucket of its own in Loggos files. The caller fills that bucket and deletes it (backups/scheduled/drill.py). If the caller is
-killed first, the scheduling agent deletes the bucket.
+A *drill* tests a backup by recovering a scratch copy of a database. It runs as a temporary task, which reads the backup from a
+bucket of its own in Loggos's file store. The caller fills that bucket, and deletes it afterwards.
+
+This code runs in the *agent*, the program on each node that runs tasks. `agent.machine` is its copy of the replicated state. One
+agent at a time is the scheduler, and that agent deletes a drill's bucket if the caller was killed first.
 """
 
 from __future__ import annotations
@@ -36,16 +38,20 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.state.tables import FleetTables
 
+# Drills need this feature level, the version of the replicated log's format that the cluster has activated.
 DRILL_LEVEL: Final = 7
-RUN_MS_MAX: Final = 12 * 3_600_000  # a database's default start_timeout, which a recovery has too
-SWEEP_S: Final = 5  # well below the time for which the rows of a session outlast it
+# A drill may take 12 hours, the default start_timeout within which a real recovery must end too.
+RUN_MS_MAX: Final = 12 * 3_600_000
+# Ended drills are looked for at this interval. It is well below the time for which an ended task stays in the replicated state,
+# so no drill is missed.
+SWEEP_S: Final = 5
 
 
 def drill_memory_mib(fleet: FleetTables) -> int:
-    """Return the memory that a drill reserves. It takes the small amount only if it could not start with the usual one."""
+    """Return the memory that a drill reserves: MEMORY_MIB if any available node can spare that, or else SMALL_MEMORY_MIB."""
 
     def spare_mib(node: int) -> int:
-        """Return the memory that a node's services leave."""
+        """Return the node's memory that its long-running services have not reserved."""
         specs = map(fleet.spec_of, fleet.tasks_on(node))
         reserved_mib = sum(spec.resources.memory_mib for spec in specs if spec.kind is Kind.SERVICE)
         return fleet.nodes[node].offer.memory_mib - reserved_mib
@@ -55,7 +61,7 @@ def drill_memory_mib(fleet: FleetTables) -> int:
 
 
 def drill_spec(asked: OpenDrill, application: str, memory_mib: int) -> WorkloadSpec:
-    """Return the task of a drill, which every other task may evict."""
+    """Return the specification of a drill's task. It has the lowest priority, so every other task may evict it."""
     return WorkloadSpec(
         asked.task_name,
         Kind.TASK,
@@ -89,6 +95,7 @@ class DrillApi:
         agent = self._agent
         if agent.log.level < DRILL_LEVEL:
             raise level_not_active_error("a restore drill", DRILL_LEVEL, agent.log.level)
+        # A database named "shop.db" has the scope "shop". The drill joins the application of that name, if there is one.
         scope = scope_of(asked.name)
         application = scope if scope in agent.machine.applications else ""
         spec = drill_spec(asked, application, drill_memory_mib(agent.machine))
@@ -101,7 +108,7 @@ class DrillApi:
         return DRILL.archive(spec.name)
 
     async def _request_base_backup(self, call: Call, named: OfDatabase) -> int:
-        """Write the request to a znode, which the primary reads within seconds, and return its time."""
+        """Ask for a base backup through a znode, which the primary reads within seconds. Return the request's Unix time in ms."""
         agent = self._agent
         rows = find_rows(agent.machine, call, named.name)
         if rows.spec.postgres is None or rows.workload.is_stopped:
@@ -114,7 +121,7 @@ class DrillApi:
     async def _keep_sweeping(self) -> None:
         """Delete the bucket of each drill that has ended. Every agent follows the drills, but only the scheduling one deletes."""
         agent = self._agent
-        drills: set[str] = set()  # the tasks whose buckets may exist
+        drills: set[str] = set()  # These are the names of the drills whose buckets may still exist.
         while True:
             await asyncio.sleep(SWEEP_S)
             drills.update(row.name for row in agent.machine.workloads if DRILL.describes(agent.machine.spec_of(row)))

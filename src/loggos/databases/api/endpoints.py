@@ -1,4 +1,9 @@
-"""The endpoints `db.*`, which `loggos db`, backups and the console call. `db.session` is declared with the other sessions."""
+"""Declares the admin API's endpoints `db.*` with their arguments. `loggos db`, backups and the web console call them.
+
+Each `Endpoint` gives its name, the right that a caller needs, the type of its arguments, and the type of its reply. `level` is
+the feature level (the cluster's protocol version) of the first release that serves the endpoint. The endpoint `db.session`, which
+runs a command such as psql against a database, is declared with the other endpoints for interactive commands.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,10 @@ class OfDatabase(Arguments, frozen=True):
 
 
 class Switchover(Arguments, frozen=True):
-    """Names the replica that the caller has seen as the primary, so that a repeated call does not switch back."""
+    """Asks the database `name` to promote a standby.
+
+    `primary` is the number of the replica that the caller has seen as the primary, so that a repeated call does not switch back.
+    """
 
     name: str
     primary: int
@@ -42,7 +50,7 @@ DB_POSITION: Final = Endpoint("db.position", FleetRight.VIEW, OfDatabase, int, l
 
 
 class Restoring(Arguments, frozen=True):
-    """Asks for a copy of the database `name` as it was at `time_ms`, or with all archived commits for 0."""
+    """Asks for a database `copy` with the data that `name` had at the Unix time `time_ms`. 0 means all archived commits."""
 
     name: str
     copy: str
@@ -50,14 +58,18 @@ class Restoring(Arguments, frozen=True):
 
 
 class RestorePlan(msgspec.Struct, frozen=True):
-    """The specification that creates a copy when it is applied."""
+    """The workload that the caller submits to create the copy, and a warning for the user, if there is any."""
 
     spec: WorkloadSpec
     warning: str = ""
 
 
 class OpenDrill(OfSession, frozen=True):
-    """Starts a drill on the nodes that its database may use. The routes `exec.*` reach it under the same `name` and `id`."""
+    """Starts a *drill*, a temporary task that tests a backup by recovering a scratch copy of the database.
+
+    The two fields are the database's own placement rules, so that the drill runs on a node that the database may use. The caller
+    then reaches the task through the endpoints `exec.*`, with the inherited fields `name` and `id`.
+    """
 
     constraints: tuple[LabelConstraint, ...] = ()
     tolerates: tuple[str, ...] = ()
@@ -78,12 +90,13 @@ DB_DRILL: Final = Endpoint("db.drill", FleetRight.EXEC, OpenDrill, str, level=7)
 
 
 class Rotate(OfDatabase, frozen=True):
-    """With `now`, the former credentials are retired although tasks still have them."""
+    """Asks for fresh passwords. With `now`, the former passwords stop working even while running tasks still use them."""
 
     now: bool = False
 
 
-DB_ROTATE: Final = Endpoint("db.rotate", FleetRight.SUBMIT, Rotate, int, level=7)  # the reply is the rotation's `round`
+# The reply is the rotation's number, which `db.rotation` reports as `round`.
+DB_ROTATE: Final = Endpoint("db.rotate", FleetRight.SUBMIT, Rotate, int, level=7)
 DB_ROTATION: Final = Endpoint("db.rotation", FleetRight.VIEW, OfDatabase, RotationView, level=7)
 
 
@@ -91,12 +104,13 @@ DB_ROTATION: Final = Endpoint("db.rotation", FleetRight.VIEW, OfDatabase, Rotati
 
 
 class Upgrading(Arguments, frozen=True):
-    """Asks for a later major version."""
+    """Asks for the database `name` to be upgraded to the major `version` of PostgreSQL."""
 
     name: str
     version: Annotated[int, msgspec.Meta(ge=1, le=99)]
 
 
+# Each reply describes the latest upgrade. The earlier version's data is kept until the upgrade is reverted or confirmed.
 DB_UPGRADE_STATUS: Final = Endpoint("db.upgrade_status", FleetRight.VIEW, OfDatabase, Upgrade, level=7)
 DB_UPGRADE: Final = Endpoint("db.upgrade", FleetRight.SUBMIT, Upgrading, Upgrade, level=7)
 DB_REVERT_UPGRADE: Final = Endpoint("db.revert_upgrade", FleetRight.SUBMIT, OfDatabase, Upgrade, level=7)

@@ -1,11 +1,15 @@
-"""Changes the credentials of databases for `loggos db rotate`, and keeps each instance in step with its credentials.
+"""Changes the passwords of databases for `loggos db rotate`, and keeps each instance in step with its passwords.
 
-A rotation has three stages (fleet/machine/handlers/rotations.py). In OFFERED, the instances learn to accept the next credentials
-too. In SWITCHED, the tasks that have the former ones are replaced. In RETIRING, the instances stop accepting the former ones.
-Then it is SETTLED. The scheduling agent takes each step, so a rotation ends without the command that began it.
+This is a component of the *agent*, the program on each node that runs tasks. `agent.machine` is its copy of the replicated state.
+One agent at a time is the *scheduling agent*. An *instance* is a task that runs one replica of a database.
+
+A database's rotations are numbered by their *round*, and each has three stages. In OFFERED, the instances begin to accept the
+next credentials too. In SWITCHED, the client tasks that have the former credentials (the *holders*) are replaced. In RETIRING,
+the instances stop accepting the former credentials. Then the rotation is SETTLED. The scheduling agent takes each step, so a
+rotation ends even without the command that began it.
 
 To *enforce* is to make one instance accept exactly the credentials of the present stage. The instance's own agent does that
-periodically, and whenever the scheduling agent asks for it.
+periodically, and whenever the scheduling agent asks. `rotation_part` returns the code for PostgreSQL or for Redis that does it.
 """
 
 from __future__ import annotations
@@ -35,12 +39,12 @@ from loggos.node.feature_levels import level_not_active_error
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
-ENFORCE: Final = "credentials.enforce"  # the request to an agent, with the id of one of its tasks
-OBSTACLE: Final = "credentials.obstacle"  # the request to the scheduling agent for what a database's rotation waits for
-ENFORCE_S: Final = 20.0  # for another agent to enforce the credentials
-RECONCILE_MS: Final = 5_000  # between two periodic checks of an instance
-STEP_S: Final = 0.5  # the least time between two attempts
-IDLE_S: Final = 60.0  # the longest wait for a change of the fleet's state
+ENFORCE: Final = "credentials.enforce"  # This request asks an agent to enforce the credentials of one of its tasks, given by id.
+OBSTACLE: Final = "credentials.obstacle"  # This request asks the scheduling agent what a database's rotation is waiting for.
+ENFORCE_S: Final = 20.0  # An ENFORCE request times out after this long.
+RECONCILE_MS: Final = 5_000  # Each instance is checked at this interval.
+STEP_S: Final = 0.5  # Two attempts to enforce, or to advance a rotation, are at least this far apart.
+IDLE_S: Final = 60.0  # The main loop wakes after this long even if the replicated state has not changed.
 _STEPS: Final = {  # what users see of each stage
     RotationStage.SETTLED: "done",
     RotationStage.OFFERED: "adding",
@@ -59,7 +63,8 @@ class Rotations:
         self._agent = agent = host.agent
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by database
         self._kept: set[int] = set()  # the tasks on this node for which `_keep_enforcing` runs
-        self._advanced: dict[str, str] = {}  # the rotations that this agent advances, each with what its step waits for
+        # The databases whose rotations this agent advances, each with the error of its last step, or "".
+        self._advanced: dict[str, str] = {}
         self.routes: Routes = route_table(
             serve(DB_ROTATE, self._begin),
             serve(DB_ROTATION, self._show),
@@ -71,6 +76,7 @@ class Rotations:
     async def _begin(self, call: Call, arguments: Rotate) -> int:
         """Begin a rotation unless one is under way, and return its round."""
         agent = self._agent
+        # The cluster must have activated the feature level (the version of its log's format) that introduced rotations.
         if agent.log.level < ROTATION_LEVEL:
             raise level_not_active_error("`loggos db rotate`", ROTATION_LEVEL, agent.log.level)
         name = find_rows(agent.machine, call, arguments.name).name
@@ -81,6 +87,7 @@ class Rotations:
         return number
 
     async def _show(self, call: Call, arguments: OfDatabase) -> RotationView:
+        """Return the stage of a database's latest rotation, and what the rotation is waiting for."""
         agent = self._agent
         machine = agent.machine
         rotation = machine.rotation_of(find_rows(machine, call, arguments.name).name)
@@ -96,7 +103,7 @@ class Rotations:
         return replace(view, waits_for=(obstacle,) if obstacle else ())
 
     def _scheduling_node(self) -> int:
-        """Return the node of the live agent with the lowest epoch, or this one if no agent is live."""
+        """Return the node of the scheduling agent (the live agent with the lowest epoch), or this node if none is live."""
         live = [(row.epoch, row.node) for row in self._agent.machine.nodes if row.is_live]
         if not live:
             return self._agent.config.id
@@ -104,7 +111,7 @@ class Rotations:
         return node
 
     def _describe_holder(self, task: Task) -> str:
-        """Return the words for a task that still has the former credentials."""
+        """Return a phrase for the user that names a task which still has the former credentials."""
         machine = self._agent.machine
         if machine.spec_of(task).session:
             kind = "session"
@@ -146,6 +153,7 @@ class Rotations:
         repeats = Repeats()
         while True:
             task = machine.tasks.get(task_id)
+            # The task has ended.
             if task is None or not task.holds_room:
                 break
             inputs = task.is_primary, task.is_ready, machine.workloads[task.workload].revision, machine.rotation_of(task.workload)
@@ -153,7 +161,8 @@ class Rotations:
             if is_unchanged and loop.time() < due_s:
                 await self._agent.changed(due_s - loop.time())
                 continue
-            # Enforcing is costly, so `repeats` skips it while nobody has changed the instance's logins. None forces it.
+            # Enforcing is costly, so `repeats` skips most attempts while `logins_version` stays the same. That number changes
+            # whenever anyone changes the instance's logins. None forces an attempt.
             part = rotation_part(managed_of(machine.spec_of(task)))
             logins_version = await part.written(self._host, task) if is_unchanged else None
             last_inputs = inputs
@@ -171,11 +180,12 @@ class Rotations:
         self._kept.discard(task_id)
 
     async def _enforce(self, task_id: int) -> None:
+        """Enforce the credentials of a task, if it still runs on this node. Raises LoggosError or OSError."""
         agent = self._agent
         if (task := agent.machine.tasks.get(task_id)) is None:
             return
         async with self._locks[task.workload]:
-            if not await agent.catch_up():  # an agent that is cut off would bring back former credentials
+            if not await agent.catch_up():  # With outdated state, this agent would bring back former credentials.
                 raise NotReadyError("its agent does not reach the leader")
             task = agent.machine.tasks.get(task_id)
             if task is not None and task.holds_room and task.node == agent.config.id:
@@ -210,15 +220,17 @@ class Rotations:
             return
         caveat = ""
         if rotation.stage is RotationStage.SWITCHED:
+            # An urgent rotation does not wait for the holders to be replaced.
             if former_holders(machine, rotation) and not rotation.is_urgent:
                 return
+            # The internal passwords are those that only the instances and agents use. A caveat says why they cannot change.
             caveat = await rotation_part(managed).why_internal_stays(self._host, rotation.name)
         else:
             await self._confirm(rotation.name)
         await commit(agent, AdvanceRotation(rotation.name, rotation.round, rotation.stage, caveat))
 
     async def _confirm(self, name: str) -> None:
-        """Return once the instances have the present credentials. One on a node that is down gets them when that returns.
+        """Enforce the credentials on every reachable instance. An instance on a failed node gets them when the node returns.
 
         Raises NotReadyError, whose text is what the rotation waits for.
         """

@@ -1,8 +1,9 @@
-"""Lets a database that has shrunk to one replica commit without a standby.
+"""Lets a PostgreSQL database that has shrunk to one replica commit without a standby.
 
-In Patroni's *strict mode*, a commit waits for a synchronous standby even while there is none. A change of `replicas` restarts no
-instance, so an instance cannot know whether its standbys have failed or are not wanted any more. The agent of the primary's node
-knows. Only this module turns the strict mode off, and a standby that streams turns it on (databases/postgres/upkeep.py).
+In Patroni's *strict mode*, a commit waits for a synchronous standby even while there is none. Changing the number of replicas
+restarts no instance, so an instance cannot know whether its standbys have failed or were removed on purpose. The *agent*, which
+runs the tasks of a node, does know: `agent.machine` is its copy of the cluster's replicated state. So the agent of the primary's
+node turns the strict mode off, here and nowhere else. The primary turns the mode on again once a standby streams from it.
 """
 
 from __future__ import annotations
@@ -21,20 +22,22 @@ if TYPE_CHECKING:
     from loggos.fleet.state.table_rows import Task
     from loggos.fleet.state.tables import FleetTables
 
-CHECK_S: Final = 1.0
-SETTLED_S: Final = 30.0  # between the checks of a database that has no other task, and already commits alone
-_MEMBERS: Final = frozenset(map(member_name, range(REPLICAS_MAX)))
+CHECK_S: Final = 1.0  # A primary that may still be in strict mode is checked at this interval.
+SETTLED_S: Final = 30.0  # This interval applies once the strict mode is off, and all of the database's other tasks have ended.
+_MEMBERS: Final = frozenset(map(member_name, range(REPLICAS_MAX)))  # These are Patroni's names for all possible replicas.
 
 
 def sole_primaries(fleet: FleetTables, node: int) -> list[Task]:
-    """Return a node's primaries that are the only wanted replica of their databases."""
+    """Return the primaries on `node` whose databases are configured with one replica. The replica that stays is number 0."""
     tasks = (task for task in fleet.tasks_on(node) if task.is_active and task.is_primary and task.number == 0)
     return [task for task in tasks if fleet.spec_of(task).postgres and fleet.workloads[task.workload].replicas == 1]
 
 
 async def release_sole_primaries(agent: Agent, databases: DatabaseStep) -> None:
     """Let each of this node's sole primaries commit without a standby. This checks them periodically until it is cancelled."""
-    due_s: dict[tuple[int, int], float] = {}  # when each primary is checked next, by the task's id and its workload's term
+    # When each primary is checked next, by the task's id and its workload's `term`. The term changes whenever the workload does,
+    # so such a change makes the check due at once.
+    due_s: dict[tuple[int, int], float] = {}
     while True:
         fleet = agent.machine
         if sole_primaries(fleet, agent.config.id):

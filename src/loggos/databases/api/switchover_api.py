@@ -1,4 +1,8 @@
-"""The route of `loggos db switchover`. It only asks Patroni or Sentinel, which decide who is primary."""
+"""Serves the endpoint of `loggos db switchover`, which moves a database's primary role to a standby.
+
+This runs in the *agent*, the program on each node that runs tasks. The agent only passes the request on to the failover manager,
+which is Patroni for PostgreSQL and Sentinel for Redis. The failover manager chooses the next primary.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,12 @@ from loggos.node.api import ApiError, Call, route_table, serve
 if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
 
-TIMEOUT_S: Final = 25.0  # Patroni waits 20 s for the result, and a client 30 s for the agent
+# This is longer than Patroni waits for the result (20 s), and shorter than a client waits for the agent (30 s).
+TIMEOUT_S: Final = 25.0
 
 
 class SwitchoverApi:
-    """Serves `routes`."""
+    """Provides the endpoint `db.switchover` in `routes`. `host` gives access to the agent and to the node's keys."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -30,6 +35,7 @@ class SwitchoverApi:
         self.routes: Routes = route_table(serve(DB_SWITCHOVER, self._switch))
 
     async def _switch(self, call: Call, arguments: Switchover) -> None:
+        """Ask the replica that the caller has seen as the primary to hand over. Raises ApiError unless that is confirmed."""
         rows = find_rows(self._agent.machine, call, arguments.name)
         task = next((each for each in rows.live_tasks if each.number == arguments.primary and each.ports), None)
         if not is_database(rows.spec) or task is None:
@@ -42,6 +48,8 @@ class SwitchoverApi:
                 await switch_over(self._host, task, TIMEOUT_S)
             else:
                 server = await DatabaseStep(self._host).server(task)
+                # Each node forwards clients to the primary under a short lease. Once the leases have ended, the nodes hold
+                # further connections during the switchover, so that none is refused.
                 await asyncio.to_thread(end_leases, server)
                 await asyncio.to_thread(server.api, "/switchover", {"leader": member_name(task.number)}, TIMEOUT_S)
         except (LoggosError, OSError) as error:

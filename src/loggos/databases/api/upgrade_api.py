@@ -3,6 +3,10 @@
 Each database has one *record* of its latest upgrade, an `Upgrade` in a znode. The endpoints only check a request and write it
 there. The database's instances carry it out, and update the record (postgres/upgrader.py). After an upgrade, one volume keeps the
 data of the earlier version. That is the *way back*: a revert returns to it, and a confirmation deletes it.
+
+This code runs in the *agent*, the program on each node that runs tasks. `agent.machine` is its copy of the replicated state. A
+*generation* is one line of a database's history, with its own folder in the *archive* of base backups and WAL. Each upgrade or
+revert begins the next generation. The *worker* is the instance that converts the data, and is identified by its volume.
 """
 
 from __future__ import annotations
@@ -51,10 +55,13 @@ class UpgradeApi:
         )
 
     async def _status(self, call: Call, named: OfDatabase) -> Upgrade:
+        """Return the record. If its upgrade is over but the data has another version, return a record of that version."""
         _, record = await self._read(named.name)
         present = await data_version(self._agent, named.name)
+        # An upgrade is over once its way back is deleted, and the database has resumed accepting commits.
         is_over = record.phase == DONE and record.way_back is None and bool(record.resumed_ms)
-        if is_over and present != record.target:  # A cluster that is restored may recover data that is newer than the record.
+        # After a restore of the cluster, the recovered data may be newer than the record.
+        if is_over and present != record.target:
             return Upgrade(DONE, source=present, target=present)
         return record
 
@@ -64,6 +71,7 @@ class UpgradeApi:
         stored, record = await self._read(name)
         if record.is_active and record.target == asked.version:
             return record
+        # The cluster must have activated the feature level (the version of its log's format) that introduced upgrades.
         if self._agent.log.level < UPGRADE_LEVEL:
             raise level_not_active_error("`loggos db upgrade`", UPGRADE_LEVEL, self._agent.log.level)
         present = await data_version(self._agent, name)
@@ -89,6 +97,7 @@ class UpgradeApi:
         return not is_changing and bool(ready) and ready == set(range(workload.replicas))
 
     async def _revert(self, call: Call, named: OfDatabase) -> Upgrade:
+        """Request a return to the kept data of the earlier version. If that is under way, only return the record."""
         stored, record = await self._read(named.name)
         if record.is_active and record.is_revert:
             return record
@@ -98,12 +107,14 @@ class UpgradeApi:
         return await self._begin(call, named.name, stored, wanted)
 
     async def _confirm(self, call: Call, named: OfDatabase) -> Upgrade:
+        """Remove the way back from the record, after which its instance deletes the earlier version's data."""
         stored, record = await self._read(named.name)
         self._require_way_back(named.name, record)
         self._agent.access.record_administration(call.principal, "db upgrade confirm", call.client, database=named.name)
         return await self._write(named.name, stored, replace(record, way_back=None))
 
     def _require_way_back(self, name: str, record: Upgrade) -> None:
+        """Raise ApiError unless the upgrade has finished its last step, and the earlier version's data is still kept."""
         if record.is_active or record.step:
             raise ApiError(f"{name} is still moving to PostgreSQL {record.target}: see `loggos db upgrade {name}`", 409)
         if record.way_back is None:
@@ -111,15 +122,20 @@ class UpgradeApi:
             raise ApiError(f"{name} keeps no data of an earlier version: {advice}", 409)
 
     async def _begin(self, call: Call, name: str, stored: bytes, wanted: Upgrade) -> Upgrade:
-        """Write a request with the versions and the way back of `wanted`."""
+        """Store and return a request with the versions and the way back of `wanted`.
+
+        `stored` is the znode's data from `_read`.
+        """
         workload = self._agent.machine.workloads[name]
         generation = msgspec.json.decode(await published(self._agent, name, "generation") or b"{}", type=Generation)
-        volumes = {  # those that have the present data, and whose instances must therefore take part
+        # The instances whose volumes hold the present generation's data must take part.
+        volumes = {
             volume: replica
             for volume, replica in self._replicas_by_volume(name).items()
             if replica < workload.replicas and volume in generation.holders
         }
-        worker = wanted.way_back.volume if wanted.way_back else 0  # A revert is done by the instance with the earlier data.
+        # A revert is done by the instance with the earlier data. For an upgrade, 0 lets the primary become the worker.
+        worker = wanted.way_back.volume if wanted.way_back else 0
         if workload.is_stopped or (worker and worker not in volumes):
             raise ApiError(f"the replica of {name} with the earlier data does not run: apply a fleet file that has it", 409)
         request = Upgrade(
@@ -130,7 +146,7 @@ class UpgradeApi:
             started_ms=self._agent.env.clock.wall_ms(),
             way_back=wanted.way_back,
             generation=generation.number,
-            next_generation=wanted.next_generation,  # so that no folder of the archive is used twice
+            next_generation=wanted.next_generation,  # This is kept so that no folder of the archive is used twice.
             replicas=workload.replicas,
             volumes=volumes,
             worker=worker,

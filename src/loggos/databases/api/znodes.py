@@ -1,4 +1,8 @@
-"""Gives an agent the znodes of databases. It acts as the node, so users need no right on them."""
+"""Reads and writes the ZooKeeper nodes (znodes) in which PostgreSQL databases keep their state, for the endpoints `db.*`.
+
+Each database has a *namespace*, the znode below which all of its others are stored. The caller is the *agent*, the program on
+each node that runs tasks. It signs in with the node's own credentials, so the user who has called it needs no right on znodes.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +40,12 @@ async def read_znode(agent: Agent, path: str) -> bytes:
 
 
 async def published(agent: Agent, name: str, znode: str) -> bytes:
-    """Return the data of a znode below a database's namespace, or nothing. Raises ApiError."""
+    """Return the data of `znode` below the namespace of the database `name`, or b"" if it is absent. Raises ApiError."""
     return await read_znode(agent, f"{namespace_of(name)}/{znode}")
 
 
 async def publish(agent: Agent, name: str, znode: str, data: bytes) -> None:
-    """Write a znode below a database's namespace. Raises ApiError."""
+    """Create or overwrite `znode` below the namespace of the database `name`. Raises ApiError."""
     path = f"{namespace_of(name)}/{znode}"
     await with_znodes(agent, lambda znodes: znodes.set(path, data) if znodes.exists(path) else znodes.create(path, data))
 
@@ -52,6 +56,7 @@ async def data_version(agent: Agent, name: str) -> int:
 
 
 def _as_node(addresses: list[str], secrets: str, work: Callable[[KazooClient], T]) -> T:
+    """Connect as this node, and run `work`. `secrets` is the node's secrets directory, or "" without security. This blocks."""
     from kazoo.exceptions import KazooException
 
     from loggos.client.cluster import connect

@@ -1,6 +1,10 @@
 """A database's archive: the bucket with its base backups and its WAL. This code runs in the database's task.
 
-The bucket has a folder for each *generation* of the database (generations.py), which is what Barman calls a server:
+The tools of Barman Cloud take and restore the base backups. The *launcher* is the task's main process, which runs Patroni and a
+thread that uploads WAL. A *generation* is one line of the database's history: a recovery or a major upgrade begins the next. A
+generation is *founded* once it may have accepted commits.
+
+The bucket has a folder for each generation, which is what Barman calls a server:
 
     GENERATION/base/ID/     a base backup; backup.info says DONE only once the WAL that it needs is archived
                             contents.json has the sizes of its tars, which Barman does not record, and the result of its check
@@ -32,17 +36,20 @@ from loggos.databases.postgres.programs import DatabaseError
 from loggos.databases.postgres.wal import SEGMENT_BYTES, reaches, replay_path, wal_keys
 from loggos.fleet.managed.postgres.rules import ARCHIVE_TIMEOUT_S
 
-FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
-FETCH_AHEAD: Final = 16  # segments that a recovery downloads at a time
-SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
-_SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")  # a gzip file ends with the length of its content
-_FRAME_BYTES_MAX: Final = 80_000  # of Snappy's framing format
+FETCH_ATTEMPTS: Final = 10  # The download of a WAL segment is tried this often, 3 s apart, to outlast a node's restart.
+FETCH_AHEAD: Final = 16  # A recovery downloads this many segments at a time.
+# Barman keeps prefetched segments in this folder of the data directory. Any user could put files into its default folder.
+SPOOL: Final = "barman-spool"
+# A gzip file ends with the length of its content, so every complete compressed segment ends with these bytes.
+_SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")
+_FRAME_BYTES_MAX: Final = 80_000  # No frame of Snappy's framing format is longer.
 _FRAME_BYTES_MIN: Final = 9  # a header, a checksum, and one byte of data
 _FRAME_HEADER_BYTES: Final = 4
 _MANIFEST: Final = "contents.json"
 UPLOAD_SOCKET: Final = "upload.sock"  # in the launcher's working directory
-# The program of `archive_command`, which asks uploader.py to upload a file, and exits with its answer. It changes the directory
-# because a socket's path may have only 107 bytes.
+# PostgreSQL's `archive_command` runs this Python program. It sends "GENERATION PATH" to the launcher's upload thread, and exits
+# with 0 if the reply is "ok", or else with the reply as its error. It changes to the socket's directory first, because a socket's
+# path may have only 107 bytes.
 _ASK_UPLOADER: Final = (
     'import posix, sys, _socket; _, home, generation, path = sys.argv; request = generation + " " + posix.getcwd() + "/" + path; '
     f'posix.chdir(home); s = _socket.socket(_socket.AF_UNIX); s.connect("{UPLOAD_SOCKET}"); '
@@ -51,16 +58,16 @@ _ASK_UPLOADER: Final = (
 
 
 class BaseBackup(NamedTuple):
-    """A base backup. `end_ms` is 0 unless it is complete."""
+    """A base backup. `end_ms` is the Unix time at which it ended, or 0 if it is unfinished. Backups sort from old to recent."""
 
     generation: int
     id: str
     end_ms: int = 0
-    first_segment: str = ""
+    first_segment: str = ""  # The backup needs the WAL from this segment to `last_segment` to become consistent.
     last_segment: str = ""
-    size_bytes: int = 0  # of the database
-    defect: str = ""  # which of its files is missing or incomplete
-    damage: str | None = None  # which files have damaged pages, or None if they were not checked
+    size_bytes: int = 0  # This is the size of the database, not of the compressed tars.
+    defect: str = ""  # This says which of the backup's files is missing or incomplete, or is "".
+    damage: str | None = None  # This names the files with damaged pages. It is "" if none has any, and None before a check.
 
     @property
     def is_sound(self) -> bool:
@@ -76,7 +83,7 @@ class _Manifest(msgspec.Struct, frozen=True):
 
 
 class Contents:
-    """Judges an archive by its objects, which `sizes` lists. `read` returns one from an offset on.
+    """Decides what can be recovered from an archive. `sizes` has each object's size, and `read(key, offset)` reads an object.
 
     `verified` has the keys and sizes of the segments that were found complete, so that each is read only once.
     """
@@ -107,9 +114,10 @@ class Contents:
         return bool(whole) and self.has_wal_from(whole[-1]) and reaches(self.sizes, lsn)
 
     def wal_from(self, backup: BaseBackup, earlier: Sequence[str] = ()) -> Sequence[str]:
-        """Return the segments and histories that follow a base backup without a gap, or nothing if they end within it.
+        """Return the WAL segments and timeline histories that follow from a base backup's start without a gap.
 
-        `earlier` is the result for an earlier base backup of the generation, which spares the search if it leads past this one.
+        The result is empty if that WAL does not reach the backup's end. `earlier` is the result for an earlier base backup of the
+        generation. If it includes this backup's first segment, it is reused instead of searching again.
         """
         if backup.first_segment in earlier:
             path = earlier[earlier.index(backup.first_segment) :]
@@ -117,13 +125,14 @@ class Contents:
             prefix = f"{backup.generation}/"
             keys = {key.removeprefix(prefix) for key in self.sizes if key.startswith(prefix)}
             path = replay_path(keys, backup.first_segment, lambda key: self._read(prefix + key, 0))
-        starts_there = backup.first_segment in path[:1]  # not if a deposed primary has taken it after the fork
+        # The path starts elsewhere if a deposed primary took the backup after another timeline had forked off.
+        starts_there = backup.first_segment in path[:1]
         return path if starts_there and path[-1] >= backup.last_segment else []
 
     def has_wal_from(self, backup: BaseBackup) -> bool:
         """Return whether one generation's WAL leads from a base backup to the newest segment, and each segment is whole."""
         keys = wal_keys(self.sizes)
-        self._verified &= self.sizes.items()
+        self._verified &= self.sizes.items()  # Forget the segments that were deleted, or have another size.
         segments = list(filter(str.isalnum, self.wal_from(backup)))
         if not segments or segments[-1] != max(filter(str.isalnum, keys)):
             return False
@@ -149,6 +158,8 @@ class Contents:
         manifest = _Manifest()
         with suppress(KeyError, msgspec.MsgspecError):  # Release 0.15 wrote none.
             manifest = msgspec.json.decode(self._tail(folder + _MANIFEST, self.sizes[folder + _MANIFEST]), type=_Manifest)
+        # Barman writes a tar for the data directory, and one for each tablespace. backup.info lists each tablespace as (name,
+        # OID, location), and its tar is named by the OID.
         tablespaces_line = "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace")))
         tablespace_ids = re.findall(r", (\d+), ", tablespaces_line)
         tars = {f"{stem}.tar.snappy" for stem in ("data", *tablespace_ids)}
@@ -173,7 +184,10 @@ class Contents:
 
 
 class Archive:
-    """The archive in `bucket`. `variables` have the S3 endpoint and key, and Barman on their PATH. Raises DatabaseError."""
+    """The archive in `bucket`. Its methods block, and raise DatabaseError.
+
+    `variables` are environment variables with the S3 endpoint and key, and with Barman's programs on their PATH.
+    """
 
     def __init__(self, bucket: str, variables: Mapping[str, str] = os.environ) -> None:
         self.bucket = bucket
@@ -181,13 +195,14 @@ class Archive:
         self._verified: set[tuple[str, int]] = set()
 
     def settings(self, generation: int) -> dict[str, str]:
-        """Return the settings with which PostgreSQL archives its WAL, through this process's Uploader."""
+        """Return the settings with which PostgreSQL archives its WAL, through this process's upload thread."""
         upload = shlex.join([sys.executable, "-ISc", _ASK_UPLOADER, os.getcwd(), str(generation)]).replace("%", "%%")
         return {
             # With "on", a promoted standby would skip the segments that its primary had completed but not yet archived.
             "archive_mode": "always",
             "archive_timeout": f"{ARCHIVE_TIMEOUT_S}s",
-            # No recovery reads the skipped files. PostgreSQL itself retries, and waits for that when it shuts down.
+            # No recovery reads *.backup or *.partial, so they are skipped. The command does not retry a failed upload:
+            # PostgreSQL retries by itself, and waits for the command when it shuts down.
             "archive_command": f"case %f in *.backup|*.partial) ;; *) {upload} %p;; esac",
         }
 
@@ -202,9 +217,11 @@ class Archive:
         (directory / SPOOL).mkdir()
         (directory / SPOOL / "names").write_text("\n".join(names))
         options = (f"--spool-dir={SPOOL}", f"--parallel={FETCH_AHEAD}", "--no-partial")
-        # It has a thread for each segment. Without cgroups that share the CPU, those would starve the machine's live databases.
+        # Barman has a thread for each segment. Without cgroups that share the CPU, those would starve the live databases.
         fetch = shlex.join(["nice", "-n", "19", *self._barman("wal-restore", generation, "%f", "%p", *options)])
-        keep = f"case %f in *.history|'{newest}') cp %p {SPOOL}/%f;; esac"  # these are asked for several times
+        # PostgreSQL asks several times for histories and for the newest segment, so a copy of each stays in the spool.
+        keep = f"case %f in *.history|'{newest}') cp %p {SPOOL}/%f;; esac"
+        # Exit code 1 means that the archive lacks the file, and so ends the WAL. 255 aborts the recovery after failed downloads.
         command = (
             f"grep -qxF %f {SPOOL}/names || exit 1; for attempt in $(seq {FETCH_ATTEMPTS}); do "
             f"if mv {SPOOL}/%f %p 2>/dev/null || {fetch}; then {keep}; exit 0; fi; sleep 3; done; exit 255"
@@ -213,8 +230,8 @@ class Archive:
 
     def back_up(self, generation: int, login: Mapping[str, str]) -> None:
         """Take a base backup of the server that libpq's variables `login` name."""
-        # Each job is a process, and a part's size follows from the archive's. Both count against the database's memory.
-        # Barman's gzip for base backups is fixed at its slowest level.
+        # Each job is a process, and the size of an upload's parts follows from --max-archive-size. Both count against the
+        # database's memory, so both are kept low. Snappy is used because Barman runs gzip only at its slowest level.
         options = ("--snappy", "--immediate-checkpoint", "--jobs=1", "--max-archive-size=20GB")
         self._run(self._barman("backup", generation, *options), login)
         if of_generation := [backup for backup in self.backups() if backup.generation == generation]:
@@ -222,14 +239,14 @@ class Archive:
             self.record(taken, taken.damage)
 
     def record(self, backup: BaseBackup, damage: str | None) -> None:
-        """Store the present sizes of a base backup's tars, and the result of its check."""
+        """Write a base backup's contents.json, with the present sizes of its tars, and `damage` as in `BaseBackup.damage`."""
         folder = f"{backup.generation}/base/{backup.id}/"
         with self._client() as s3:
             sizes = {key.removeprefix(folder): size for key, size in s3.sizes(folder).items() if ".tar" in key}
             s3.write(folder + _MANIFEST, msgspec.json.encode(_Manifest(sizes, damage)))
 
     def abandon(self, generations: Container[int]) -> None:
-        """Delete the base backups of generations that were never founded, so that no restore to their time chooses them."""
+        """Delete the base backups of these generations, which were never founded, so that no restore chooses them."""
         with self._client() as s3:
             for generation in self._generations(s3):
                 if generation in generations:
@@ -262,6 +279,7 @@ class Archive:
         catalog = [backup for backup in self._catalog() if backup.generation <= generation]
         kept = needed_backups([backup for backup in catalog if backup.end_ms], since_ms)
         generations = {backup.generation for backup in kept}
+        # Nothing is deleted until the caller's generation has a complete base backup.
         if generation not in generations:
             return
         with self._client() as s3:
@@ -269,6 +287,7 @@ class Archive:
                 if unneeded < generation and unneeded not in generations:
                     self._delete(s3, f"{unneeded}/")
             for failed in catalog:
+                # An unfinished backup has failed for good if a later one is complete.
                 if not failed.end_ms and failed < kept[-1]:
                     self._delete(s3, f"{failed.generation}/base/{failed.id}/")
         for backup in catalog:
@@ -296,6 +315,7 @@ class Archive:
         return Contents(s3.sizes(prefix), s3.read, self._verified)
 
     def _catalog(self) -> list[BaseBackup]:
+        """Return the base backups of all generations, including the unfinished ones, the oldest first."""
         with self._client() as s3:
             generations = sorted(self._generations(s3))
             return [backup for generation in generations for backup in self._contents(s3, f"{generation}/base/").backups()]
@@ -304,7 +324,7 @@ class Archive:
         return [int(name) for name in s3.folders() if name.isdecimal()]
 
     def _delete(self, s3: ArchiveClient, prefix: str) -> None:
-        for key in s3.sizes(prefix):  # backup.info sorts before the data that it promises
+        for key in s3.sizes(prefix):  # backup.info sorts first, so an interrupted deletion leaves no backup that looks complete.
             s3.delete(key)
 
     def connect(self, attempts: int = ATTEMPTS) -> ArchiveClient:
@@ -324,10 +344,12 @@ class Archive:
         return [f"barman-cloud-{verb}", *options, f"s3://{self.bucket}", str(generation), *arguments]
 
     def _run(self, command: Sequence[str], login: Mapping[str, str]) -> None:
-        # Barman binds a socket below $TMPDIR, whose path may have 107 bytes. It names backups by the local time.
+        """Run a program of Barman, with libpq's variables `login`. Raises DatabaseError with the cause from its output."""
+        # Barman binds a socket below $TMPDIR, and a socket's path may have only 107 bytes, so $TMPDIR gets a short name. Barman
+        # names backups by the local time, so its time zone is fixed.
         short = "/proc/self/cwd" if os.path.exists("/proc/self/cwd") else "/tmp"
         variables = {**self._variables, **login, "TMPDIR": short, "TZ": "UTC"}
-        # A pipe would stay open in the workers of a Barman that was killed.
+        # The output goes to a file, because the workers of a killed Barman would keep a pipe open.
         with tempfile.TemporaryDirectory() as scratch, tempfile.TemporaryFile("w+", errors="replace") as output:
             if code := subprocess.call(command, env=variables, cwd=scratch, stdout=output, stderr=output):
                 output.seek(0)
@@ -336,13 +358,14 @@ class Archive:
 
 def last_error(output: str) -> str:
     """Return the line of Barman's or PostgreSQL's output that best says why it failed, or ""."""
+    # Prefer the last FATAL or PANIC with its DETAIL line, except for "the database system is starting up" and the like.
     fatal = re.findall(r"(?:FATAL|PANIC): +(?!the database system is)(.*(?:\n.*DETAIL: .*)?)", output)
     lines = fatal or re.findall(r"ERROR: +(.*)", output) or output.strip().splitlines() or [""]
     return re.sub(r"\n.*DETAIL: +", ": ", lines[-1])
 
 
 def parse_backup(key: str, info: bytes) -> BaseBackup:
-    """Return what a backup.info says. One that is cut short counts as unfinished."""
+    """Return the base backup whose backup.info has this key and content. A truncated file means an unfinished backup."""
     generation, _, name, *_ = key.split("/")
     fields = dict(re.findall(r"(?m)^(\w+)=(.*)$", info.decode(errors="replace")))
     if fields.get("status") == "DONE":

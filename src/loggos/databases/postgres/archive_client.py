@@ -1,6 +1,8 @@
-"""The four S3 requests that a launcher sends to the cluster's own S3 server, with Signature Version 4.
+"""A minimal S3 client for a database's *archive*, the bucket with its base backups and WAL. Every call blocks.
 
-botocore is not used here, because its import and its models would hold 40 MiB in every launcher. Every call blocks.
+The client reads, writes, deletes and lists objects on the cluster's own S3 server, and signs requests with Signature Version 4.
+It runs in the *launcher*, the process that supervises each PostgreSQL instance. botocore is not used, because its import and its
+service models would hold 40 MiB in every launcher.
 """
 
 from __future__ import annotations
@@ -19,11 +21,12 @@ from xml.etree import ElementTree
 
 READ_TIMEOUT_S: Final = 30
 ATTEMPTS: Final = 5
-FIRST_PAUSE_S: Final = 0.5  # it doubles, so that the attempts outlast an election or the restart of a node
+FIRST_PAUSE_S: Final = 0.5  # The pause doubles after each attempt, to outlast an election or the restart of a node.
 _ALGORITHM: Final = "AWS4-HMAC-SHA256"
 _REGION: Final = "us-east-1"
-_UNSIGNED: Final = "UNSIGNED-PAYLOAD"  # a CRC-32 protects the body instead, for a fraction of the CPU
+_UNSIGNED: Final = "UNSIGNED-PAYLOAD"  # The body is not signed. A CRC-32 protects it instead, for a fraction of the CPU time.
 
+# A response is the HTTP status and the body.
 Response = tuple[int, bytes]
 
 
@@ -36,7 +39,10 @@ class S3Error(OSError):
 
 
 class ArchiveClient:
-    """A client of one bucket. `variables` have the endpoint, the key and the CA. Threads may share it. Raises S3Error."""
+    """A client of one bucket, which threads may share. Its methods raise S3Error.
+
+    `variables` are AWS's environment variables with the endpoint, the access key and the CA bundle.
+    """
 
     def __init__(self, bucket: str, variables: Mapping[str, str], attempts: int = ATTEMPTS) -> None:
         self._bucket = bucket
@@ -44,7 +50,7 @@ class ArchiveClient:
         self._attempts = attempts
         self._endpoint = urlsplit(variables["AWS_ENDPOINT_URL"])
         self._context: ssl.SSLContext | None = None
-        self._unused: list[http.client.HTTPConnection] = []
+        self._unused: list[http.client.HTTPConnection] = []  # These idle connections are kept for later requests.
 
     def close(self) -> None:
         """Close the connections that no request uses."""
@@ -52,7 +58,7 @@ class ArchiveClient:
             self._unused.pop().close()
 
     def read(self, key: str, start: int) -> bytes:
-        """Return an object from an offset on, or with a negative one its last bytes."""
+        """Return an object's content from the offset `start` on. A negative `start` returns that many bytes from the end."""
         span = f"bytes={start}" if start < 0 else f"bytes={start}-"
         return self._request("GET", key, headers={"range": span})
 
@@ -76,6 +82,7 @@ class ArchiveClient:
         return [entry.findtext("{*}Prefix", "").removesuffix("/") for entry in entries]
 
     def _list(self, element: str, query: dict[str, str]) -> Iterator[ElementTree.Element]:
+        """Yield the XML elements named `element` from all pages of a ListObjectsV2."""
         query = {**query, "list-type": "2"}
         while True:
             try:
@@ -90,6 +97,7 @@ class ArchiveClient:
     def _request(
         self, method: str, key: str, query: Mapping[str, str] = {}, headers: Mapping[str, str] = {}, body: bytes | None = None
     ) -> bytes:
+        """Return the body of a successful response. Network errors and 5xx responses are retried, and other failures are not."""
         path = quote(f"/{self._bucket}/{key}" if key else f"/{self._bucket}")
         parameters = "&".join(f"{name}={quote(value, safe='')}" for name, value in sorted(query.items()))
         target = f"{path}?{parameters}" if parameters else path
@@ -109,7 +117,10 @@ class ArchiveClient:
         raise failure
 
     def _send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> Response:
-        """Send a request. All of them are idempotent, so one that fails on a kept connection is repeated on another."""
+        """Send a request on an idle connection.
+
+        If there is none, or it has gone stale, use a fresh one: requests are idempotent.
+        """
         try:
             return self._exchange(self._unused.pop(), method, target, headers, body)
         except (IndexError, ConnectionError, ssl.SSLError):
@@ -118,11 +129,13 @@ class ArchiveClient:
     def _exchange(
         self, connection: http.client.HTTPConnection, method: str, target: str, headers: Mapping[str, str], body: bytes | None
     ) -> Response:
+        """Send one request and read its response. The connection is then kept for reuse, or closed if it has failed."""
         try:
             try:
                 connection.request(method, target, body, headers)
             except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
-                if connection.sock is None:  # otherwise the server has refused the body, and its response says why
+                # If the socket is still open, the server has refused the body, and its response says why.
+                if connection.sock is None:
                     raise
             response = connection.getresponse()
             content = response.read()
@@ -139,7 +152,7 @@ class ArchiveClient:
         return http.client.HTTPSConnection(self._endpoint.netloc, timeout=READ_TIMEOUT_S, context=self._context)
 
     def _signed(self, method: str, path: str, parameters: str, headers: Mapping[str, str]) -> dict[str, str]:
-        """Return the headers with their signature. Their names are in lower case, and `parameters` are sorted."""
+        """Return `headers` with the signature added. Their names must be in lower case, and the query `parameters` sorted."""
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         fields = {**headers, "host": self._endpoint.netloc, "x-amz-content-sha256": _UNSIGNED, "x-amz-date": timestamp}
         names = ";".join(sorted(fields))

@@ -1,4 +1,9 @@
-"""The CAs with which a node's relay verifies the instances of each database, whether PostgreSQL or Redis."""
+"""Provides the CA certificate with which a node's relay verifies the instances of each database, PostgreSQL or Redis.
+
+The *relay* forwards clients' connections from a local port to a database's primary. Each database has its own CA, which is
+derived from its *seed*: random bytes that the cluster stores as a *sealed* (encrypted) secret. The *agent* is the program that
+runs a node's tasks, and `agent.machine` is its copy of the cluster's replicated state.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Authorities:
-    """Derives each database's CA from its seed, a sealed secret of the cluster. A cache saves unsealing a seed again."""
+    """Derives and caches each database's CA. `keys` returns the node's keys, which decrypt the seeds."""
 
     def __init__(self, agent: Agent, keys: Callable[[], Sequence[bytes]]) -> None:
         self._agent = agent
@@ -25,8 +30,12 @@ class Authorities:
         self._derived = lru_cache(maxsize=WORKLOADS_MAX)(self._derive)
 
     def of(self, name: str) -> str:
-        """Return a database's CA as PEM, or "" while this node cannot read its seed, which the launches report."""
+        """Return a database's CA as PEM, or "" if its seed is missing or cannot be decrypted.
+
+        No error is raised here, because the start of any task that uses the database reports the same problem.
+        """
         secret = SEED_PREFIX + name
+        # Secrets are stored by name and version, and a seed is version 1.
         row = self._agent.machine.secrets.get((secret, 1))
         if row is None:
             return ""

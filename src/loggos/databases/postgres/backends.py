@@ -1,6 +1,8 @@
-"""The sessions of a PostgreSQL, as pg_stat_activity lists them, and the names by which they lead back to workloads.
+"""Queries the sessions of a PostgreSQL server from pg_stat_activity, and finds the workloads to which they belong.
 
-A task gets its name in $PGAPPNAME, which most drivers send as `application_name`. Any client can send another.
+A *workload* is a program that Loggos runs, and a *task* is one running copy of it. Loggos gives each task a name in $PGAPPNAME,
+which most drivers send as `application_name`: "WORKLOAD task ID", or "exec on WORKLOAD" for a user's interactive command. Any
+client can send another name, so names are untrusted. The reports on locks and on connections use this module.
 """
 
 from __future__ import annotations
@@ -13,14 +15,17 @@ import msgspec
 if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
 
-PROBE: Final = "loggos-probe"  # the application_name of the test commits
+PROBE: Final = "loggos-probe"  # This is the application_name of Loggos's health check, which makes test commits.
 NAME_CHARS_MAX: Final = 63  # PostgreSQL cuts a longer application_name
-BLOCKERS_MAX: Final = 20  # of one session. In a queue, each is blocked by all before it, so the whole lists grow quadratically
+# At most this many blockers are listed for a session. In a lock queue, each session is blocked by all that are ahead of it, so
+# complete lists would grow quadratically.
+BLOCKERS_MAX: Final = 20
 QUERY_CHARS_MAX: Final = 1_000
 _EXEC: Final = "exec on "
 _TASK: Final = re.compile(r"([a-z0-9][a-z0-9_.-]*) task [0-9]+")
 PREPARED: Final = 0  # the process id that PostgreSQL gives for any prepared transaction
-# An array of Backend. Of PostgreSQL's own processes, only those in a transaction can hold a lock.
+# This SQL expression returns an array of JSON objects with the fields of `Backend`. PostgreSQL's own processes are included only
+# while they are in a transaction, because they hold no lock otherwise. One entry stands for all prepared transactions.
 BACKENDS: Final = f"""ARRAY(SELECT jsonb_build_object(
   'pid', pid,
   'is_client', backend_type = 'client backend',
@@ -49,12 +54,13 @@ class Backend(msgspec.Struct, frozen=True):
     name: str = ""
     state: str = ""
     is_client: bool = True
-    open_s: float = 0.0  # the age of its transaction, or else of its state
-    lock: str = ""  # the type of the lock that it waits for
-    waited_s: float = 0.0
-    blockers: tuple[int, ...] = ()  # their process ids
+    open_s: float = 0.0  # This is the age of the session's transaction or, outside a transaction, of its state.
+    lock: str = ""  # This is the type of the lock that the session waits for, or "".
+    waited_s: float = 0.0  # The session has waited this long for that lock.
+    blockers: tuple[int, ...] = ()  # These are the process ids of the sessions that block this session.
     query: str = ""
-    awaits_standby: bool = False  # it has committed, and keeps its locks until the synchronous standby confirms that
+    # True if the session has committed, and keeps its locks until the synchronous standby confirms the commit.
+    awaits_standby: bool = False
 
 
 def client_name(spec: WorkloadSpec, task: int) -> str:
@@ -75,7 +81,10 @@ def is_known_name(name: str) -> bool:
 
 
 def harmless(text: str) -> str:
-    """Return a client's text without characters that are special in a shell, SQL or a message. As a LIKE pattern, it matches."""
+    """Return a client's text with "_" for each character that is special in a shell, in SQL or in a message.
+
+    In LIKE, "_" matches any character, so the result is also a pattern that matches the original text.
+    """
     return re.sub(r"[^A-Za-z0-9 .:/@-]", "_", text)
 
 

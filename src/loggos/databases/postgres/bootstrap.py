@@ -4,6 +4,12 @@ A *generation* is one line of a database's history, with its own Patroni scope a
 upgrade begins the next one, and it is *founded* once it may have accepted commits (generations.py). One replica fills the first
 data directory, by initdb or from an archive, and Patroni clones the others from it. The directory is prepared under the name
 `staging`, and is renamed into place only when it is complete. A volume's *label* is a file with the number of its generation.
+
+This code runs before Patroni starts, in the *launcher*: the main process of an *instance*, which is one replica of the database.
+The *archive* is the bucket with the base backups and the WAL. A generation's *holders* are the volumes that may have its data. A
+*copy* is a database that `loggos db restore` creates from the archive of another. *Modules* are extensions and preloaded
+libraries. An instance's `added_modules` are those that the database has not run with yet, and a start fails without them. A
+recovery clears that list, so that a missing module cannot prevent it.
 """
 
 from __future__ import annotations
@@ -46,26 +52,30 @@ from loggos.fleet.managed.postgres.names import (
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
-# It sorts by code point, so an index stays valid on a standby with another C library.
+# This locale sorts by code point, so an index stays valid on a standby with another C library.
 _LOCALE: Final = ("--locale=C", f"--lc-ctype={'en_US' if sys.platform == 'darwin' else 'C'}.UTF-8", "--encoding=UTF8")
 
 logger = logging.getLogger("loggos.fleet.postgres")
 
 
 def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[str, object], None]) -> Instance:
-    """Return the instance with its scope, once it has data or Patroni can clone a primary. Raises DatabaseError.
+    """Prepare the instance's volume so that Patroni can start, and return the instance with its generation as `scope`.
 
-    `publish` writes a value to a znode of the database. In a recovery, the result has no `added_modules`, so none is required.
+    There are three cases: the volume already has data; it stays empty, and Patroni will clone the primary; or this instance
+    creates the generation's first data. `publish` writes a value to a znode of the database. Raises DatabaseError.
     """
     generations = Generations(zookeeper, instance)
     label = instance.volume / "generation"
     if any(instance.data.glob("*")):
+        # `hold` registers this volume as a holder, and returns False if a later generation has begun.
         if not generations.hold(int(label.read_text())):
             remedy = f"delete it with `loggos volume rm {instance.name}/{instance.replica} --start-empty`"
             raise DatabaseError(f"the database was recovered without this volume: {remedy}")
-        added = () if instance.is_first_rollout else instance.added_modules  # which may be a recovery that was interrupted
+        # A database's first deployment may be a recovery that was interrupted, so it requires no module.
+        added = () if instance.is_first_rollout else instance.added_modules
         return replace(instance, scope=label.read_text(), added_modules=added)
     archive = Archive(archive_bucket(instance.name))
+    # This waits until there is a primary to clone, or until this volume is the only holder of the next generation.
     generation = generations.enter(archive.last_generation, is_copy=bool(instance.postgres.restore_from))
     instance = replace(instance, scope=str(generation.number))
     write_label(instance, generation.number)
@@ -76,6 +86,7 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
         return replace(instance, added_modules=()) if is_recovered else instance
     instance = _fill(instance, generation, archive, staging)
     if generation.founded:
+        # The generations in between were interrupted before they were founded, so no restore may use their base backups.
         archive.abandon(range(generation.founded + 1, generation.number))
     elif generation.is_copy:
         _suspend(instance, staging, publish)
@@ -90,13 +101,17 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
 
 
 def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[str, str]:
-    """Make stopped data fit to begin the instance's generation, and return the failures of `create_extensions`."""
+    """Set the passwords, roles and extensions in a stopped data directory, and take the generation's first base backup.
+
+    The backup precedes the first commit, so that every generation with commits can be recovered. Return the error of each
+    extension that could not be created. Raises DatabaseError if such an extension is among the `added_modules`.
+    """
     set_passwords(instance, directory)
     logger.warning("taking the first base backup of generation %d", int(instance.scope))
-    with running(instance, directory, {}):  # So a generation that has accepted a commit can always be recovered.
-        reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
+    with running(instance, directory, {}):
+        reconcile(instance.server, instance.logins)  # Recovered data has the logins of an earlier time, or of another database.
         reconcile_internal(partial(instance.server.sql, database="postgres"), instance.logins.internal)
-        # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
+        # This needs a running server. In single-user mode, an extension would get a system OID, and pg_dump would omit it.
         failures = create_extensions(instance.server, instance.postgres.extensions)
         if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
             raise DatabaseError(module_warnings(instance, required)[0])
@@ -114,7 +129,10 @@ def write_label(instance: Instance, generation: int) -> None:
 
 
 def _fill(instance: Instance, generation: Generation, archive: Archive, directory: Path) -> Instance:
-    """Recover from the database's archive or its source's. Run initdb only if it has never had any data."""
+    """Fill `directory` from the database's own archive or, for a copy, from its source's. Return the updated instance.
+
+    initdb runs only for a database that has never had any data. Raises DatabaseError if there was data that cannot be recovered.
+    """
     postgres = instance.postgres
     with archive.contents() as contents:
         plan = plan_recovery(contents, generation.founded)
@@ -148,18 +166,22 @@ def _restore_source(instance: Instance, directory: Path) -> Instance:
 
 
 def _suspend(instance: Instance, directory: Path, publish: Callable[[str, object], None]) -> None:
-    """Keep a copy from acting in its original's place, before any base backup has it."""
+    """Turn off a copy's subscriptions and scheduled jobs, so that it does not act in its original's place.
+
+    This precedes the first base backup, so that they stay off after any recovery of the copy.
+    """
     set_passwords(instance, directory)
     with running(instance, directory, {}):
         notices = suspend_activities(instance.server, instance.name)
-    if notices:  # An interrupted attempt may have turned them off, and published that.
+    if notices:  # An empty list must not replace the notices that an interrupted attempt has published.
         publish(SUSPENDED_ZNODE, notices)
 
 
 def checked(instance: Instance) -> Instance:
-    """Return the instance as its machine can run it, once its major version is known. Raises DatabaseError.
+    """Validate the instance's settings, and return the instance without the libraries that this machine lacks.
 
-    PostgreSQL rejects a bad setting here, which Patroni would drop with only a warning.
+    The major version must be known. `postgres -C` rejects a bad setting, which Patroni would drop with only a warning. Raises
+    DatabaseError.
     """
     options = [f"--{name}={value}" for name, value in tunable_settings(instance).items()]
     run([instance.bin / "postgres", "-C", "port", "-D", ".", f"--config_file={os.devnull}", *options])
@@ -174,7 +196,10 @@ def _sync(*paths: Path) -> None:
 
 
 def initdb(programs: Path, directory: Path, *options: str) -> None:
-    """Create data with the locale and the checksums of every database, as pg_upgrade demands. Raises DatabaseError."""
+    """Run initdb with the locale and the checksums that all databases share, since pg_upgrade needs them to match.
+
+    `programs` is the folder with PostgreSQL's programs. Raises DatabaseError.
+    """
     run([programs / "initdb", f"--username={SUPERUSER}", "--auth=reject", "--data-checksums", *_LOCALE, *options, directory])
 
 
@@ -182,7 +207,8 @@ def initialize(instance: Instance, directory: Path) -> None:
     """Run initdb, and create the roles and the application's database. Raises DatabaseError."""
     initdb(instance.bin, directory)
     roles = f"CREATE ROLE {REPLICATOR} LOGIN REPLICATION;\nCREATE ROLE {OWNER} LOGIN;\n"
-    roles += f"ALTER ROLE {OWNER} SET tcp_user_timeout = 0;\n"  # it would also end a client that pauses while it reads
+    # The server's TCP timeout is meant for frozen standbys, but would also disconnect a client that pauses while it reads.
+    roles += f"ALTER ROLE {OWNER} SET tcp_user_timeout = 0;\n"
     _run_offline(instance, directory, "postgres", f"{roles}CREATE DATABASE {DATABASE} OWNER {OWNER};\n")
 
 
@@ -199,5 +225,6 @@ def _run_offline(instance: Instance, directory: Path, database: str, lines: str)
     libraries = dict(instance.postgres.settings).get("shared_preload_libraries", "")
     options = ["--exit_on_error=on", "--synchronous_commit=local", f"--shared_preload_libraries={libraries}"]
     options += [f"--{name}={value}" for name, value in instance.postgres.settings if name == "max_prepared_transactions"]
-    quiet = ["--log_min_error_statement=panic", "--log_statement=none", "--log_checkpoints=off"]  # statements have passwords
+    # The statements contain password verifiers, which must not be logged.
+    quiet = ["--log_min_error_statement=panic", "--log_statement=none", "--log_checkpoints=off"]
     run([instance.bin / "postgres", "--single", "-D", directory, *options, *quiet, database], lines)

@@ -1,8 +1,10 @@
-"""Runs PostgreSQL's clients in a session: pg_dump, `import`, and every command of the superuser (docs/decisions/databases.md).
+"""Wraps the PostgreSQL clients that `loggos db` runs for a user: pg_dump, `import`, and every command of the superuser.
 
-    python -m loggos.fleet.postgres.clients COMMAND [OPTION ...]
+Such a command runs on a node as a temporary task, a *session*, with libpq's variables already set. The node starts it as `python
+-m loggos.fleet.postgres.clients COMMAND [OPTION ...]`. The command `import` loads a dump from standard input.
 
-The launch step puts it before such a command (sessions.py).
+The *owner* is the application's role, which owns the database, and so can change the database's settings. This wrapper keeps
+those settings from affecting the superuser, and rewrites a dump so that the owner can load it.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ from loggos.databases.postgres.importer import load
 from loggos.databases.postgres.programs import DatabaseError, run
 from loggos.fleet.managed.postgres.names import DATABASE, OWNER, SUPERUSER
 
-# With any schema of the owner in search_path, its functions and operators could take the place of the system's (CVE-2018-1058).
+# The superuser's sessions always have these settings. With any schema of the owner in search_path, the owner's functions and
+# operators could take the place of the system's (CVE-2018-1058).
 _SETTINGS: Final = {
     "search_path": "",
     "session_authorization": SUPERUSER,
@@ -31,6 +34,8 @@ _SETTINGS: Final = {
     "tcp_user_timeout": "0",
     "default_transaction_read_only": "off",  # so that the superuser can delete data on a full disk
 }
+# This query finds the settings that ALTER DATABASE SET has changed. It runs in the database postgres, so it returns the values
+# that they have without that change.
 _SET_BY_OWNER: Final = f"""
 SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AND lower(name) IN (
     SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase
@@ -38,8 +43,8 @@ SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AN
 """
 _WELCOME: Final = f"""You are the superuser. Your search_path is empty, so write public.orders for orders.
 What you create belongs to {SUPERUSER}, and the application cannot use it, unless you first run SET ROLE {OWNER}."""
-_WITHOUT: Final = "--without="
-# The first line ends a COPY that may be open.
+_WITHOUT: Final = "--without="  # This option of `import` names an extension or a schema to leave out.
+# This text is appended to an incomplete dump, so that loading the dump fails. Its first line ends a COPY that may be open.
 _FAILURE: Final = b"\\.\nDO $$BEGIN RAISE 'this dump is incomplete, because pg_dump failed'; END$$;\n"
 
 
@@ -56,7 +61,11 @@ def _options(settings: dict[str, str]) -> str:
 
 
 def dump(command: Sequence[str]) -> int:
-    """Run pg_dump. If it fails, a plain dump ends with an error, so that a psql that reads it fails too."""
+    """Run pg_dump, copy its output to standard output, and return its exit code.
+
+    A dump in plain SQL is rewritten for the owner. If pg_dump fails, such a dump ends with an error, so that a psql that reads it
+    fails too. Other formats pass unchanged.
+    """
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process, open(1, "wb", closefd=False) as output:
         source = cast(io.BufferedReader, process.stdout)
         is_plain = source.peek(1)[:1] in (b"-", b"")  # a script begins with a comment, unlike an archive
@@ -77,7 +86,9 @@ def main(command: Sequence[str]) -> int:
     """Run a command with the session's variables, and return its exit code. Raises DatabaseError."""
     if os.environ["PGUSER"] == SUPERUSER:
         settings = _superuser_settings()
-        if command[0] == "import":  # Its script empties the path, and PostGIS adds its schemas to the application's.
+        # An import empties the search path itself. It must begin with the application's path, because PostGIS adds its schemas to
+        # the session's initial path, and stores the result for the database.
+        if command[0] == "import":
             del settings["search_path"]
         os.environ["PGOPTIONS"] = _options(settings)
     if command[0] == "pg_dump":
@@ -88,7 +99,7 @@ def main(command: Sequence[str]) -> int:
         return 0
     if os.isatty(0) and len(command) == 1:
         print(_WELCOME, flush=True)
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # which Python ignores
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores SIGPIPE, and the command would inherit that.
     return os.execvp(command[0], list(command))
 
 

@@ -2,6 +2,9 @@
 
 A dump holds no rows of materialized views, generated columns or indexes. They are computed again, and pg_dump's script does that
 with an empty search path and without the database's settings. Everything here runs after the application has become the owner.
+
+This is a late step of `loggos db import`, which loads a dump from another server, the *source*. `psql` is the import's open
+transaction. The returned sentences go into the import's report for the user.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
 _RESULT_SETTINGS: Final = (
     r"^(timezone|datestyle|intervalstyle|default_text_search_config|lc_\w+|extra_float_digits|bytea_output|[^=]+\.[^=]+)="
 )
+# For the rest of the transaction, this applies those of the database's settings that match the pattern $1.
 _USE_SETTINGS: Final = f"""
 SELECT set_config(split_part(entry, '=', 1), substr(entry, strpos(entry, '=') + 1), true)
 FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
@@ -29,7 +33,9 @@ SET LOCAL row_security = on;"""
 _REFRESH: Final = """
 SELECT pg_catalog.set_config('search_path', {path}, true); REFRESH MATERIALIZED VIEW {view}; SET LOCAL search_path TO ''
 """
-# Without citext's operators on the path, such a function compares its argument as text, and reports no error.
+# This query names the generated columns and indexes that call a function with a citext argument, if the function resolves
+# operators at run time and sets no search_path. Without citext's operators on the path, such a function compares its argument as
+# plain text, and reports no error.
 _COMPUTED_AS_TEXT: Final = """ARRAY(
     SELECT DISTINCT coalesce(
         (SELECT format('%s.%I', adrelid::regclass, attname) FROM pg_attrdef JOIN pg_attribute ON attrelid = adrelid
@@ -43,12 +49,13 @@ _COMPUTED_AS_TEXT: Final = """ARRAY(
 
 
 def refresh_views(psql: PsqlPipe, views: Sequence[str], search_path: str) -> list[str]:
-    """Fill these views in order, with the database's settings, and return a sentence for each that stays unfilled."""
+    """Refresh these materialized views in order, with the database's settings. Return a sentence for each that has failed."""
     psql.run(_USE_SETTINGS, _RESULT_SETTINGS)
+    # Quote the path as an SQL constant.
     path = decoded(literal(encoded(search_path)))
     differences = []
     for view in views:
-        if not psql.ask("to_regclass($1) IS NOT NULL", view):  # it was left out
+        if not psql.ask("to_regclass($1) IS NOT NULL", view):  # The import has left this view out.
             continue
         if error := psql.attempt(_REFRESH.format(path=path, view=view), "OTHERS"):
             differences.append(f"Queries of {view} fail until you run REFRESH MATERIALIZED VIEW, which has failed here: {error}.")

@@ -1,4 +1,9 @@
-"""Finds the clients that hold the connections of a PostgreSQL, and the command that frees them. This module is pure."""
+"""Works out which clients hold the connections of a PostgreSQL database, and words the advice for freeing them.
+
+The health check uses this when connections run short. A `Backend` is a row of pg_stat_activity. A *workload* is a program that
+Loggos runs, a *task* is one running copy of it, and a *service* is a long-running workload. A task's connections have the
+application_name "WORKLOAD task ID". Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +18,14 @@ from loggos.databases.postgres.backends import Backend, admin_command, harmless,
 from loggos.fleet.managed.postgres.names import KEEPER, SUPERUSER
 from loggos.fleet.managed.views import ServiceConnections
 
-HOLDERS_MAX: Final = 50  # in one report, which bounds its size
-NAMED_MAX: Final = 3  # in one sentence
+HOLDERS_MAX: Final = 50  # A health report lists at most this many holders, which bounds its size.
+NAMED_MAX: Final = 3  # A sentence names at most this many holders.
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """The connections of one user from one `workload`, or else with one application_name, which is `name`.
+    """A group of connections of one database user: those from one `workload`, or else those with the application_name `name`.
 
-    `user` and `name` have passed through `harmless`, so they can be shown and put into a command.
+    Special characters in `user` and `name` are replaced by "_", so both can be shown, and used as LIKE patterns in a command.
     """
 
     user: str
@@ -68,7 +73,7 @@ def holders_of(backends: Sequence[Backend]) -> tuple[Holder, ...]:
 
 
 def holders_sentence(holders: Sequence[Holder]) -> str:
-    """Return the largest holders in words."""
+    """Return a sentence that names the first holders and their numbers of connections."""
     return f"Of these, {'; '.join(map(str, holders[:NAMED_MAX]))}"
 
 
@@ -96,11 +101,14 @@ def freeing_remedy(database: str, holders: Sequence[Holder]) -> str:
 def service_connections(holders: Sequence[Holder], replicas: Mapping[str, int]) -> tuple[ServiceConnections, ...]:
     """Return the connections of the services that use a database, given the replicas that each of them runs.
 
+    Each result has the service's total, and the most connections that one of its replicas has.
+
     Some drivers send no application_name, and some programs send their own, so their connections lead to no workload. Those
     connections are divided evenly among the replicas of the services that have no named connection.
     """
     named = {name: [holder for holder in holders if holder.workload == name] for name in replicas}
     foreign = (holder for holder in holders if not holder.workload and not is_known_name(holder.name))
+    # SUPERUSER and KEEPER are the users with which Loggos itself signs in, so their connections belong to no service.
     unnamed_connections = sum(holder.count for holder in foreign if holder.user not in (SUPERUSER, KEEPER))
     sharing_replicas = sum(count for name, count in replicas.items() if not named[name])
     services = []

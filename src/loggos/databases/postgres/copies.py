@@ -1,9 +1,10 @@
-"""Turns off what would let a restored copy act in its original's place: subscriptions and scheduled jobs.
+"""Turns off what would let a restored copy of a PostgreSQL database act in its original's place.
 
-The changes are made in the catalogs, so they outlast restarts, fail-overs and the copy's own recoveries. Only its owner knows
-whether the original is gone, and turns them on again.
+Such *activities* are logical replication subscriptions and scheduled jobs. For example, a copy's subscription would share the
+original's replication slot. A publisher sends each change once, so each database would get only a part of the rows.
 
-A copy's subscription would share the original's slot. A publisher sends each change once, so each would get a part of the rows.
+The changes are made in the catalogs, so they outlast restarts, fail-overs and the copy's own recoveries. Only the user knows
+whether the original is gone, so the user gets a notice with the SQL that turns the activities on again.
 """
 
 from __future__ import annotations
@@ -15,14 +16,20 @@ from loggos.databases.postgres.server import Server
 from loggos.fleet.managed.postgres.names import DATABASE
 
 _TIMEOUT_S: Final = 60
-_DATABASES: Final = "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2"  # -2 is half dropped
-# No trigger runs, so no code of the owner's does, and an extension's library need not be installed.
+# A connection limit of -2 marks a database whose DROP was interrupted.
+_DATABASES: Final = "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2"
+# With the role "replica", no trigger fires. So none of the application's code runs, and an extension's library is not needed.
 _SESSION: Final = "SET default_transaction_read_only = off; SET session_replication_role = replica;\n"
+# This warning is part of the notice about subscriptions.
 _MISSED: Final = "Their publishers do not send again what the original has received since the time of this copy. "
 
 
 class _Activity(NamedTuple):
-    """`query` returns one row, or none: the names of what is active, the SQL that turns that off, and the SQL that undoes it."""
+    """One kind of activity. `noun` and `caveat` are its name and an optional warning in the notice for the user.
+
+    `query` returns no row if nothing of this kind is active. Otherwise its one row has the names of what is active, the SQL that
+    turns those off, and the SQL that turns them on again.
+    """
 
     extension: str  # the extension that provides it, or "" for PostgreSQL itself
     noun: str
@@ -72,7 +79,7 @@ _ACTIVITIES: Final = (
 
 
 def suspend_activities(server: Server, name: str) -> list[str]:
-    """Turn off the activities in each of a server's databases. Return a notice about each kind for the owner of the copy `name`.
+    """Turn off the activities in each of a server's databases. Return the notices for the user of the copy `name`.
 
     The server must run without background workers. Raises DatabaseError.
     """

@@ -1,4 +1,8 @@
-"""Reads an instance's statistics over one lasting connection, which the application cannot take away. Every call blocks."""
+"""Reads a PostgreSQL instance's statistics for its health check. Every call blocks.
+
+The reader keeps one psql process connected as the superuser, so it still works when the application has taken all connections. It
+connects to the database postgres, where the application's own settings do not apply.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,17 @@ from loggos.fleet.managed.postgres.names import DATABASE
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-_END: Final = "end of result"  # the line that psql prints after each query
+_END: Final = "end of result"  # psql prints this line after each query, to mark the end of the output.
 _ERROR_CHARS_MAX: Final = 500
 _OPTIONS: Final = (
     "-c search_path=pg_catalog -c statement_timeout=30s -c idle_session_timeout=0 -c default_transaction_read_only=off "
     "-c synchronous_commit=local -c client_min_messages=error -c jit=off"
 )
+# This query returns one JSON object with the fields of `Counters`. `limits` has the use and the limit of connections for the
+# server, the database and the application's user, and the row with the fewest left is reported. `ages` measures the distance to
+# wraparound. `transactions` has the open and the prepared ones, each with the statement that ends it. `slots` omits the
+# replication slots of the database's own standbys. `commit_path` changes when the server restarts, or gets another synchronous
+# standby. `own_wait` is the wait event of the health check's test commit.
 _COUNTERS: Final = f"""
 WITH clients AS (SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend'),
 limits(used, most) AS (
@@ -63,6 +72,7 @@ SELECT jsonb_build_object(
   'slots', ARRAY(SELECT slots FROM slots ORDER BY retained_bytes DESC))
 FROM limits ORDER BY most - used LIMIT 1
 """
+# This query returns the number of calls and the total seconds of each statement in the application's database.
 _STATEMENTS: Final = f"""
 SELECT coalesce(jsonb_object_agg(concat_ws(' ', userid, queryid), ARRAY[calls, total_exec_time / 1000]), '{{}}')
 FROM public.pg_stat_statements(false) JOIN pg_database ON oid = dbid WHERE datname = '{DATABASE}'
@@ -76,14 +86,17 @@ class CounterReader:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._psql: subprocess.Popen[str] | None = None
-        self._statements: dict[str, tuple[float, float]] | None = None  # each one's calls and total seconds at the last reading
+        self._statements: dict[str, tuple[float, float]] | None = None  # This is the last result of _STATEMENTS.
 
     def counters(self, login: str) -> Counters:
         """Return the present statistics, with the limits of the user `login`. Raises DatabaseError."""
         return self._query(f"\\set login {login}\n{_COUNTERS}", Counters)
 
     def slowest_s(self) -> float | None:
-        """Return the highest mean time of a statement since the previous call, or None without pg_stat_statements."""
+        """Return the highest mean time that any statement has had since the previous call.
+
+        The result is None at the first call, and if pg_stat_statements cannot be read.
+        """
         before = self._statements
         try:
             self._statements = self._query(_STATEMENTS, dict[str, tuple[float, float]])
@@ -99,7 +112,7 @@ class CounterReader:
         return max(means)
 
     def create_extension(self) -> None:
-        """Create pg_stat_statements where no dump of the owner's has it, if it is installed."""
+        """Create pg_stat_statements if it is installed. It goes into the database postgres, so that it is in no user's dump."""
         with suppress(DatabaseError):
             self._query("CREATE EXTENSION IF NOT EXISTS pg_stat_statements SCHEMA public; SELECT 1", int)
 
@@ -117,7 +130,8 @@ class CounterReader:
         try:
             psql = self._psql = self._psql or self._connect()
             assert psql.stdin is not None and psql.stdout is not None
-            psql.stdin.write(f"{text};\n\\warn {_END}\n")  # \echo would stay in a buffer
+            # The end mark goes to standard error, which shares the pipe. With \echo, it would stay in psql's buffer.
+            psql.stdin.write(f"{text};\n\\warn {_END}\n")
             psql.stdin.flush()
             while (line := psql.stdout.readline()) not in ("", f"{_END}\n"):
                 lines.append(line)

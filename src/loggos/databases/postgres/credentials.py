@@ -1,7 +1,10 @@
-"""Derives a database's passwords and its CA from one random seed.
+"""Derives a database's passwords and its certificate authority (CA) from its *seed*, one random secret that the cluster stores.
 
-The cluster's CA is not used, because each of its certificates identifies a node. Anyone with an instance's key also has the
-superuser's password, so an expiry would protect nothing, and the certificates have none.
+Every node can thus compute the same credentials, and none of them is stored. A *rotation* replaces the passwords. Rotations are
+numbered, and the number is an input of the derivation.
+
+The cluster's CA is not used, because each of its certificates identifies a node. The certificates here do not expire: anyone with
+a database server's key also has the superuser's password, so an expiry would protect nothing.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ _PASSWORD_BYTES: Final = 16
 
 @lru_cache(WORKLOADS_MAX)
 def _authority_of(secret: bytes) -> str:
-    """Derive a CA once. Another derivation has another signature, which would count as a change."""
+    """Return the CA certificate of a secret. It is cached, because each derivation has another signature, and looks changed."""
     from loggos.security.certificates import derived_authority
 
     return derived_authority(secret)
@@ -43,7 +46,12 @@ class Credentials:
         return self._derive(purpose)[:_PASSWORD_BYTES].hex()
 
     def logins(self, declared: Pairs, rotation: Rotation) -> Logins:
-        """Return who may sign in, given the declared roles."""
+        """Return the users and passwords that are valid at the present stage of `rotation`.
+
+        `declared` has the name and the access level of each role that the user has configured. OWNER, the application's role,
+        always exists. `rotation` supplies the numbers: `given` for the passwords that clients get, `accepted` for
+        all that must work, and `internal` for those that only Loggos and Patroni use.
+        """
 
         def login(role: str, number: int) -> Login:
             return Login(user_of(role, number), self.password(role, number))
@@ -60,7 +68,7 @@ class Credentials:
         return _authority_of(self._derive("authority"))
 
     def certificate(self, hosts: Iterable[str]) -> str:
-        """Return a fresh key and its certificate as PEM."""
+        """Return a fresh private key and a server certificate for `hosts`, signed by the database's CA, as PEM."""
         from loggos.security.certificates import issue_derived_certificate
 
         return issue_derived_certificate(self._derive("authority"), hosts)

@@ -1,6 +1,8 @@
-"""Remembers an instance's checksum failures until a check of all its pages passes.
+"""Detects damaged pages in a PostgreSQL instance, and reports them as a problem until a check of all pages passes.
 
-PostgreSQL's counter cannot serve as the state: a crash resets it, and a repair does not. So the state is a file in the volume.
+`Damage` is part of the instance's periodic health check. Once PostgreSQL has counted a checksum failure, it repeatedly runs
+`damaged_files`, which reads all pages with pg_basebackup. PostgreSQL's counter cannot serve as the state, because a crash resets
+the counter, and a repair does not. So the state is a file in the instance's volume.
 """
 
 from __future__ import annotations
@@ -29,23 +31,30 @@ from loggos.fleet.managed.views import Finding
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-CHECK_S: Final = 60  # between two checks of all pages, so that even a failure that does not recur lasts until an alert
-CHECK_SHARE: Final = 0.1  # of the time that checks may take
-NAMED_MAX: Final = 5  # damaged files in one message
-_BLACKHOLE_VERSION: Final = 15  # of PostgreSQL, from which pg_basebackup can discard its data in the server
+# Checks of all pages are at least this far apart. Two are needed to end the problem, so even a single failure is reported for
+# long enough to raise an alert.
+CHECK_S: Final = 60
+CHECK_SHARE: Final = 0.1  # Checks take at most this fraction of the time, so a large database is checked less often.
+NAMED_MAX: Final = 5  # A message names at most this many damaged files.
+_BLACKHOLE_VERSION: Final = 15  # From this version of PostgreSQL on, pg_basebackup can discard its data in the server.
 _PAGE_BYTES: Final = 8_192
+# This matches the file of a table or index: its number, optionally a fork (free space or visibility map), and a segment number.
 _RELATION_FILE: Final = re.compile(r"(\d+)(_fsm|_vm)?(\.\d+)?")
 _OPTIONS: Final = "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"
-_PAGE: Final = struct.Struct(f"=II6xH{_PAGE_BYTES - 16}x")  # the two halves of its WAL position, and pd_upper
+# This unpacks a page's header: the two halves of its WAL position (LSN), and pd_upper, which is 0 in a page that was never used.
+_PAGE: Final = struct.Struct(f"=II6xH{_PAGE_BYTES - 16}x")
+# This query returns the instance's latest WAL position as a number. No sound page has a later one.
 _POSITION: Final = """
 SELECT CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn())
             ELSE pg_current_wal_insert_lsn() END - '0/0'
 """
-# A check skips the pages that have changed since its checkpoint. A standby cannot make one, and has only its primary's last.
+# pg_basebackup skips the pages that have changed since its checkpoint, and this query returns the time of that checkpoint. A
+# primary makes one at once. A standby cannot, and has only its primary's last checkpoint.
 _CHECKPOINT_MS: Final = """
 SELECT (extract(epoch FROM CASE WHEN pg_is_in_recovery() THEN checkpoint_time ELSE now() END) * 1000)::bigint
 FROM pg_control_checkpoint()
 """
+# This query describes the table or index that is stored in a file.
 _RELATION: Final = """
 SELECT pg_describe_object('pg_class'::regclass, oid, 0) FROM pg_class
 WHERE oid = pg_filenode_relation(0, {node}) AND pg_relation_filepath(oid) = '{path}'
@@ -55,13 +64,13 @@ logger = logging.getLogger("loggos.fleet.postgres")
 
 
 class _State(msgspec.Struct, frozen=True):
-    failed_ms: int = 0  # the last failure that is known, also if it is repaired
+    failed_ms: int = 0  # This is the Unix time of the last known checksum failure, even if it has been repaired.
     is_damaged: bool = False
     places: tuple[str, ...] = ()  # the damaged tables, indexes or files
 
 
 class Damage:
-    """Tracks whether an instance has damaged pages. The launcher's probe calls `check` in each round."""
+    """Tracks whether an instance has damaged pages. The health check calls `check` with each reading of the statistics."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
@@ -72,9 +81,10 @@ class Damage:
         self._saved = self._state
         self._worker = Thread()
         self._due_s = 0.0
-        self._places: tuple[str, ...] | None = None  # the result of a check that has ended
-        self._checkpoint_ms = 0  # that check has covered the pages from before this time
-        self._checks = 0  # since the damage became known to this process
+        # The worker thread leaves the damaged places here, until `check` applies them.
+        self._places: tuple[str, ...] | None = None
+        self._checkpoint_ms = 0  # The worker's check has covered the pages that were written before this time.
+        self._checks = 0  # This counts the checks since this process learned of the damage.
 
     def check(self, counters: Counters, now_s: float) -> None:
         """Note further failures and the result of a check, and start the next check in the background if it is due."""
@@ -92,7 +102,11 @@ class Damage:
             self._save()
 
     def _apply_result(self, places: tuple[str, ...]) -> None:
-        """Take over what a check has found. The first check never ends the problem, so that it lasts until an alert."""
+        """Record the damaged places that a check has found.
+
+        Finding none ends the problem only if the check's checkpoint is later than the last failure. The first check never ends
+        the problem, so that an alert has time to fire.
+        """
         covers_last_failure = self._state.failed_ms < self._checkpoint_ms
         is_repaired = not places and self._checks > 1 and covers_last_failure
         self._state = replace(self._state, is_damaged=not is_repaired, places=places)
@@ -122,6 +136,7 @@ class Damage:
             yield Finding(DAMAGED, f"Database {name} has damaged pages", cause + places, remedy)
 
     def _check_pages(self, now_s: float) -> None:
+        """Check all pages in the worker thread, and schedule the next check."""
         began_s = time.monotonic()
         try:
             self._checkpoint_ms = int(self._instance.server.sql(_CHECKPOINT_MS, database="postgres"))
@@ -140,7 +155,7 @@ class Damage:
 
 def damaged_files(instance: Instance) -> list[str]:
     """Check all pages of a running instance, and return the files with damaged ones. Raises DatabaseError or OSError."""
-    # Without WAL, a base backup waits for the archiving of its last segment, which a standby cannot bring about.
+    # With --wal-method=none, pg_basebackup waits until its last segment is archived, which a standby cannot bring about.
     wal = "fetch" if (instance.data / "standby.signal").exists() else "none"
     has_blackhole = instance.server.version >= _BLACKHOLE_VERSION
     target = ("--target=blackhole",) if has_blackhole else ("--pgdata=-", "--format=tar")
@@ -155,7 +170,7 @@ def damaged_files(instance: Instance) -> list[str]:
 
 
 def _files_with_bad_headers(instance: Instance) -> list[str]:
-    """Return the files with a page whose header claims that it is from the future, or that it has never been used.
+    """Return the files with a page whose header has a future WAL position, or marks a page with content as never used.
 
     pg_basebackup skips such a page, so it does not notice that damage.
     """
@@ -163,10 +178,10 @@ def _files_with_bad_headers(instance: Instance) -> list[str]:
     suspects = []
     for path in paths:
         name = _RELATION_FILE.fullmatch(path.name)
-        # An unlogged relation has an init fork. It is in no backup, and its positions are made up.
+        # Unlogged relations, which have an init fork, are skipped. They are in no backup, and their WAL positions are made up.
         if name and path.with_name(f"{name[1]}_init") not in paths:
             suspects.append(path)
-    for _ in range(2):  # A page that is being written may be read torn.
+    for _ in range(2):  # A page that is being written may be read torn, so a file must fail twice.
         claims = {path: _highest_position(path) for path in suspects}
         present = int(instance.server.sql(_POSITION, database="postgres"))
         suspects = [path for path, claimed in claims.items() if claimed > present]

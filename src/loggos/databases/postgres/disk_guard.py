@@ -1,13 +1,18 @@
 """Stops a database's growth before its disk is full, so that it keeps answering reads (docs/decisions/disks.md).
 
-PostgreSQL stops when it cannot write WAL, and then nothing in it can be deleted. So an instance follows the free space:
+A `DiskGuard` runs with each *instance*, which is one replica of a PostgreSQL database under Patroni.
+
+PostgreSQL stops when it cannot write WAL, and then nothing in it can be deleted. So an instance reacts as space shrinks:
 
 1. READ_ONLY: further transactions are read-only by default (write_stop.py). The superuser's sessions override that.
 2. TERMINATING: the sessions that still write are ended, which rolls back only what was never acknowledged.
 3. With enough space, the first step is undone.
 
 Each WAL segment is a file, so a lack of inodes leads to step 1 too.
-The thresholds of the stages are a DiskLadder, which follows from the size of the disk.
+Before step 1, a disk's `Stage` is AMPLE or, if it is nearly full, TIGHT. A `DiskLadder` has the thresholds in free bytes, which
+follow from the disk's size: `warning` for TIGHT, `databases` for READ_ONLY, and `transactions` for TERMINATING. Writes resume
+only at its `margin` above the threshold, so that they do not flap. The instances share their stages through ZooKeeper.
+
 A primary also stops if all its standbys are short of space, because it cannot commit without one. If only its own disk is short,
 it hands over to its synchronous standby. The work has three threads, so that neither the cluster nor a checkpoint delays step 1.
 """
@@ -46,17 +51,21 @@ if TYPE_CHECKING:
 
     from loggos.databases.postgres.instance import Instance
 
-WRITE_BYTES_PER_S: Final = 1 << 30  # the fastest growth that is noticed before it has passed a threshold
-INODES_MIN: Final = 500  # for the WAL of running transactions and for a restart. Writes resume at twice as many
+WRITE_BYTES_PER_S: Final = 1 << 30  # Checks are timed so that even a writer at this rate is noticed at the threshold.
+# This many inodes are kept for the WAL of running transactions, and for a restart. Writes resume at twice as many.
+INODES_MIN: Final = 500
 CHECK_S_MIN: Final = 0.1
 CHECK_S_MAX: Final = 1.0
-REACTION_S: Final = 1.0  # allowed for the next check, a sign-in and the sessions' end, on a busy machine
-ROUND_S: Final = 3.0  # between two exchanges with the other instances
-MEASURE_S: Final = 10.0  # between two measurements of the tables, each of which examines all their files
-HANDOVER_S: Final = 10.0  # of shortage before a switchover. By then, standbys that fill at the same rate have reported that
+REACTION_S: Final = 1.0  # On a busy machine, it may take this long to check again, sign in, and end the writing sessions.
+ROUND_S: Final = 3.0  # An instance exchanges its stage with the other instances at this interval.
+MEASURE_S: Final = 10.0  # The tables are measured only at this interval, because a measurement examines all their files.
+# A primary waits this long before a switchover. By then, standbys whose disks fill at the same rate have reported their shortage.
+HANDOVER_S: Final = 10.0
 HANDOVER_RETRY_S: Final = 60.0
 SWITCHOVER_TIMEOUT_S: Final = 30
-CHECKPOINT_SEGMENTS: Final = 4  # archived since the last checkpoint, which itself makes PostgreSQL begin a segment
+# A checkpoint to free WAL is made once this many further segments are archived. Each checkpoint makes PostgreSQL begin a segment,
+# so the number is above 1.
+CHECKPOINT_SEGMENTS: Final = 4
 CHECKPOINT_TIMEOUT_S: Final = 600
 
 logger = logging.getLogger("loggos.postgres")
@@ -67,7 +76,7 @@ class Space(NamedTuple):
 
     free_bytes: int
     ladder: DiskLadder
-    free_inodes: float = inf  # on one that creates them as needed, such as Btrfs
+    free_inodes: float = inf  # This is infinite on a file system that creates inodes as needed, such as Btrfs.
 
     @classmethod
     def of(cls, path: Path) -> Space:
@@ -90,13 +99,16 @@ class Space(NamedTuple):
 
 
 class Growth:
-    """Follows how fast a disk fills although further writes are stopped."""
+    """Measures how fast the running transactions still fill a disk after it has passed the threshold for READ_ONLY."""
 
     def __init__(self) -> None:
-        self._readings: deque[tuple[float, int]] = deque()  # of the time and the free bytes
+        self._readings: deque[tuple[float, int]] = deque()  # Each reading is a monotonic time and the free bytes.
 
     def observe(self, space: Space, now_s: float) -> int:
-        """Record a reading, and return the bytes that were taken below the threshold for writes in the last REACTION_S."""
+        """Record a reading, and return by how many bytes the free space has shrunk in the last REACTION_S.
+
+        Only readings below the threshold for READ_ONLY count, and the result is 0 above it.
+        """
         readings = self._readings
         while readings:
             oldest_s, _ = readings[0]
@@ -111,7 +123,10 @@ class Growth:
 
 
 def stage_of(space: Space, is_stopped: bool, expected_bytes: int = 0) -> Stage:
-    """Return the stage of a disk, on which writes may already be stopped. Writers take `expected_bytes` before they end."""
+    """Return the stage of a disk. `is_stopped` says whether writes are already stopped.
+
+    `expected_bytes` is how much the running transactions are expected to write before they can be ended.
+    """
     if space.free_bytes - expected_bytes < space.ladder.transactions:
         return Stage.TERMINATING
     if space.lacks_bytes(is_stopped) or space.lacks_inodes(is_stopped):
@@ -120,20 +135,24 @@ def stage_of(space: Space, is_stopped: bool, expected_bytes: int = 0) -> Stage:
 
 
 def effective_stage(own: Stage, standbys: Collection[Stage]) -> Stage:
-    """Return the stage by which a primary acts. One standby with space is enough for its commits."""
+    """Return the stage by which a primary acts: the worse of its own and its best standby's, since one standby is enough."""
     return max(own, min(standbys, default=Stage.AMPLE))
 
 
 def is_counted(stage: Stage, *, is_running: bool, was_counted: bool) -> bool:
-    """Return whether the other instances count an instance's stage.
+    """Return whether an instance publishes its stage, so that the primary takes it into account.
 
-    No commit waits for a standby that is being cloned. A full one still counts while it restarts, or writes would resume briefly.
+    An instance whose PostgreSQL is not running, such as a standby that is being cloned, does not count: no commit waits for it.
+    But a full standby keeps counting while it restarts, or the primary would briefly resume its writes.
     """
     return is_running or (was_counted and stage >= Stage.READ_ONLY)
 
 
 def shortage_finding(name: str, space: Space, reason: str) -> Finding | None:
-    """Return the problem of a primary whose writes are stopped for lack of space. `reason` is that of `write_stop`."""
+    """Return the problem to report if the primary of the database `name` lacks disk space, or None.
+
+    `reason` says why writes are stopped: `write_stop.OWN` for this disk, `write_stop.STANDBYS` for the standbys' disks, or "".
+    """
     is_stopped = reason == write_stop.OWN
     if space.lacks_inodes(is_stopped) and not space.lacks_bytes(is_stopped):
         cause = f"The disk of its primary's volume has {space.free_inodes} inodes left. It is read-only until there are more"
@@ -153,21 +172,24 @@ def shortage_finding(name: str, space: Space, reason: str) -> Finding | None:
 
 
 class DiskGuard:
-    """Runs beside every instance. `on_resume` is called when writes resume."""
+    """Watches one instance's disk in the threads `_check`, `_exchange` and `_relieve`.
+
+    It calls `on_resume` when writes resume.
+    """
 
     def __init__(self, instance: Instance, zookeeper: KazooClient, on_resume: Callable[[], None]) -> None:
         self._instance = instance
         self._zookeeper = zookeeper
         self._on_resume = on_resume
         self._own_stage = Stage.READ_ONLY if write_stop.stop_reason(instance.data) == write_stop.OWN else Stage.AMPLE
-        self._others: dict[int, Stage] = {}  # by replica
+        self._others: dict[int, Stage] = {}  # These are the stages of the other instances, by replica number.
         self._growth = Growth()
-        self._is_short = Event()
+        self._is_short = Event()  # This is set while the instance's own stage is worse than AMPLE.
         self._usage = DatabaseUsage()
         self._is_counted = False
         self._published = b""
         self._handover_s: float | None = None  # when a switchover is due
-        self._archived = 0  # the archived segments that the last checkpoint has left
+        self._archived = 0  # This many archived segments were still on the disk after the last checkpoint.
         self._failures: dict[str, str] = {}  # the last error of each step, so that it is logged only once
 
     def start(self) -> None:
@@ -226,7 +248,10 @@ class DiskGuard:
         return terminate_writers(replace(server, host=socket_folder() or server.host))
 
     def _exchange(self) -> float:
-        """Read the other instances' stages, and publish this one's. Each is in the name of an ephemeral znode."""
+        """Read the other instances' stages, and publish this instance's.
+
+        Each instance has one ephemeral znode. Its name has the replica and the stage, and its data says what takes the space.
+        """
         zookeeper = self._zookeeper
         replica = self._instance.replica
         parent = f"{self._instance.namespace}/{SPACE_ZNODE}"
@@ -252,12 +277,12 @@ class DiskGuard:
         return ROUND_S
 
     def _relieve(self) -> float:
-        """While the disk is short, measure what fills it, and do what a primary can to get out."""
+        """While the disk is short, measure what fills it. A read-only primary also tries a switchover, and frees archived WAL."""
         if self._own_stage < Stage.READ_ONLY or not self._is_primary:
             self._handover_s = None
             self._archived = 0
         self._is_short.wait()
-        with suppress(DatabaseError):  # the last result stays
+        with suppress(DatabaseError):  # After a failure, the previous measurement stays.
             self._usage = measure_usage(self._instance.server, self._instance.data)
         if self._own_stage >= Stage.READ_ONLY and self._is_primary:
             self._hand_over_if_due()
@@ -277,6 +302,7 @@ class DiskGuard:
             if (member["role"], member["state"]) == ("sync_standby", "streaming") and member["name"] in with_space:
                 self._handover_s = now_s + HANDOVER_RETRY_S
                 logger.warning("handing over to %s, whose disk has space", member["name"])
+                # This makes the nodes hold clients' further connections during the switchover.
                 end_leases(server)
                 request = {"leader": member_name(self._instance.replica), "candidate": member["name"]}
                 server.api("/switchover", request, SWITCHOVER_TIMEOUT_S)

@@ -1,4 +1,7 @@
-"""Finds what takes an instance's disk space, and ends the sessions that take more (disk_guard.py). Every call blocks."""
+"""Finds what takes a PostgreSQL instance's disk space, and ends the sessions that are taking more.
+
+The instance's disk guard calls these functions when the disk is nearly full. Every call blocks.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +21,13 @@ from loggos.fleet.managed.postgres.disk_record import DatabaseUsage
 if TYPE_CHECKING:
     from loggos.databases.postgres.server import Server
 
-# Not pg_ls_tmpdir(), which omits the folders in which parallel queries keep their files.
+# This folder is read directly, because pg_ls_tmpdir() omits the subfolders in which parallel queries keep their files.
 _TEMPORARY_FOLDER: Final = "base/pgsql_tmp"
 _TEMPORARY_NAME: Final = r"^pgsql_tmp(\d+)"  # the number is the process id
-# A cancellation would acknowledge a commit that waits for its standby, and would leave an idle transaction its locks.
+# This query ends the sessions that have written (they have a transaction id) or that use temporary files, and autovacuum. It
+# spares the superuser, who may be freeing space, and commits that only wait for their standby (SyncRep). Sessions are terminated
+# and not cancelled: a cancellation would acknowledge a commit that waits for its standby, and would leave an idle transaction its
+# locks.
 _TERMINATE: Final = f"""
 SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity LEFT JOIN pg_roles ON pg_roles.oid = usesysid
 WHERE wait_event IS DISTINCT FROM 'SyncRep' AND NOT (backend_type IN ('client backend', 'parallel worker') AND rolsuper)
@@ -29,7 +35,9 @@ WHERE wait_event IS DISTINCT FROM 'SyncRep' AND NOT (backend_type IN ('client ba
        OR state = 'active' AND pid::text IN (
          SELECT substring(name FROM '{_TEMPORARY_NAME}') FROM pg_ls_dir('{_TEMPORARY_FOLDER}', true, false) name))
 """
-# A table's size needs a lock on it, so one that is locked exclusively counts with the planner's estimate.
+# This query returns the fields of `DatabaseUsage`: the largest table, the tables whose foreign keys lead to it (which a TRUNCATE
+# must name too), the replication slot that retains the most WAL apart from the standbys' slots, and the size of the WAL.
+# Measuring a table needs a lock, so for an exclusively locked table, the planner's estimate in pages of 8 KiB is used.
 _USAGE: Final = f"""
 SET lock_timeout = '1s';
 WITH RECURSIVE locked AS (SELECT relation FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND relation IS NOT NULL),
@@ -60,7 +68,7 @@ def terminate_writers(server: Server) -> int:
 
 
 def measure_usage(server: Server, data: Path) -> DatabaseUsage:
-    """Return what takes the space of the instance with this data directory. Raises DatabaseError."""
+    """Return the largest table, the WAL and the temporary files of the instance in the directory `data`. Raises DatabaseError."""
     usage = msgspec.json.decode(server.sql(_USAGE), type=DatabaseUsage)
     by_pid = _temporary_bytes(data / _TEMPORARY_FOLDER)
     return replace(usage, temporary_bytes=by_pid.total(), temporary_pid=max(by_pid, key=by_pid.__getitem__, default=0))
@@ -72,6 +80,6 @@ def _temporary_bytes(folder: Path) -> Counter[int]:
     for parent, _, names in os.walk(folder):
         for path in (Path(parent, name) for name in names):
             if owner := re.match(_TEMPORARY_NAME, str(path.relative_to(folder))):
-                with suppress(FileNotFoundError):  # its query has ended
+                with suppress(FileNotFoundError):  # The file's query may have ended meanwhile.
                     by_pid[int(owner[1])] += path.stat().st_size
     return by_pid

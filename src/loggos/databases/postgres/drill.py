@@ -1,8 +1,11 @@
-"""The main process of a drill's task. A *drill* tests a backup: it recovers the newest base backup, and checks the copy.
+"""The main process of a *drill*, a temporary task that tests a backup of a PostgreSQL database.
 
-The copy is in the task's working directory, which the runner deletes. It listens only on a socket in there.
-The process reads a Request from standard input, answers READY, and begins when its input ends. It writes its progress and finally
-its report to standard output, as one Message of JSON on each line.
+The drill recovers the newest base backup and its WAL into a scratch *copy*, and checks the copy's tables, indexes and pages. It
+also runs `drill_query`, an optional query that the user has configured, as OWNER, which is the application's role. The copy is in
+the task's working directory, which the node deletes afterwards. The copy listens only on a socket in that directory.
+
+The process reads a Request from standard input, and answers READY. The caller then puts the backup into the task's bucket, and
+closes the input, which starts the drill. Progress and the final report go to standard output, as one JSON Message on each line.
 """
 
 from __future__ import annotations
@@ -31,16 +34,16 @@ from loggos.databases.postgres.recovery import GapError, last_commit, recover_fr
 from loggos.fleet.managed.postgres.drill_task import MEMORY_MIB, MEMORY_VARIABLE, READY, DrillReport, Message, Request
 from loggos.fleet.managed.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
 
-RESERVE_BYTES: Final = 512 << 20  # stays free, which is more than a node needs to take further tasks
-QUERY_S: Final = 600  # the timeout of the owner's drill_query
-_CHECKER_CHARS_MAX: Final = 4_000  # of a checker's output that are read
-_TRANSACTION_TIMEOUT_VERSION: Final = 17  # of PostgreSQL, which added that setting
+RESERVE_BYTES: Final = 512 << 20  # The drill leaves this much of the disk free, so that the node can still start other tasks.
+QUERY_S: Final = 600  # drill_query times out after this long.
+_CHECKER_CHARS_MAX: Final = 4_000  # Only this much of the output of pg_amcheck or pg_checksums is read.
+_TRANSACTION_TIMEOUT_VERSION: Final = 17  # This version of PostgreSQL added the setting transaction_timeout.
 # The outputs of `check_query`'s statement that mean a failure, and the words for each.
 _FAILING_ROWS: Final = {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}
 _DATA: Final = Path("pgdata")
 _PORT: Final = "5432"  # only names the socket
 _SETTINGS: Final = {
-    # Nothing in the copy acts by itself. Background workers are how subscriptions, pg_cron and the like would.
+    # The copy must not affect anything outside it. Without background workers, no subscription or pg_cron job runs.
     "archive_mode": "off",
     "archive_cleanup_command": "",
     "recovery_end_command": "",
@@ -50,7 +53,7 @@ _SETTINGS: Final = {
     "listen_addresses": "",
     "unix_socket_directories": ".",
     "ssl": "off",
-    # No setting of the owner's may hide damage, or exceed the task's memory.
+    # None of the user's settings may hide damage, or exceed the task's memory.
     "ignore_checksum_failure": "off",
     "ignore_invalid_pages": "off",
     "zero_damaged_pages": "off",
@@ -59,13 +62,14 @@ _SETTINGS: Final = {
     "huge_pages": "off",
     "dynamic_shared_memory_type": "mmap",  # so that a kill leaves nothing in /dev/shm
 }
-# These keep their defaults, because 5,000 connections take a third of the task's memory.
+# The user's values of these settings are dropped, because 5,000 connections would take a third of the task's memory.
 _CONNECTIONS: Final = ("max_connections", "reserved_connections", "superuser_reserved_connections")
 _SUPERUSER_OPTIONS: Final = (
     "-c search_path=pg_catalog -c lock_timeout=60s -c default_transaction_read_only=off -c role=none -c local_preload_libraries= "
     "-c statement_timeout=0 -c session_replication_role=replica"  # so that no event trigger runs
 )
-# pg_amcheck empties the search path, but up to version 16 the function of an index may rely on the application's.
+# pg_amcheck empties the search path, but up to version 16 the function of an index may rely on the application's path. So this
+# gives each such function that sets no path one with all schemas, beginning with public.
 _FIX_SEARCH_PATHS: Final = """
 DO $$ DECLARE routine regprocedure; path text; BEGIN
   SELECT string_agg(quote_ident(nspname), ',' ORDER BY nspname <> 'public') INTO path FROM pg_namespace WHERE nspname !~ '^pg_';
@@ -74,17 +78,18 @@ DO $$ DECLARE routine regprocedure; path text; BEGIN
   LOOP EXECUTE format('ALTER FUNCTION %s SET search_path = %s', routine, path); END LOOP;
 END $$
 """
-# pg_amcheck opens only tables and B-trees, and takes an empty file for an empty table.
+# This query finds a relation whose file is missing, or is empty although its statistics count rows. pg_amcheck would miss that,
+# because it opens only tables and B-trees, and takes an empty file for an empty table.
 _LOST_FILES: Final = """
 SELECT format('the file of %s is %s', oid::regclass,
               CASE WHEN size IS NULL THEN 'missing' ELSE 'empty, but its statistics count rows: if it has none, ANALYZE it' END)
 FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
 WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
 """
-# The errors that are caused by the node or by the owner's query, and so do not show that the backup is damaged.
+# The errors that are caused by the node or by the user's query, and so do not show that the backup is damaged.
 _NOT_THE_BACKUP: Final = re.compile(
     r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
-    r"|could not access file|could not load library|lock timeout"  # the node lacks an extension; a prepared transaction
+    r"|could not access file|could not load library|lock timeout"  # a missing extension, or a prepared transaction's lock
     r"|drill_query has failed: (syntax error|cannot execute .+ in a read-only|canceling statement)"
 )
 
@@ -108,7 +113,7 @@ class _Copy:
         return run([self._bin / "psql", "-XAtqw", f"--dbname={DATABASE}", f"--command={text}"], env=self._login(user, options))
 
     def _check(self, program: str, *options: str) -> None:
-        """Run a checker, which may list any amount of damage, and raise the beginning of what it says."""
+        """Run one of PostgreSQL's checking programs. If it fails, raise DatabaseError with the beginning of its output."""
         with open("check.log", "w+", errors="replace") as output:
             login = self._login(SUPERUSER, _SUPERUSER_OPTIONS)
             if subprocess.call([self._bin / program, *options], env=login, stdout=output, stderr=output):
@@ -129,9 +134,10 @@ class _Copy:
         self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed")
 
     def check_query(self, query: str) -> None:
-        """Run the owner's query as the application."""
+        """Run drill_query read-only as the application. It fails if it returns no row, or the single value false, 0 or NULL."""
         options = f"-c default_transaction_read_only=on -c statement_timeout={QUERY_S}s"
         try:
+            # The constant first column distinguishes a row with NULL from no row, both of which psql prints as nothing.
             row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)
         except DatabaseError as error:
             raise DatabaseError(f"drill_query has failed: {str(error).partition('ERROR: ')[2] or error}") from None
@@ -144,16 +150,20 @@ class _Copy:
 
 
 def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
-    """Recover and check the copy. There is no second base backup to fall back on. Raises DatabaseError."""
+    """Recover the newest base backup with all its WAL, check the copy, and return the report. Raises DatabaseError.
+
+    Unlike a real recovery, this does not fall back on an earlier base backup. `send` receives the progress.
+    """
     began_s = time.monotonic()
     rules = Path("pg_hba.conf").absolute()
     rules.write_text("local all all trust\n")
-    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # an agent of 0.23 sets none
+    memory_mib = int(os.environ.get(MEMORY_VARIABLE, MEMORY_MIB))  # Nodes of release 0.23 do not set the variable.
     buffers = {"shared_buffers": f"{memory_mib // 4}MB", "maintenance_work_mem": f"{memory_mib // 8}MB"}
     settings = _SETTINGS | buffers | {"hba_file": str(rules)}
     passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
     kept = tuple((name, value) for name, value in request.postgres.settings if name not in _CONNECTIONS)
     postgres = replace(request.postgres, settings=kept)
+    # This describes the copy to the recovery code. Its `size_mib` only determines limits on the size of the WAL.
     instance = Instance(
         request.name,
         postgres,
@@ -187,12 +197,12 @@ def drill(request: Request, archive: Archive, send: Send) -> DrillReport:
 
 
 def _send(message: Message) -> None:
-    with suppress(OSError):  # the task is being stopped
+    with suppress(OSError):  # The output is closed if the task is being stopped.
         os.write(sys.stdout.fileno(), msgspec.json.encode(message) + b"\n")
 
 
 def _require_room(needed_bytes: int) -> None:
-    """End the task, whose other processes the runner then kills, before it can fill the node's disk."""
+    """Report a failure and exit unless the disk has `needed_bytes` and the reserve free. The node then kills the children."""
     free_bytes = shutil.disk_usage(".").free
     if free_bytes < needed_bytes + RESERVE_BYTES:
         need = f"{format_size(needed_bytes)} besides a reserve" if needed_bytes else "a reserve"
@@ -205,7 +215,7 @@ def _require_room(needed_bytes: int) -> None:
 def main() -> None:
     """Carry out the request on standard input."""
     os.umask(0o077)
-    # With a service that does not exist, libpq in the copy connects to nothing, as dblink and postgres_fdw would.
+    # PGSERVICE names a service that does not exist, so that dblink and postgres_fdw in the copy cannot connect to any server.
     os.environ.update(PORT=_PORT, PORT_PATRONI="0", PGSERVICE="a drill connects to no other server")
     request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
     try:
@@ -218,7 +228,8 @@ def main() -> None:
             with watching(lambda: _require_room(0)):
                 report = drill(request, archive, _send)
         except DatabaseError:
-            archive.last_generation()  # An outage of Loggos files would look like damage.
+            # If the bucket is unreachable, this raises an error that says so. Otherwise that outage would look like damage.
+            archive.last_generation()
             raise
     except DatabaseError as error:
         cause = error.cause if isinstance(error, GapError) else re.sub("^(psql|postgres) failed: .*FATAL: ", "", str(error))

@@ -1,7 +1,10 @@
 """Collects what a dump says about the database that it came from, and checks that the dump is whole.
 
-Only an archive, or a script made with --create, records the database's locale and settings. The statements that do so name the
-source's database and roles, so they are read here, and never run.
+`loggos db import` passes each statement of a pg_dump file to `Source` and to `Completeness`. The *source* is the database that
+was dumped. In the patterns here, `<name>` stands for an SQL identifier, with or without quotes.
+
+Only a dump in an archive format, or a script made with --create, records the database's locale and settings. The statements
+that do so name the source's database and roles, so they are read here, and never run.
 
 A file may hold several dumps of one database in a row, such as the roles, the schema and the data from Supabase's CLI.
 """
@@ -15,11 +18,12 @@ from typing import Final
 from loggos.databases.postgres.dump_text import decoded, name_of, pattern
 from loggos.databases.postgres.programs import DatabaseError
 
-PREAMBLE: Final = b"SET client_encoding = "  # among the first statements of every dump
-# The comment with which pg_dump, or pg_dumpall with "cluster", begins a dump. With "complete", it ends one.
+PREAMBLE: Final = b"SET client_encoding = "  # Every dump has this among its first statements.
+# A *mark* is the comment that begins a dump or, with "complete", ends it. The marks of pg_dumpall have the word "cluster".
 _MARK: Final = pattern(r"-- PostgreSQL database (cluster )?dump( complete)?\s*\Z")
 _VERSION: Final = pattern(r"-- Dumped from database version (\d+)")
 _CREATE_DATABASE: Final = pattern(r"CREATE DATABASE (<name>)(.*)")
+# pg_dump writes a \connect with a connection string (group 1) for an unusual database name, or else an identifier (group 2).
 _CONNECT: Final = pattern(r"""\\connect (?:-reuse-previous=on "dbname='(.*)'"|(<name>))\s*\Z""")
 _DATABASE_OWNER: Final = pattern(r"ALTER DATABASE (<name>) OWNER TO (<name>);")
 _TABLE_OWNER: Final = pattern(r"ALTER TABLE .* OWNER TO (<name>);\s*\Z")
@@ -27,6 +31,8 @@ _ASSIGNMENT: Final = r" SET (<name>(?:\.<name>)*) (?:TO|=) (.*);\s*\Z"
 _DATABASE_SETTING: Final = pattern(r"ALTER DATABASE (<name>)" + _ASSIGNMENT)
 _ROLE_SETTING: Final = pattern(r"ALTER ROLE (<name>)(?: IN DATABASE (<name>))?" + _ASSIGNMENT)
 _SCHEMA: Final = pattern(r"CREATE SCHEMA (?:IF NOT EXISTS )?(<name>)")
+# This matches what concerns the source's server and not the database's content: statements on databases, roles and tablespaces,
+# psql's \restrict, \unrestrict and \encoding, and RESET ALL.
 _OF_SERVER: Final = pattern(
     r"(?:CREATE|ALTER|DROP|COMMENT ON|SECURITY LABEL FOR <name> ON) (?:DATABASE|ROLE|TABLESPACE) "
     r"|UPDATE pg_catalog\.pg_database |\\(?:un)?restrict |\\encoding |RESET ALL;"
@@ -34,7 +40,7 @@ _OF_SERVER: Final = pattern(
 _NO_END: Final = 'it lacks the last line of a dump, "PostgreSQL database dump complete": make the dump again'
 _OTHER_DATABASE: Final = "it changes to another database, or has a command of psql: dump one database with pg_dump"
 
-Settings = dict[str, str]  # each value is SQL
+Settings = dict[str, str]  # This maps a setting's name to its value, which is written as SQL.
 
 
 @dataclass
@@ -48,11 +54,15 @@ class SourceDatabase:
 
 
 class Completeness:
-    """Follows the lines with which pg_dump begins and ends a dump. Some tools delete them, because they are comments."""
+    """Detects a truncated dump, by checking that each line that begins a dump has its closing line.
+
+    The pairs are the marks of pg_dump ("database"), those of pg_dumpall ("cluster"), and psql's \\restrict and \\unrestrict
+    ("restriction"). Some tools delete the marks, because they are comments. Such a dump is accepted, but `is_proven` is False.
+    """
 
     def __init__(self) -> None:
         self.is_proven = True  # every dump in the file has had a line that marks its end
-        self._awaited: set[str] = set()  # the kinds of end that are due
+        self._awaited: set[str] = set()  # These kinds of pair have been opened, and not closed yet.
         self._is_unmarked = False  # a dump has begun without a mark, so it may end without one
         self._has_ended = False
 
@@ -72,7 +82,7 @@ class Completeness:
         elif statement.startswith(PREAMBLE) and not self._awaited:
             self._leave_dump()
             self._is_unmarked = True
-        elif statement.startswith(b"RESET ALL;") and self._is_unmarked:  # with which Supabase's CLI ends most files
+        elif statement.startswith(b"RESET ALL;") and self._is_unmarked:  # Supabase's CLI ends most files with this.
             self._end()
 
     def _leave_dump(self) -> None:
@@ -103,13 +113,14 @@ class Source:
     """What the statements that were read so far say about the source."""
 
     def __init__(self) -> None:
+        # This is the source's major version of PostgreSQL, or 0 if it is unknown.
         self.version = 0
         self.schemas: set[str] = set()
         self.has_roles = False
         self._table_owners: set[str] = set()
         self._databases: dict[str, SourceDatabase] = {}
-        self._role_settings: dict[str, Settings] = {}  # for all databases
-        self._is_cluster = False
+        self._role_settings: dict[str, Settings] = {}  # These settings of each role apply in all databases.
+        self._is_cluster = False  # This becomes true for the output of pg_dumpall.
         self._connected = ""  # the database that the last \connect has named
         self._loaded = ""  # the database whose objects the dump has
 
@@ -121,7 +132,7 @@ class Source:
 
     @property
     def owner(self) -> str:
-        """The role whose place the application takes, or "" if the dump does not show it."""
+        """The role that the application replaces: the database's owner, or else the only owner of tables, or else nothing."""
         if self.database.owner or len(self._table_owners) != 1:
             return self.database.owner
         return next(iter(self._table_owners))
@@ -133,7 +144,10 @@ class Source:
         return {role: everywhere.get(role, {}) | in_database.get(role, {}) for role in everywhere | in_database}
 
     def read(self, statement: bytes) -> bool:
-        """Take the next statement or line, and return whether it concerns only the source's server. Raises DatabaseError."""
+        """Learn from the next statement or line. Return True if it concerns only the source's server, and so must not be run.
+
+        Raises DatabaseError if the file has objects of several databases, or an unexpected command of psql.
+        """
         if _OF_SERVER.match(statement):
             self._read_property(statement)
             return True
@@ -158,13 +172,14 @@ class Source:
         return self._databases.setdefault(name, SourceDatabase())
 
     def _connect(self, command: bytes) -> None:
+        """Note the database that psql's command selects. Raises DatabaseError for another command, or an unknown database."""
         target = _CONNECT.match(command)
         if target is None:
             raise DatabaseError(_OTHER_DATABASE)
         connection_string, name = target.groups()
         if name:
             self._connected = name_of(name)
-        else:  # it is in an identifier's quotes, and has backslash escapes too
+        else:  # The connection string is quoted like an identifier, and has backslash escapes too.
             self._connected = re.sub(r"\\(.)", r"\1", name_of(b'"%s"' % connection_string))
         if self._connected not in self._databases and not self._is_cluster:
             raise DatabaseError(_OTHER_DATABASE)
@@ -173,6 +188,7 @@ class Source:
         """Record what a statement about a database or a role says."""
         if match := _CREATE_DATABASE.match(statement):
             database, options = match.groups()
+            # Each option is NAME = 'text' or NAME = word.
             self._database(name_of(database)).options = dict(re.findall(r"(\w+) = '?((?<=')[^']*|\w+)", decoded(options)))
         elif match := _DATABASE_OWNER.match(statement):
             database, owner = match.groups()

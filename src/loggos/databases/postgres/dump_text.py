@@ -1,6 +1,7 @@
-"""Splits the SQL that pg_dump writes into statements, and quotes names and texts.
+"""Splits the SQL that pg_dump writes into statements, and quotes names and texts. Imports and the rewriting of dumps use this.
 
-A dump has its source's encoding, so it stays bytes. `decoded` and `encoded` convert without a loss.
+A dump has the encoding of the database that it came from, so it is handled as bytes. `decoded` and `encoded` convert between
+bytes and str without a loss, even if the bytes are not UTF-8.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import IO, Final
 
 from loggos.databases.postgres.programs import DatabaseError
 
-DATA_BYTES_MAX: Final = 1 << 20  # read at a time, because a row may be larger than a session's memory
+DATA_BYTES_MAX: Final = 1 << 20  # Table data is read in parts of at most this size, because a row may exceed the memory limit.
 
 
 def pattern(text: str) -> re.Pattern[bytes]:
@@ -21,12 +22,15 @@ def pattern(text: str) -> re.Pattern[bytes]:
 
 
 NAME: Final = pattern("<name>")
-COPY: Final = pattern(r"(?i)\s*COPY\s.*\sFROM\s+stdin\b")
-# What matters for finding a statement's end: the start of a comment, a dollar quote, a quote, a backslash, or a semicolon.
+COPY: Final = pattern(r"(?i)\s*COPY\s.*\sFROM\s+stdin\b")  # This matches a COPY whose rows follow in the dump.
+# These tokens matter for finding a statement's end: a line comment, the start of a block comment, a dollar quote such as $body$
+# (unless it continues an identifier), a quote, a backslash, and a semicolon.
 _TOKEN: Final = pattern(r"""--.*|/\*|(?<![\w$\x80-\xff])\$[\w\x80-\xff]*\$|['"\\]|;\s*""")
-_MAY_NEST: Final = pattern(r"CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|RULE) ")  # these can contain other statements
-# Strings, quoted names, comments and dollar-quoted bodies.
+# These statements can contain other statements, and so semicolons outside any quotes.
+_MAY_NEST: Final = pattern(r"CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|RULE) ")
+# This matches the text that is not code: strings, quoted names, both kinds of comment, and dollar-quoted bodies.
 _NO_CODE: Final = pattern(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/|(?<![\w$])(\$[\w\x80-\xff]*\$).*?\1""")
+# This matches the END that closes a BEGIN ATOMIC. It follows a semicolon or ATOMIC, unlike the END of a CASE.
 _ATOMIC_END: Final = pattern(r"(?i)(?:;|\bATOMIC)\s*END\s*;\s*\Z")
 
 
@@ -39,7 +43,10 @@ class CutShortError(DatabaseError):
 
 
 def statements(source: IO[bytes]) -> Iterator[bytes]:
-    """Yield each statement, and each line between them. After a COPY, the caller reads `rows`. Raises DatabaseError."""
+    """Yield each statement, and each blank line, comment or command of psql between statements. Raises DatabaseError.
+
+    After a statement that matches COPY, the caller must consume `rows(source)` before it takes the next statement.
+    """
     begun: list[bytes] = []  # the earlier lines of the present statement
     closer = b""  # what ends the string, name or comment that is open
     for line in source:
@@ -66,6 +73,7 @@ def statements(source: IO[bytes]) -> Iterator[bytes]:
             begun.clear()
             start = position
             yield statement
+        # Keep the rest of the line for the unfinished statement, unless it is only a comment after a complete one.
         if begun or (start < len(line) and not line.startswith(b"--", start)):
             begun.append(line[start:])
     if begun:
@@ -93,7 +101,7 @@ def rows(source: IO[bytes]) -> Iterator[bytes]:
 
 
 def literal(text: bytes) -> bytes:
-    """Return a text as a constant of SQL."""
+    """Return a text as an SQL string constant, in the form E'...'."""
     return b"E'%s'" % text.replace(b"\\", b"\\\\").replace(b"'", b"''")
 
 
@@ -108,7 +116,7 @@ def name_of(identifier: bytes) -> str:
 
 
 def decoded(data: bytes) -> str:
-    """Return a part of a dump as a text."""
+    """Return a part of a dump as a str. Bytes that are not UTF-8 become surrogates, which `encoded` restores."""
     return data.decode(errors="surrogateescape")
 
 

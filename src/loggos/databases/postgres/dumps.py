@@ -5,6 +5,10 @@ server for `loggos db import`: it drops owners and grants, creates what the dump
 temporary superuser, whose objects then pass to the application.
 
 The patterns match only at the start of a statement, in pg_dump's own spelling, and never within a string or a function's body.
+
+OWNER is the application's role. The *source* is the server that was dumped, and a *provider* is a hosting service such as Heroku
+or Supabase. In a pattern, `<name>` stands for an SQL identifier. The output is input for psql, whose `\\gexec` runs the result of
+a query as a statement.
 """
 
 from __future__ import annotations
@@ -30,7 +34,8 @@ from loggos.databases.postgres.omissions import MISSING, TABLE, Omissions
 from loggos.databases.postgres.providers import Providers
 from loggos.fleet.managed.postgres.names import OWNER
 
-IMPORTER: Final = "loggos_import"  # a superuser that exists only within the transaction, so that REASSIGN OWNED finds its objects
+# This superuser exists only within the import's transaction. It creates the objects, so REASSIGN OWNED finds exactly those.
+IMPORTER: Final = "loggos_import"
 
 _SCHEMA: Final = pattern(r"\ACREATE SCHEMA (?!IF NOT EXISTS )")
 _OWNER: Final = pattern(r"ALTER .* OWNER TO (<name>);\s*\Z")
@@ -38,23 +43,29 @@ _EXTENSION: Final = pattern(r"CREATE EXTENSION IF NOT EXISTS (<name>) WITH SCHEM
 _PUBLICATION: Final = pattern(r"ALTER PUBLICATION (<name>) ADD ")
 _SUBSCRIPTION: Final = pattern(r"CREATE SUBSCRIPTION (<name>) .*\bconnect = false")
 _REFRESH: Final = pattern(r"REFRESH MATERIALIZED VIEW (<name>\.<name>);")
+# This captures the roles that a policy or a user mapping names, which must exist before it can be created.
 _ROLES: Final = pattern(
     r"CREATE (?:POLICY <name> ON <name>\.<name>(?: AS \w+)?(?: FOR \w+)? TO|USER MAPPING FOR) (<name>(?:, <name>)*)"
 )
+# These objects are created by the permanent superuser, and do not pass to the application.
 _SUPERUSER_OWNS: Final = pattern(r"CREATE (EXTENSION|EVENT TRIGGER|FOREIGN DATA WRAPPER|SUBSCRIPTION) ")
+# This is the only kind of REVOKE that is kept, since every role could otherwise run a function that the source had restricted.
 _RESTRICTION: Final = pattern(r"REVOKE ALL ON (FUNCTION|PROCEDURE) .* FROM PUBLIC;")
+# An import skips privileges, changes of the session's user, two settings that may not be valid here, and transaction control.
 _LEFT_OUT: Final = pattern(
     r"GRANT |REVOKE |ALTER DEFAULT PRIVILEGES |(RE)?SET SESSION AUTHORIZATION"
     r"|SET (default_tablespace|transaction_timeout) |BEGIN;|COMMIT;"
 )
-# SQL has no place for the schema of the "=" that these imply. With pg_dump's empty path, citext would be compared as text.
-# The function ll_to_earth of earthdistance 1.1, which indexes call, does not name its own schema either.
+# This matches definitions that use "=" implicitly: IS DISTINCT FROM, NULLIF, JOIN USING, a CASE with an operand, and IN. pg_dump
+# cannot name the operator's schema there, so with its empty search path, citext would be compared as plain text. The function
+# ll_to_earth of earthdistance 1.1, which indexes call, also needs its own schema on the path.
 _IMPLIED_OPERATOR: Final = pattern(
     r"(?:CREATE|ALTER) .*?(?: DISTINCT FROM |NULLIF\(|\bJOIN [^;]* USING \(|\bCASE (?!\s*WHEN)| IN \(|\bll_to_earth\b)"
 )
 _EMPTY_PATH: Final = b"SELECT pg_catalog.set_config('search_path', '', false);"
-# Such a statement gets the extensions' schemas as its path, except those with the application's code (CVE-2018-1058).
-# This setting then names the exceptions.
+# A statement that matches _IMPLIED_OPERATOR runs after _OPERATORS_PATH, which puts the extensions' schemas on the search path.
+# That omits each schema with a non-superuser's functions or operators, which could take over the superuser's session
+# (CVE-2018-1058). The omitted schemas are stored in this setting, for the import's report.
 UNSAFE_SCHEMAS: Final = "loggos.unsafe_schemas"
 _OPERATORS_PATH: Final = f"""
 WITH schemas AS (
@@ -67,7 +78,8 @@ SELECT set_config('search_path', coalesce(string_agg(name, ',') FILTER (WHERE is
     set_config('{UNSAFE_SCHEMAS}', string_agg(name, ', ') FILTER (WHERE NOT is_safe), true) FROM schemas;
 """
 _BEGIN: Final = f"SET search_path = ''; BEGIN; CREATE ROLE {IMPORTER} SUPERUSER; SET ROLE {IMPORTER};\n"
-# An event trigger also runs in the superuser's sessions, so the application must be unable to replace its function.
+# The caller runs this after the dump, to give the objects to the application. The functions of event triggers go to the superuser
+# instead: they also run in the superuser's sessions, so the application must be unable to replace them.
 FINISH: Final = f"""
 SET ROLE NONE; SET search_path = '';
 SELECT format('ALTER FUNCTION %s OWNER TO SESSION_USER', oid::regprocedure) FROM pg_proc
@@ -84,7 +96,7 @@ def rewritten(source: IO[bytes], rewrite: Callable[[bytes], bytes]) -> Iterator[
             yield rewrite(statement)
             if COPY.match(statement):
                 yield from rows(source)
-    except CutShortError as error:  # the program that wrote it reports why
+    except CutShortError as error:  # The rest of a truncated script is passed on. pg_dump itself reports why it has stopped.
         yield error.rest
 
 
@@ -94,20 +106,25 @@ def _unless(conditions: str, statement: bytes) -> bytes:
 
 
 def for_owner(statement: bytes) -> bytes:
-    """Return a statement so that it also succeeds where the superuser has created the extensions, with their schemas."""
+    """Adapt a statement so that the application's role can run it where the superuser already owns extensions and schemas."""
     if statement.startswith((b"COMMENT ON EXTENSION ", b"COMMENT ON SCHEMA ")):
         return _unless("insufficient_privilege", statement)
     return _SCHEMA.sub(b"CREATE SCHEMA IF NOT EXISTS ", statement)
 
 
 class Import:
-    """Turns any database's dump into a transaction of the superuser. After FINISH, the application owns its objects."""
+    """Turns any database's dump into a transaction of the superuser. After FINISH, the application owns its objects.
+
+    `omissions` takes over the statements that depend on extensions which the user has asked to leave out. The public attributes
+    describe what `script` has seen, for the import's report.
+    """
 
     def __init__(self, omissions: Omissions | None = None) -> None:
         self.tables = 0
-        self.roles: dict[str, bool] = {}  # those that policies and user mappings name, and whether each was an owner
+        # The roles that policies and user mappings name, each with whether it owned an object in the source.
+        self.roles: dict[str, bool] = {}
         self.extensions: list[str] = []
-        self.unfilled_views: list[str] = []  # materialized, in the order in which the caller must refresh them
+        self.unfilled_views: list[str] = []  # The caller must refresh these materialized views, in this order.
         self.source = Source()
         self._omissions = omissions
         self._completeness = Completeness()
@@ -121,7 +138,8 @@ class Import:
         yield _BEGIN.encode()
         for statement in statements(source):
             is_omitting = self._omissions is not None and self._omissions.is_active
-            if statement.startswith(b"INSERT INTO ") and not is_omitting:  # a dump may have one for each row
+            # This is a fast path, since a dump may have an INSERT for each row.
+            if statement.startswith(b"INSERT INTO ") and not is_omitting:
                 yield statement
                 continue
             if self._is_left_out(statement):
@@ -166,7 +184,7 @@ class Import:
         return bool(is_of_server or owner or is_replaced) or self._providers.is_left_out(statement)
 
     def _prerequisites(self, statement: bytes) -> Iterator[bytes]:
-        """Yield what creates the objects that a statement needs, and that the dump may lack."""
+        """Yield SQL that creates the roles, publications and functions which a statement needs, and which the dump may lack."""
         if roles := _ROLES.match(statement):
             yield from map(self._provide_role, NAME.findall(roles[1]))
         if publication := _PUBLICATION.match(statement):
@@ -175,12 +193,14 @@ class Import:
         yield from self._providers.functions(statement, self.source.schemas)
 
     def _context(self, statement: bytes) -> tuple[bytes, bytes]:
-        """Return what gives a statement another role or search path than the rest of the dump has, and what undoes that."""
-        if statement.startswith((_EMPTY_PATH, b"SET search_path ")):  # the latter in dumps from before 2018
+        """Return the SQL to run before and after a statement that needs another role or search path. Both are usually empty."""
+        # Dumps from before 2018 set a path with SET instead of emptying it.
+        if statement.startswith((_EMPTY_PATH, b"SET search_path ")):
             self._has_empty_path = statement.startswith(_EMPTY_PATH)
         if _SUPERUSER_OWNS.match(statement):
             return _as_role("NONE")
-        if statement.startswith(b"SELECT pg_catalog.lo_create("):  # REASSIGN OWNED would need a lock for each large object
+        # The application creates large objects itself, because REASSIGN OWNED would need a lock for each of them.
+        if statement.startswith(b"SELECT pg_catalog.lo_create("):
             return _as_role(OWNER)
         if self.extensions and self._has_empty_path and _IMPLIED_OPERATOR.match(statement):
             return _OPERATORS_PATH.encode(), _EMPTY_PATH + b"\n"
@@ -192,7 +212,7 @@ class Import:
             self.tables += 1
         if subscription := _SUBSCRIPTION.match(statement):
             self._subscriptions.append(name_of(subscription[1]))
-        if _RESTRICTION.match(statement):  # an extension of another version has other functions
+        if _RESTRICTION.match(statement):  # The function may be missing, if it belongs to another version of an extension.
             return _unless(MISSING, statement)
         if extension := _EXTENSION.match(statement):
             self.extensions.append(name_of(extension[1]))
@@ -200,7 +220,11 @@ class Import:
         return _SCHEMA.sub(b"CREATE SCHEMA IF NOT EXISTS ", statement)
 
     def _provide_role(self, quoted: bytes) -> bytes:
-        """Create a missing role, which cannot sign in. The application takes the place of a former owner in its policies."""
+        """Return SQL that creates a role without a login, if it is missing.
+
+        If the role owned objects in the source, the application becomes its member, so that its policies apply to the
+        application.
+        """
         name = unquoted(quoted)
         if name.lower() == b"public" or name == OWNER.encode():
             return b""
@@ -213,7 +237,7 @@ class Import:
 
 
 def _has_rows_to_skip(statement: bytes, source: IO[bytes]) -> bool:
-    """Consume the data of a COPY that is left out, and return whether it had a row. Any other statement may have had rows."""
+    """Consume the data of a COPY that is left out, and return whether it had a row. For any other statement, return True."""
     if not COPY.match(statement):
         return True
     parts = sum(1 for _ in rows(source))
@@ -231,13 +255,13 @@ def _run_if(condition: bytes, statement: bytes) -> bytes:
 
 
 def _provide_schema(schema: bytes) -> bytes:
-    """Create an extension's schema, which the dump lacks if it is the provider's."""
+    """Return SQL that creates an extension's schema if it is missing. A dump lacks the schemas that a provider has created."""
     create = b"CREATE SCHEMA %s; GRANT USAGE ON SCHEMA %s TO PUBLIC" % (schema, schema)
     return _run_if(b"pg_catalog.to_regnamespace(%s) IS NULL" % literal(schema), create)
 
 
 def _drop_misplaced(extension: bytes, schema: bytes) -> bytes:
-    """Drop an extension that exists in another schema than the one in which the dump refers to it. This fails if it is in use."""
+    """Return SQL that drops an extension if it exists in another schema than `schema`. That SQL fails if it is in use."""
     values = (b"DROP EXTENSION " + extension, unquoted(extension), schema)
     query = b"SELECT %s FROM pg_catalog.pg_extension WHERE extname = %s AND extnamespace <> %s::regnamespace \\gexec\n"
     return query % tuple(map(literal, values))

@@ -1,9 +1,11 @@
-"""What an instance's probe measures, what follows from it, and the report that it publishes (docs/decisions/databases.md).
+"""Defines what a PostgreSQL instance's health check measures and publishes, and derives problems from the measurements.
 
-The probe (probe.py) reads `Counters` from PostgreSQL. The functions here turn them into *findings*, which are problems with a
-cause and a remedy. The probe publishes those in a znode as `InstanceEvidence`, from which status.py derives the database's state.
+The health check, or *probe*, runs with each instance. It reads `Counters` from PostgreSQL, and on the primary it also signs in as
+the application and makes a test commit. The functions here turn the results into *findings*, which are problems with a cause and
+a remedy for the user. The probe publishes those in a znode as `InstanceEvidence`, its *report*. The database's state in `loggos
+db` follows from the reports. The parameter `name` is always the database's name.
 
-The report contains no SQL statements, because every node holds all znodes, and the right `view` suffices to read it.
+A report contains none of the application's SQL, because every node holds all znodes, and the right `view` suffices to read it.
 """
 
 from __future__ import annotations
@@ -21,15 +23,16 @@ from loggos.fleet.managed.postgres.names import DATABASE, member_name
 from loggos.fleet.managed.views import Activity, Finding
 from loggos.fleet.resources import kinds as resources
 
-REPORT_S: Final = 30  # between two reports with the same verdict
+REPORT_S: Final = 30  # A report is published again after this long, even if its findings are the same.
 STALE_MS: Final = 3 * REPORT_S * 1000  # a report of this age no longer describes the instance
+# Its `wait_min` is the rate of refusals from which connections are a problem.
 _CONNECTIONS_RESOURCE: Final = resources.KINDS["connections"]
-CONNECTIONS_SHARE_MAX: Final = 0.8  # a warning, before the resource is scarce
-IDLE_S_MAX: Final = 300  # for a transaction that is idle or prepared
-TRANSACTION_S_MAX: Final = 3_600
-AGE_MAX: Final = 1_500_000_000  # PostgreSQL refuses writes at about 2.1 billion
+CONNECTIONS_SHARE_MAX: Final = 0.8  # Using this fraction of the connections gives a warning, before any is refused.
+IDLE_S_MAX: Final = 300  # A transaction is reported once it has been idle or prepared for this long.
+TRANSACTION_S_MAX: Final = 3_600  # Any transaction is reported once it has been open for this long.
+AGE_MAX: Final = 1_500_000_000  # Unfrozen ids of this age are always reported. PostgreSQL refuses writes at about 2.1 billion.
 
-DAMAGED: Final = "database_damaged"
+DAMAGED: Final = "database_damaged"  # These are the kinds of finding.
 UNUSABLE: Final = "database_unusable"
 WAITING: Final = "database_commits_waiting"
 _CONNECTIONS: Final = "database_connections"
@@ -42,19 +45,21 @@ KINDS: Final = (DAMAGED, UNUSABLE, WAITING, _CONNECTIONS, _AGE, _TRANSACTION, _S
 class InstanceEvidence(msgspec.Struct, frozen=True):
     """The content of an instance's znode. A primary `is_proven` if the application's sign-in and last commit have succeeded."""
 
-    task: int = 0
+    task: int = 0  # This is the id of the task that made the report, which distinguishes it from an earlier task's.
     findings: tuple[Finding, ...] = ()
     is_proven: bool = False
-    wrote_ms: int = 0
+    wrote_ms: int = 0  # This is the Unix time of the last test commit, or 0.
     activity: Activity | None = None
-    blockage: Blockage | None = None  # its problem is worded from the fleet's rows (status.py)
-    holders: tuple[Holder, ...] = ()
+    # This describes a lasting wait for locks. The reader of the report words its finding, which depends on the deployed
+    # workloads.
+    blockage: Blockage | None = None
+    holders: tuple[Holder, ...] = ()  # These clients hold the connections, the largest first.
 
 
 class Age(msgspec.Struct, frozen=True):
     """The age of the oldest id of one kind that is not frozen, and the age at which autovacuum must freeze it."""
 
-    ids: str
+    ids: str  # This is "transaction ids" or "multixact ids".
     database: str
     age: int
     freeze_age: int
@@ -71,7 +76,7 @@ class Transaction(msgspec.Struct, frozen=True):
 
 
 class Slot(msgspec.Struct, frozen=True):
-    """A replication slot that is not Patroni's. `safe_bytes` of further WAL invalidate it."""
+    """A replication slot that is not Patroni's. It is invalidated after `safe_bytes` of further WAL, or never for None."""
 
     name: str
     is_active: bool
@@ -83,13 +88,13 @@ class Counters(msgspec.Struct, frozen=True):
     """One reading of PostgreSQL's statistics. `connections_max` is the lowest limit that applies to the application."""
 
     is_standby: bool
-    damaged_ms: int  # when a checksum last failed
-    next_xid: int
-    commit_path: str  # changes with the server's process and with its synchronous standby
-    waiting: int  # commits that wait for a standby
-    own_wait: str | None  # what the probe's commit waits for
+    damaged_ms: int  # This is the Unix time of the last checksum failure, or 0.
+    next_xid: int  # The next transaction id stays the same while nothing is written.
+    commit_path: str  # This opaque text changes when the server restarts, or gets another synchronous standby.
+    waiting: int  # This many commits wait for a standby.
+    own_wait: str | None  # This is the wait event of the probe's test commit.
     data_bytes: int | None
-    commits: int | None
+    commits: int | None  # This is PostgreSQL's running count of commits in the application's database.
     connections: int
     connections_max: int
     ages: tuple[Age, ...]
@@ -104,7 +109,7 @@ def report_znode(replica: int) -> str:
 
 
 def counter_findings(name: str, counters: Counters, refused_per_s: float = 0.0) -> Iterator[Finding]:
-    """Yield the problems that a primary's counters show, at most one of each kind."""
+    """Yield the problems that a primary's counters and its rate of refused connections show, at most one of each kind."""
     psql = f"`loggos db psql {name} --admin`"
     is_refusing = refused_per_s >= _CONNECTIONS_RESOURCE.wait_min
     if is_refusing or counters.connections >= CONNECTIONS_SHARE_MAX * counters.connections_max:
@@ -160,7 +165,7 @@ def unusable(name: str, cause: str, remedy: str) -> Finding:
 
 
 def read_only(name: str, user: str, source: str) -> Finding:
-    """Return the problem of a role whose transactions are read-only. `source` is the setting's in pg_settings."""
+    """Return the problem of a user whose transactions are read-only. `source` is where pg_settings says that this was set."""
     setting = "default_transaction_read_only"
     database = f"DATABASE {DATABASE}"
     targets = {"database": database, "user": f"ROLE {user}", "database user": f"ROLE {user} IN {database}", "global": "ROLE ALL"}

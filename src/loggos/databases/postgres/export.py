@@ -1,6 +1,10 @@
-"""Exports a database to Kubernetes, as a Cluster of the operator CloudNativePG.
+"""Translates a PostgreSQL database of Loggos into Kubernetes manifests, as a Cluster of the operator CloudNativePG.
 
-That operator also calls its database and its owner `app`. The data is not exported: the user moves it as a dump.
+The export of a *fleet file*, in which the user declares workloads and databases, calls these functions. `spec` is always the
+database's specification. A client workload gets its login in environment variables whose names begin with `prefix`.
+
+CloudNativePG calls its database and that database's owner `app`, as Loggos does. The data is not exported: the user moves it as a
+dump.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from loggos.fleet.specs.uses import REFERENCE
 from loggos.fleet.specs.workloads import WorkloadSpec
 
 POSTGRES_PORT: Final = 5432
+# This maps the suffix of each of a client's variables to its key in the operator's Secret.
 _SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}
 
 
@@ -22,6 +27,7 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
     assert spec.postgres is not None
     memory = f"{spec.resources.memory_mib}Mi"
     extensions = [f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE' for name in spec.postgres.extensions]
+    # As under Loggos, shared_buffers is a quarter of the memory unless the user has set it.
     parameters = {"shared_buffers": f"{spec.resources.memory_mib // 4}MB", **dict(spec.postgres.settings)}
     libraries = parameters.pop("shared_preload_libraries", "").replace(",", " ").split()
     roles = [_role(spec, name, access) for name, access in spec.database_roles]
@@ -41,11 +47,13 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
 
 
 def _role(spec: WorkloadSpec, name: str, access: str) -> Manifest:
+    """Return the operator's declaration of a role whose `access` is "read", "write" or "replication"."""
     login = {"login": True, "replication": access == "replication", "passwordSecret": {"name": _secret_of(spec, name)}}
     return {"name": name, "ensure": "present", "inRoles": list(GROUPS[access]), **login}
 
 
 def _secret_of(spec: WorkloadSpec, role: str) -> str:
+    """Return the name of the Secret with a role's password. Kubernetes allows no underscore in it, and no final hyphen."""
     return f"{workload_name(spec)}-role-{role.replace('_', '-').rstrip('-')}"
 
 
@@ -72,7 +80,7 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
 
 
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    """Yield what a workload that uses the database lacks there."""
+    """Yield a pair like those of `differences` for each variable that `client` refers to, and that Kubernetes will not set."""
     referenced = {name for _, value in client.environment for name in REFERENCE.findall(value)}
     if (name := f"{prefix}_TLS_MODE") in referenced:
         yield "env", f"{name} is not set: write verify-full in its place"

@@ -1,4 +1,9 @@
-"""The znode that says which generation of a database takes its commits. generations.py has the rules for changing it."""
+"""The format of the znode that records which generation of a PostgreSQL database accepts its commits.
+
+A *generation* is one line of a database's history, with its own Patroni cluster and its own folder of backups. It lasts while any
+volume has its data. A recovery from the backups, or a major upgrade, begins the next generation. That generation is *founded*
+once its data is complete, so that it may accept commits. The database's instances write this record.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +12,18 @@ from typing import Final
 
 import msgspec
 
-GENERATION_ZNODE: Final = "generation"  # below the database's namespace
+GENERATION_ZNODE: Final = "generation"  # This is a child of the znode that holds all of the database's state.
 
 
 class Generation(msgspec.Struct, frozen=True):
     """A database's latest generation."""
 
     number: int = 0
-    holders: tuple[int, ...] = ()  # ids of volumes
-    founded: int = 0  # the latest generation that may have accepted commits
-    is_copy: bool = False  # so it must not start empty, even if an apply interrupts its restore
+    holders: tuple[int, ...] = ()  # These are the ids of the volumes that may have this generation's data.
+    founded: int = 0  # This is the latest founded generation. It is below `number` while that one is being prepared.
+    # True while the database is being restored from another database's backups. It must then not start empty, even if a change of
+    # its configuration interrupts the restore.
+    is_copy: bool = False
 
 
 def founded_generation(znode: bytes) -> int:

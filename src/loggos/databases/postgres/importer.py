@@ -1,4 +1,10 @@
-"""Carries out `loggos db import` in a session: loads the dump on standard input in one transaction, and reports the result."""
+"""Carries out `loggos db import`: loads the dump on standard input in one transaction, and reports the result.
+
+This runs in a temporary task on a node, signed in to PostgreSQL as the superuser. The *source* is the database that was dumped,
+and OWNER is the application's role, which gets all imported objects. `Import` rewrites the dump's statements, `Omissions` leaves
+out what the user has named with --without, and `adopt` takes over the source's settings. The report lists the *differences*,
+which are sentences on how the result may differ from the source.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +32,12 @@ from loggos.databases.postgres.source_settings import Adopted, adopt
 from loggos.fleet.managed.postgres.names import OWNER
 
 _GZIP_MAGIC: Final = b"\x1f\x8b"
-_CUSTOM_MAGIC: Final = b"PGDMP"  # with which pg_dump's custom format begins
-_TAR_MAGIC: Final = b"toc.dat"  # the name of the first member in its tar format
+_CUSTOM_MAGIC: Final = b"PGDMP"  # pg_dump's custom format begins with these bytes.
+_TAR_MAGIC: Final = b"toc.dat"  # pg_dump's tar format begins with this name of its first member.
 _UNREADABLE: Final = (DatabaseError, OSError, EOFError, zlib.error)
+# This captures a schema's name from PostgreSQL's error about a missing schema (group 1), or a missing table in it (group 2).
 _ABSENT_SCHEMA: Final = re.compile(r'ERROR: +(?:schema "([^"]+)"|relation "([^".]+)\.[^"]+") does not exist')
+# This captures the name of a function within which an object was not found.
 _ABSENT_IN_FUNCTION: Final = re.compile(r'does not exist.*\nCONTEXT: +(?:SQL|PL/pgSQL) function "?([^\s"(]+)', re.DOTALL)
 _WITHOUT_OPERATORS: Final = (
     "The schema {} already had functions of the application, so its operators were not on the search_path during the import. "
@@ -53,13 +61,14 @@ def load(without: Collection[str], *, as_json: bool) -> str:
         psql.send(_script(loaded, open(0, "rb", closefd=False)))  # noqa: SIM115
         psql.run(FINISH)
         adopted = adopt(psql, loaded.source, loaded.extensions)
+        # The script has stored in this setting the schemas that were not safe to put on the superuser's search path.
         if unsafe := psql.ask("current_setting($1, true)", UNSAFE_SCHEMAS):
             adopted.differences.append(_WITHOUT_OPERATORS.format(unsafe))
         adopted.differences += policy_differences(psql)
         adopted.differences += computed_as_text(psql)
         adopted.differences += refresh_views(psql, loaded.unfilled_views, adopted.search_path)
         psql.run("COMMIT;")
-        psql.ask("true")  # the answer proves the commit
+        psql.ask("true")  # `run` does not wait, so only an answer to a later query proves that the commit has succeeded.
         report = _ImportSummary(loaded, omissions, adopted)
         psql.run("RESET search_path; ANALYZE;")
     except BrokenPipeError:  # psql has ended, and its messages say why
@@ -98,7 +107,10 @@ def _failure(code: int, messages: str, without: Collection[str]) -> str:
 
 
 def _script(loaded: Import, source: io.BufferedReader) -> Iterator[bytes]:
-    """Yield the statements for a dump in any format that is one file."""
+    """Yield psql's input for a dump in the plain, custom or tar format, which may be gzipped.
+
+    pg_restore converts the last two.
+    """
     if source.peek(len(_GZIP_MAGIC)).startswith(_GZIP_MAGIC):
         source = io.BufferedReader(cast(io.RawIOBase, gzip.open(source)))  # noqa: SIM115
     if not source.peek(len(_TAR_MAGIC)).startswith((_CUSTOM_MAGIC, _TAR_MAGIC)):
@@ -110,7 +122,8 @@ def _script(loaded: Import, source: io.BufferedReader) -> Iterator[bytes]:
     restore = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def feed() -> None:
-        with suppress(OSError, EOFError, zlib.error), cast(IO[bytes], restore.stdin) as archive:  # pg_restore reports it
+        # After such an error, pg_restore reports the truncated input.
+        with suppress(OSError, EOFError, zlib.error), cast(IO[bytes], restore.stdin) as archive:
             shutil.copyfileobj(source, archive)
 
     threading.Thread(target=feed, daemon=True).start()

@@ -1,7 +1,10 @@
-"""Keeps an instance's internal passwords in step with those that its agent gives it, in PostgreSQL and in Patroni.
+"""Keeps a PostgreSQL instance's internal passwords up to date, in PostgreSQL's roles and in Patroni's configuration.
 
-It signs in through a socket that only the task can reach, so no changed password locks it out. Of its two superusers, each
-can let the other sign in again.
+The *internal* passwords are those of the superuser, the replication user and Patroni's API. The node writes the wanted ones to a
+file, which `instance.logins` reads. This code runs in the *launcher*, the process that starts and supervises Patroni.
+
+The keeper signs in through a socket that only this task can reach, so no changed password locks it out. There are two superusers,
+KEEPER and SUPERUSER, so that either can repair the other's login.
 """
 
 from __future__ import annotations
@@ -24,9 +27,11 @@ from loggos.fleet.managed.repeats import Repeats
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-TAG: Final = "follows_logins"  # in Patroni's status; an instance that an earlier release launched lacks it
-PATRONI_FILE: Final = Path("patroni.yml")  # in the task's working directory, like the socket's folder
+# This tag in Patroni's status shows that the instance has a keeper. Instances that an earlier release started lack it.
+TAG: Final = "follows_logins"
+PATRONI_FILE: Final = Path("patroni.yml")  # This file is in the task's working directory. It is written as JSON.
 CHECK_S: Final = 3.0
+# The folder and the socket's name together must stay below the system's limit of a little over 100 bytes.
 _SOCKET_PATH_MAX: Final = 100 - len("/.s.PGSQL.65535")
 
 logger = logging.getLogger("loggos.postgres")
@@ -37,6 +42,7 @@ def socket_folder() -> str:
     short = Path(f"/proc/{os.getpid()}/cwd")
     folder = (short if short.exists() else Path.cwd()) / "socket"
     folder.mkdir(0o700, exist_ok=True)
+    # A comma would split the path, because PostgreSQL's setting is a list of folders.
     return str(folder) if len(bytes(folder)) <= _SOCKET_PATH_MAX and "," not in str(folder) else ""
 
 
@@ -52,14 +58,18 @@ class Keeper:
         self._failure = ""
 
     def check(self, *, is_last: bool = False) -> None:
-        """Do what is due. A failure is logged, and a later call tries again."""
+        """Repair the passwords if they have changed, CHECK_S has passed, or this `is_last` call.
+
+        A failure is logged and retried.
+        """
         passwords = self._instance.logins.internal
         is_due = is_last or passwords != self._checked or time.monotonic() >= self._due_s
         if not is_due:
             return
         self._checked = passwords
         self._due_s = time.monotonic() + CHECK_S
-        # A changed role leaves a trace in the WAL. So a check can be skipped while that and the passwords stay the same.
+        # Any change of a role is written to the WAL. So `_repeats` skips most checks while the modification times of the WAL
+        # files and the passwords stay the same. A state of None forces the check.
         written = None if is_last else wal_signs(self._instance.data)
         state = (written, passwords) if written else written
         if not self._repeats.is_needed(state, time.monotonic()):
@@ -85,7 +95,8 @@ class Keeper:
         logins += configuration["postgresql"]["authentication"].values()
         if all(login["password"] == passwords[login["username"]] for login in logins):
             return
-        self._instance.server.api("/patroni")  # before it answers, it may have no handler for the signal
+        # This raises until Patroni answers. Before that, Patroni may have no handler for SIGHUP, and would be killed by it.
+        self._instance.server.api("/patroni")
         for login in logins:
             login["password"] = passwords[login["username"]]
         partial_file = PATRONI_FILE.with_suffix(".part")

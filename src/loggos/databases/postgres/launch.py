@@ -3,6 +3,10 @@
 Before an agent starts a task, it passes the task's `Launch` (its command, variables and files) through steps such as this one.
 A task is either an *instance*, which runs PostgreSQL, or a *client*. A *session* is a client that a user has started with a
 command such as `loggos db psql`. All passwords and certificates are derived from one *seed*, a secret of the cluster.
+
+The *agent* is the program that runs a node's tasks, and `agent.machine` is its copy of the cluster's replicated state. An
+instance's main process is its *launcher*, which runs Patroni. The seed is stored *sealed*, that is, encrypted with the node's
+keys. A cluster without security has no keys. A `LaunchError` that `is_passing` is temporary, and the launch is retried.
 """
 
 from __future__ import annotations
@@ -42,7 +46,8 @@ if TYPE_CHECKING:
     from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.state.table_rows import Task
 
-# glibc would give each thread of the launcher and of Patroni a heap. Patroni passes the second value on to PostgreSQL.
+# These variables save memory: glibc would otherwise give each thread of the launcher and of Patroni its own heap. Patroni passes
+# the second value on to PostgreSQL, which thus keeps glibc's default.
 _ONE_HEAP: Final = {"MALLOC_ARENA_MAX": "1", "PG_MALLOC_ARENA_MAX": ""}
 
 
@@ -52,7 +57,7 @@ async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -
 
 
 class DatabaseStep:
-    """An agent's access to the databases. It has no state of its own."""
+    """The launch step. The agent also uses it to get a database's credentials, and a client of an instance. It has no state."""
 
     def __init__(self, host: Host) -> None:
         self._agent, self._keys, self._directory, self._read_znode, self._passthrough_of = host
@@ -66,6 +71,7 @@ class DatabaseStep:
         databases = {used_spec.name: used_spec for used_spec in used if used_spec.postgres}
         for name in databases:
             launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
+        # A session that was opened on a database also needs PostgreSQL's client programs, and perhaps the superuser's login.
         if spec.session is None:
             return launch
         database = databases.get(spec.session.workload)
@@ -86,7 +92,11 @@ class DatabaseStep:
             raise LaunchError(f"the major version of {name} is unknown: {error}", is_passing=True) from None
 
     async def _founded(self, name: str) -> int:
-        """Return the generation that takes a database's commits, which the task of its copy may not read. Raises LaunchError."""
+        """Return the latest generation of the database `name` that may have accepted commits. Raises LaunchError.
+
+        A *generation* is one line of a database's history, with its own folder of backups. A database that is restored from
+        `name` needs this number, but its task has no right to read the znodes of `name`.
+        """
         try:
             return founded_generation(await self._read_znode(f"{names.namespace_of(name)}/{GENERATION_ZNODE}"))
         except ApiError as error:
@@ -101,6 +111,7 @@ class DatabaseStep:
         if not agent.machine.secret_version(secret):
             random = agent.env.entropy.token
             await agent.propose(SeedDatabase(name, seal(secret, random(SEED_BYTES), self._keys(), random(NONCE_BYTES))))
+        # Secrets are stored by name and version, and a seed is version 1.
         if (row := agent.machine.secrets.get((secret, 1))) is None:
             raise LaunchError(f"the passwords of {name} cannot be stored: the cluster has no leader", is_passing=True)
         try:
@@ -126,7 +137,8 @@ class DatabaseStep:
         credentials = await self.credentials(task.workload)
         partial = self._directory / ".authority"
         partial.write_text(credentials.authority())
-        authority = partial.replace(self._directory / names.authority_file(task.workload))  # another thread may be reading it
+        # The CA's file is replaced atomically, because another thread may be reading it.
+        authority = partial.replace(self._directory / names.authority_file(task.workload))
         passwords = (await self.logins(task.workload)).internal
         return Server(host, task.port, task.port_of(names.API_PORT), str(authority), passwords)
 
@@ -140,12 +152,16 @@ class DatabaseStep:
         machine = self._agent.machine
         volumes = [volume for volume in machine.volumes_of(spec.name) if volume.state in (VolumeState.NEW, VolumeState.CREATED)]
         workload = machine.workloads[spec.name]
+        # This is the last revision of the database's specification that was deployed completely, or None before the first.
         stable = machine.revisions.get((spec.name, workload.stable))
         try:
-            find_programs(spec.postgres.version if stable is None else 0)  # an upgrade may have outdated that version
+            # Only the first deployment needs the specified version, since an upgrade may have changed it later. 0 accepts any
+            # version.
+            find_programs(spec.postgres.version if stable is None else 0)
         except DatabaseError as error:
             raise LaunchError(str(error)) from None
-        proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()  # it has already run with these
+        # The database has already run with these modules (extensions and preloaded libraries). Only added ones must be installed.
+        proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()
         credentials = await self.credentials(spec.name)
         logins = await self.logins(spec.name)
         instance = Instance(
@@ -158,6 +174,7 @@ class DatabaseStep:
             passwords={**logins.internal, names.OWNER: logins.of(names.OWNER).password},
             volume_id=task.volumes[0],
             volume_ids=(task.volumes[0], *(volume.id for volume in volumes)),
+            # These volumes remain from a time when the database had more replicas.
             left_over={volume.id: volume.replica for volume in volumes if volume.replica >= workload.replicas},
             added_modules=tuple(name for name in modules_of(spec.postgres) if name not in proven),
             is_first_rollout=stable is None,
@@ -174,7 +191,10 @@ class DatabaseStep:
         return replace(launch, environment=environment, files={**launch.files, **files}, is_unprivileged=True)
 
     async def _await_roles(self, name: str) -> None:
-        """Let the primary's agent create a role that was declared a moment ago. If it cannot, the client has to retry."""
+        """Have the primary's agent create any role that was declared a moment ago.
+
+        If that agent is unreachable, continue anyway.
+        """
         for task in self._agent.machine.open_tasks_of(name):
             if task.is_primary and self._agent.machine.is_visible(task):
                 with suppress(AgentUnreachableError):
@@ -191,12 +211,14 @@ class DatabaseStep:
         if role != names.OWNER:
             await self._await_roles(name)
         prefix = variable_prefix(spec, name)
-        # A client that follows the URL verifies the server itself, so the kernel may connect it directly.
+        # The usual address is a local relay, which adds TLS on the way to the primary. A client that follows this URL verifies
+        # the server itself, so it gets the passthrough address, at which the kernel may connect it directly.
         address = self._passthrough_of(launch.environment[f"{prefix}_ADDRESS"])
         authority = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)
         url = f"postgresql://{login.user}:{login.password}@{address}/{names.DATABASE}"
         if self._keys():
             url += f"?sslmode=verify-full&sslrootcert={quote(str(authority))}"
+            # This adds the CA to the certificates that Node.js trusts.
             launch = trusting(launch, credentials.authority())
         variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
         variables["PGAPPNAME"] = client_name(spec, launch.task)
@@ -205,7 +227,10 @@ class DatabaseStep:
 
 
 def _with_clients(launch: Launch, version: int) -> Launch:
-    """Let psql and pg_dump connect without arguments, which `ps` would show. Raises LaunchError."""
+    """Put the client programs of the major `version` on the PATH, and set libpq's variables. Raises LaunchError.
+
+    psql and pg_dump then connect without arguments, in which `ps` would show the password.
+    """
     from loggos.databases.postgres.programs import DatabaseError, find_programs
 
     try:

@@ -1,8 +1,9 @@
-"""Ends the relays' leases before a planned stop of the primary, so that they hold further connections.
+"""Warns the relays before a planned stop of a PostgreSQL primary, so that they hold clients' connections instead of failing them.
 
-Clients connect through their node's *relay*, which remembers for LEASE_S that an instance is the primary: that is its *lease*.
-A relay renews no lease while Patroni's status shows a scheduled restart. So this module schedules one that never takes place.
-The reasons are in docs/decisions/databases.md.
+Each node runs a *relay*, which forwards connections from a local port to the database's primary. After a successful check, a
+relay assumes for LEASE_S that the instance is still the primary: that is its *lease*. Without a lease, it makes further
+connections wait. A relay renews no lease while Patroni's status shows a scheduled restart, so this module schedules a restart
+that never takes place.
 """
 
 from __future__ import annotations
@@ -16,23 +17,22 @@ from loggos.databases.postgres.programs import DatabaseError
 from loggos.databases.postgres.server import Server
 from loggos.fleet.relay.targets import LEASE_S
 
-NOTICE: Final = timedelta(minutes=5)  # covers the checkpoint before a stop; Patroni drops it earlier if PostgreSQL restarts
-_NEVER: Final = {"postgres_version": "9.0.0"}  # Patroni restarts only a server that is older
+# The restart is scheduled this far ahead, which covers the checkpoint before a stop. Patroni drops the schedule earlier if
+# PostgreSQL restarts.
+NOTICE: Final = timedelta(minutes=5)
+_NEVER: Final = {"postgres_version": "9.0.0"}  # With this condition, Patroni restarts only a server older than 9.0.0, so never.
 
 logger = logging.getLogger("loggos.postgres")
 
 
 def end_leases(server: Server) -> None:
-    """Announce a primary's stop in its status, and block until its last lease has expired. A failure is logged.
-
-    The stop is announced by scheduling a restart whose condition never holds, because the relay grants no lease while Patroni
-    reports a scheduled restart.
-    """
+    """Schedule the mock restart on a primary, and block until the last lease has expired. A failure is only logged."""
     try:
         status = server.api("/patroni")
-        if status["role"] != "primary" or status.get("pause"):  # an upgrade has ended them before its pause
+        # A standby has no leases. Patroni is paused during a major upgrade, which has already ended the leases.
+        if status["role"] != "primary" or status.get("pause"):
             return
-        if "scheduled_restart" in status:  # it may be about to lapse
+        if "scheduled_restart" in status:  # An earlier schedule may be about to lapse, so it is replaced.
             server.api("/restart", method="DELETE")
         server.api("/restart", {"schedule": (datetime.now(UTC) + NOTICE).isoformat(), **_NEVER})
         time.sleep(LEASE_S)

@@ -1,8 +1,13 @@
-"""Finds who blocks whom in a PostgreSQL, and says how to end it (docs/decisions/databases.md).
+"""Finds which sessions block which in a PostgreSQL database, and words the cause and the remedy for the user.
 
-A *root* blocks other sessions, directly or through a queue, and waits for none. A session is *stuck* if its wait is more than a
-moment, or if a root of it is old. Their number is the metric `lock_waiters`, and the thresholds of the resource "lock" say when
-they are a problem. They need not be the same sessions throughout, since each may give up after a timeout.
+The primary's health check passes each reading of pg_stat_activity, a list of `Backend`, to `LockWatch`. A *root* is a session
+that blocks others, directly or through a queue, and waits for none. A waiting session is *stuck* if it has waited for MOMENT_S,
+or if the transaction of one of its roots is OLD_S old. The number of stuck sessions is the metric `lock_waiters`. A *blockage* is
+reported once there have been stuck sessions for long enough. They need not be the same sessions throughout, since each may give
+up after a timeout.
+
+An application's *release command* runs before each deployment, typically to migrate the schema. So it is a common cause of
+blockages, and has remedies of its own. `KEY` is the configuration key that sets its lock_timeout.
 """
 
 from __future__ import annotations
@@ -24,14 +29,15 @@ from loggos.fleet.specs.lock_timeout import KEY, SUGGESTED
 if TYPE_CHECKING:
     from loggos.databases.postgres.server import Server
 
-RESOURCE: Final = KINDS["lock"]
-MOMENT_S: Final = 1  # PostgreSQL's deadlock_timeout; shorter waits are the ordinary turns of writers
-OLD_S: Final = 10  # a transaction of this age serves no ordinary request, and is worth ending
-ROOTS_MAX: Final = 10  # in one report
-SESSIONS_MAX: Final = 20  # in one list
-# Workers take turns through advisory locks, and CREATE INDEX CONCURRENTLY waits for older transactions while queries run.
+RESOURCE: Final = KINDS["lock"]  # A blockage needs `wait_min` stuck sessions at every reading for `lasting_s`.
+MOMENT_S: Final = 1  # This is PostgreSQL's deadlock_timeout. Shorter waits are normal when writers take turns.
+OLD_S: Final = 10  # A transaction of this age serves no ordinary request, and is worth ending.
+ROOTS_MAX: Final = 10  # A blockage names at most this many roots.
+SESSIONS_MAX: Final = 20  # `lock_sessions` returns at most this many sessions.
+# Waits for these types of lock are intended, and "" means no wait. Job workers take turns through advisory locks, and CREATE
+# INDEX CONCURRENTLY waits for older transactions (virtualxid) without blocking queries.
 _BY_DESIGN: Final = ("", "advisory", "virtualxid")
-# Users who may only view a database see its problems, so these have nothing of a statement but such a first word.
+# Users who may only view a database see its problems. So a problem shows only a statement's first word, and only if it is here.
 _VERBS: Final = frozenset(
     ("ALTER", "CALL", "CLUSTER", "COPY", "CREATE", "DELETE", "DO", "DROP", "INSERT", "LOCK", "MERGE", "REFRESH", "REINDEX",
      "SELECT", "TRUNCATE", "UPDATE", "VACUUM")
@@ -56,11 +62,15 @@ class Party(msgspec.Struct, frozen=True):
 
 
 class Blockage(msgspec.Struct, frozen=True):
-    """A lasting wait. It has no `roots` if short transactions take turns. `behind` sessions queue behind the waiting `head`."""
+    """A lasting wait for locks, in which `waiting` sessions are stuck.
+
+    `roots` has only the roots with old transactions, so it is empty if short transactions take turns. `head` is the stuck session
+    that holds up the most others, and `behind` is the number of those.
+    """
 
     waiting: int
     lasted_s: int
-    roots: tuple[Party, ...]  # the first blocks the most
+    roots: tuple[Party, ...]  # The root that blocks the most sessions comes first.
     head: Party
     behind: int = 0
 
@@ -108,7 +118,7 @@ def _is_stuck(waiter: Backend, ahead: set[int], by_pid: Mapping[int, Backend]) -
 
 
 class LockWatch:
-    """Follows the waits from one reading of the sessions to the next. `stuck` counts those of the latest."""
+    """Follows the waits from one reading of the sessions to the next. `stuck` is the number of stuck sessions in the latest."""
 
     def __init__(self) -> None:
         self.stuck = 0
@@ -170,10 +180,15 @@ def lock_sessions(backends: Sequence[Backend]) -> list[LockSession]:
 
 
 def lock_finding(name: str, blockage: Blockage, release: str, *, has_lock_timeout: bool, is_releasing: bool = False) -> Finding:
-    """Return the problem of a blockage. `release` is the workload of the release command of the database's application."""
+    """Return the problem to report for a blockage in the database `name`.
+
+    `release` is the name of the workload that runs the application's release command, or "" if there is none. `has_lock_timeout`
+    says whether that command has a lock timeout configured, and `is_releasing` whether it is running.
+    """
     cause = ". ".join(_cause(blockage))
     remedy = ". ".join(_remedy(name, blockage, release, has_lock_timeout))
     head = blockage.head
+    # Some drivers do not send the task's name, so a migration from an unknown client may be the release command.
     if is_releasing and head.verb in _MIGRATING_VERBS and not is_known_name(head.client):
         remedy += (
             f". If session {head.pid} is the running release command, `loggos fleet stop {release}` lets the queries pass. "

@@ -1,4 +1,9 @@
-"""Who may sign in to a database at one moment. An agent derives this, and gives each of its instances a copy."""
+"""Describes which users may sign in to a PostgreSQL database at one moment, and with which passwords.
+
+Each node derives the `Logins`, and writes them to a file for each database instance that it runs. A database always has the role
+OWNER, which is the application's, and the user may declare further roles. A *rotation* replaces the passwords. While it is under
+way, the former and the next login both work. The `__repr__` methods here leave the passwords out.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +16,8 @@ import msgspec
 
 from loggos.fleet.managed.postgres.names import OWNER
 
-LOGINS_FILE: Final = ".logins.json"  # in an instance's $LOGGOS_SECRETS
-_ITERATIONS: Final = 4_096  # PostgreSQL's own
+LOGINS_FILE: Final = ".logins.json"  # This file is in an instance's folder of secrets, $LOGGOS_SECRETS.
+_ITERATIONS: Final = 4_096  # This is PostgreSQL's default number of iterations for SCRAM.
 
 
 class Login(msgspec.Struct, frozen=True):
@@ -26,19 +31,19 @@ class Login(msgspec.Struct, frozen=True):
 
 
 class Role(msgspec.Struct, frozen=True):
-    """The owner, or a declared role with its `access`. During a rotation, a second login is accepted."""
+    """A role and its logins. `access` is "read", "write" or "replication" for a declared role, and "" for the owner."""
 
     name: str
     access: str
     given: Login  # the login that clients get
-    accepted: tuple[Login, ...]
+    accepted: tuple[Login, ...]  # These logins must work. There are two during a rotation.
 
 
 class Logins(msgspec.Struct, frozen=True):
     """The application's roles, and the passwords of the superuser, the replicator and Patroni's API."""
 
     roles: tuple[Role, ...]
-    internal: dict[str, str]
+    internal: dict[str, str]  # This maps each of those three users to its password.
 
     def __repr__(self) -> str:
         return f"Logins({self.roles!r})"
@@ -56,7 +61,10 @@ class Logins(msgspec.Struct, frozen=True):
 
 
 def user_of(role: str, number: int) -> str:
-    """Return the user that acts as `role` after `number` rotations. Two alternate, because each can have only one password."""
+    """Return the user that acts as `role` after `number` rotations.
+
+    ROLE_a and ROLE_b alternate, because a PostgreSQL user has only one password, and two must work during a rotation.
+    """
     if not number:
         return role
     return f"{role}_a" if number % 2 else f"{role}_b"

@@ -1,7 +1,10 @@
-"""A database's *modules*: its extensions and its preloaded libraries.
+"""Checks that a PostgreSQL database's *modules*, its extensions and preloaded libraries, are installed, and creates the
+extensions.
 
-A module that a fleet file adds must be installed, so that a mistake fails the rollout. No module stops a recovery, or a database
-that has run with it: the instance starts without the module, and a sentence in the database's warnings says so.
+This runs with each *instance*, which is one replica of the database. The user lists the modules in the database's configuration.
+A module that the user has just added (`instance.added_modules`) must be installed, so that a mistake fails the deployment. Any
+other missing module must not stop a recovery or a restart: the instance starts without it, and the database shows a warning.
+OWNER is the application's role.
 """
 
 from __future__ import annotations
@@ -26,13 +29,14 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.server import Server
     from loggos.fleet.specs.workloads import Postgres
 
-CREATE_S: Final = 600  # for one extension
-LOCK_S: Final = 10  # a prepared transaction keeps its locks through a recovery
-RETRY_S: Final = 15  # between the attempts at an extension that cannot be created
+CREATE_S: Final = 600  # The creation of one extension times out after this long.
+LOCK_S: Final = 10  # Waits for locks are limited, because a prepared transaction keeps its locks even through a recovery.
+RETRY_S: Final = 15  # An extension that cannot be created is tried again at this interval.
 _PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _SUFFIXES: Final = ("", ".so", ".dylib")
-# A dump fills the configuration tables of extensions, such as PostGIS's spatial_ref_sys, so the owner must be able to. A table
-# with row security or a column for a role is left out: it may name the user of a job, as those of pg_cron and TimescaleDB do.
+# This lets the owner write to the extensions' configuration tables, such as PostGIS's spatial_ref_sys, and to their sequences,
+# because loading a dump fills them. A table with row security or with a column for a role is left out: it may name the user that
+# a job runs as, like the tables of pg_cron and TimescaleDB.
 GRANT_CONFIGURATION: Final = f"""
 SET search_path = pg_catalog;
 WITH configuration AS (
@@ -43,8 +47,9 @@ SELECT format('GRANT USAGE ON SCHEMA %s TO {OWNER}', relnamespace::regnamespace)
 FROM pg_class WHERE NOT has_table_privilege('{OWNER}', oid, 'UPDATE') AND (oid IN (TABLE configuration) OR relkind = 'S'
     AND oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refobjid IN (TABLE configuration))) \\gexec
 """
-# PostGIS's topology and geocoder make the search_path with which a session began, and their schemas, the database's. So the
-# session begins with the application's. The query repairs a database that got the administrator's.
+# This prepares the session for CREATE EXTENSION. PostGIS's topology and geocoder (tiger) append their schemas to the search_path
+# with which the session began, and store the result for the database. So psql reconnects without the administrator's path, which
+# is pg_catalog. The query repairs a database in which the administrator's path was stored that way.
 _PREPARE: Final = f"""
 \\connect -reuse-previous=on "options='--role=none --local_preload_libraries= --statement_timeout=0'"
 SET search_path = pg_catalog; SET lock_timeout = '{LOCK_S}s'; SET default_transaction_read_only = off;
@@ -73,14 +78,16 @@ def modules_of(postgres: Postgres) -> tuple[str, ...]:
 
 
 def missing_modules(programs: Path, postgres: Postgres) -> tuple[list[str], list[tuple[str, str]]]:
-    """Return the extensions that are not installed, and such libraries as pairs of a setting and a name.
+    """Return the names of the extensions that are not installed, and the missing libraries as pairs of a setting and a name.
 
-    Without pg_config, PostgreSQL finds out later.
+    `programs` is the folder of PostgreSQL's programs. If it has no pg_config, nothing is checked, and PostgreSQL itself reports a
+    missing module later.
     """
     if not modules_of(postgres) or not (programs / "pg_config").exists():
         return [], []
     shared, libdir = run([programs / "pg_config", "--sharedir", "--pkglibdir"]).splitlines()
     settings = dict(postgres.settings)
+    # With extension_control_path, extensions may be in other folders, so they are not checked.
     checked = () if "extension_control_path" in settings else postgres.extensions
     extensions = [name for name in checked if not Path(shared, f"extension/{name}.control").exists()]
     path = settings.get("dynamic_library_path", "$libdir")
@@ -93,7 +100,8 @@ def _is_installed(setting: str, name: str, search_path: str, libdir: str) -> boo
     name = name.strip('"')
     folders = ["$libdir/plugins"] if setting == "local_preload_libraries" else search_path.split(":")
     files = [name] if "/" in name else [f"{folder}/{name}" for folder in folders]
-    if "/" in name and not name.startswith(("/", "$")):  # It is in the data directory, which a recovery brings back.
+    # A relative path is within the data directory, which may not have been recovered yet. So it counts as installed.
+    if "/" in name and not name.startswith(("/", "$")):
         return True
     return any(os.path.isfile(file.replace("$libdir", libdir, 1) + suffix) for file in files for suffix in _SUFFIXES)
 
@@ -146,7 +154,7 @@ class Extensions:
         self._worker = threading.Thread()
 
     def check(self, *, is_primary: bool) -> None:
-        """Start what is due in the background, because a statement may wait for a standby, and publishing for a quorum."""
+        """Start an attempt if one is due. It runs in a thread, since SQL may wait for a standby, and publishing for a quorum."""
         if not is_primary:
             self._published = None
             return
@@ -157,11 +165,12 @@ class Extensions:
             self._worker.start()
 
     def _create(self) -> None:
+        """Create the pending extensions, publish the warnings if they have changed, and keep the failed extensions pending."""
         from kazoo.exceptions import KazooException
 
         failures = create_extensions(self._instance.server, self._pending)
         warnings = module_warnings(self._instance, failures)
-        with suppress(KazooException):  # the next attempt repeats it
+        with suppress(KazooException):  # If publishing fails, the next attempt repeats it.
             if warnings != self._published:
                 for warning in warnings:
                     logger.warning("%s", warning)

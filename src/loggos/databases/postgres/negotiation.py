@@ -1,6 +1,8 @@
-"""How a connection to PostgreSQL begins, for the relay.
+"""Handles the start of a PostgreSQL connection for the *relay*, which forwards a node's local port to a database's primary.
 
-The messages are those of the chapter "Frontend/Backend Protocol" in PostgreSQL's manual.
+If a client does not ask for TLS, the relay can add TLS on the way to the server. For that it reads the client's first message
+(the *greeting*), requests TLS from the server, and filters the server's first replies. The messages are those of the chapter
+"Frontend/Backend Protocol" in PostgreSQL's manual.
 """
 
 from __future__ import annotations
@@ -11,22 +13,24 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
+# Each of these two requests is its length, 8, followed by a code that the protocol defines.
 SSL_REQUEST: Final = struct.pack("!II", 8, 80877103)
 GSSENC_REQUEST: Final = struct.pack("!II", 8, 80877104)
-_TLS_HANDSHAKE: Final = b"\x16"  # with which a client begins under `sslnegotiation=direct`
+_TLS_HANDSHAKE: Final = b"\x16"  # A client with `sslnegotiation=direct` begins with this byte.
 _HEAD: Final = struct.Struct("!cI")  # a reply's type, and its length without the type
 _TYPE_BYTES: Final = 1
 _LENGTH_BYTES: Final = 4
 _NEGOTIATE_PROTOCOL_VERSION: Final = b"v"
 _AUTHENTICATION: Final = b"R"
-_SASL: Final = struct.pack("!I", 10)  # begins AuthenticationSASL, and the names of the mechanisms follow
+_SASL: Final = struct.pack("!I", 10)  # The body of AuthenticationSASL begins with this code, and the mechanisms' names follow.
 _WITH_CHANNEL_BINDING: Final = b"SCRAM-SHA-256-PLUS\0"
 
 
 async def read_greeting(client: socket.socket) -> bytes:
-    """Return the length and the code of a client's first message. Raises OSError if it has left.
+    """Return the first 8 bytes of a client's first message, which are its length and its code. Raises OSError at a disconnect.
 
-    GSSAPI is declined here. After the server's refusal, the client could continue on that connection without TLS.
+    A request for GSSAPI encryption is declined here, and the next message is returned instead. If the request were forwarded, the
+    client could continue on that connection without TLS after the server's refusal.
     """
     greeting = await _read_exactly(client, len(SSL_REQUEST))
     if greeting != GSSENC_REQUEST:
@@ -43,12 +47,17 @@ def starts_tls(greeting: bytes) -> bool:
 async def request_tls(server: socket.socket) -> None:
     """Make a server expect a TLS handshake. Raises OSError."""
     await asyncio.get_running_loop().sock_sendall(server, SSL_REQUEST)
-    if await _read_exactly(server, 1) != b"S":  # whatever follows goes into the handshake, and never to the client
+    # Exactly one byte is read, so any further unencrypted bytes go into the TLS handshake, and never reach the client.
+    if await _read_exactly(server, 1) != b"S":
         raise ConnectionError("it has refused TLS")
 
 
 def reply_filter() -> Callable[[bytes], bytes]:
-    """Return a function that withdraws the server's offer of channel binding, which libpq rejects without TLS."""
+    """Return a filter for the bytes that the server sends on one connection.
+
+    The filter removes the offer of SCRAM with channel binding. The server makes that offer because its connection from the relay
+    has TLS, but libpq rejects the offer on a connection without TLS.
+    """
     return _Authentication().without_channel_binding
 
 
@@ -60,6 +69,7 @@ class _Authentication:
         self._is_over = False
 
     def without_channel_binding(self, received: bytes) -> bytes:
+        """Take the next bytes from the server, and return the bytes that can be passed on to the client."""
         if self._is_over:
             return received
         self._held += received
@@ -72,6 +82,7 @@ class _Authentication:
             if kind == _AUTHENTICATION and body.startswith(_SASL):
                 body = body.replace(_WITH_CHANNEL_BINDING, b"")
             passed += _HEAD.pack(kind, _LENGTH_BYTES + len(body)) + body
+            # Only NegotiateProtocolVersion can precede the request for authentication, so any other message ends the filtering.
             self._is_over = kind != _NEGOTIATE_PROTOCOL_VERSION
         return passed + self._held if self._is_over else passed
 

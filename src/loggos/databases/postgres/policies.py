@@ -1,4 +1,8 @@
-"""Describes how row-level security treats the application after an import, which makes it the owner of every table."""
+"""Warns the user where row-level security may treat the application differently after `loggos db import`.
+
+An import loads a dump from another database, the *source*, and makes the application's role, OWNER, the owner of every table.
+PostgreSQL exempts a table's owner from its policies unless row-level security is forced, and the policies may name other roles.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,11 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.psql_pipe import PsqlPipe
 
 _TABLES_SHOWN: Final = 10
+# This lists the tables whose policies the application bypasses as their owner.
 _BYPASSED: Final = f"""ARRAY(
     SELECT oid::regclass::text FROM pg_class
     WHERE relrowsecurity AND NOT relforcerowsecurity AND relowner = '{OWNER}'::regrole ORDER BY 1)"""
+# This lists the roles that the policies of forced tables name, and whose privileges the application does not have.
 _OTHER_ROLES: Final = f"""ARRAY(
     SELECT DISTINCT r.rolname FROM pg_policy JOIN pg_class c ON c.oid = polrelid JOIN pg_roles r ON r.oid = ANY(polroles)
     WHERE relrowsecurity AND relforcerowsecurity AND NOT pg_has_role('{OWNER}', r.oid, 'USAGE') ORDER BY 1)"""

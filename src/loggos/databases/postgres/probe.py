@@ -1,10 +1,13 @@
-"""Checks an instance from inside, and publishes the result (docs/decisions/databases.md).
+"""The health check of a PostgreSQL instance, which is one replica of a database. It publishes its results in ZooKeeper.
 
-A thread of the instance's launcher runs `Probe.watch`. Each *round* reads PostgreSQL's statistics, and turns them into a report
-(evidence.py). A report's *verdict* is the part of it whose change is published at once.
+A thread of the process that supervises the instance runs `Probe.watch`. Each *round* reads PostgreSQL's statistics (`Counters`),
+and turns them into a *report* (`InstanceEvidence`) with *findings*, which are problems for the user. A report's *verdict* is the
+part of it whose change is published at once.
 
-On the primary, each round signs in as the application. Every commit makes PostgreSQL archive a WAL segment, so a round commits
-only if others have tried to, if anything on a commit's path has changed, or after WRITE_S. At most one attempt is under way.
+On the primary, each round also makes an *attempt*: `Writer` signs in as the application, and may make a test commit. Every commit
+makes PostgreSQL archive a WAL segment, so an idle database is spared. An attempt commits only if other sessions have tried to
+write, if the *commit path* (the server's process and its synchronous standby) has changed, or after WRITE_S. At most one attempt
+is under way.
 
 Idleness is judged by transaction ids, because the probe's own commit causes a checkpoint, which moves the WAL position again.
 """
@@ -41,13 +44,16 @@ from loggos.fleet.runner.settings import LOOPBACK
 if TYPE_CHECKING:
     from loggos.databases.postgres.instance import Instance
 
-ROUND_S: Final = 10  # between two rounds
-RETRY_S: Final = 1  # between two rounds while the result is open
-SCARCE_ROUND_S: Final = 2  # while queries are blocked or connections refused, so that the problem ends soon after its cause
-TICK_S: Final = 0.25  # after which a promotion is noticed
-WRITE_S: Final = 3_600  # between the test commits in an idle database
-WAIT_S: Final = 15  # for a commit; more than wal_sender_timeout, after which another standby becomes synchronous
-FAILURES_MIN: Final = 3  # in a row, because a restart or a rotation can fail one
+ROUND_S: Final = 10  # Rounds are normally this far apart.
+RETRY_S: Final = 1  # This interval applies while an attempt is unfinished or being retried, and after a failed round.
+# This interval applies while queries are blocked or connections run out, so that the problem ends soon after its cause.
+SCARCE_ROUND_S: Final = 2
+TICK_S: Final = 0.25  # During a pause, the instance's role is checked at most this often.
+WRITE_S: Final = 3_600  # An idle database gets a test commit at this interval.
+# A test commit that takes this long is a problem. It exceeds wal_sender_timeout, after which another standby becomes synchronous.
+WAIT_S: Final = 15
+FAILURES_MIN: Final = 3  # This many attempts must fail in a row, because a restart or a change of passwords can fail one.
+# If transactions are read-only by default, this script prints "read-only|" and where that was set, and quits.
 _SIGN_IN: Final = r"""
 SHOW default_transaction_read_only \gset
 \if :default_transaction_read_only
@@ -55,7 +61,8 @@ SHOW default_transaction_read_only \gset
   \quit
 \endif
 """
-# A large object needs no table and fires no trigger. Nothing is left of it for a dump or for logical decoding.
+# The test commit prints its transaction id, and creates and deletes a large object. That needs no table, fires no trigger, and
+# leaves nothing for a dump or for logical decoding. The commit waits for the standby even if the application's do not.
 _WRITE: Final = """
 SELECT pg_catalog.pg_current_xact_id(), pg_catalog.lo_unlink(pg_catalog.lo_create(0)),
        pg_catalog.set_config('synchronous_commit', CASE level WHEN 'remote_apply' THEN level ELSE 'on' END, true)
@@ -66,29 +73,32 @@ logger = logging.getLogger("loggos.fleet.postgres")
 
 
 class Writer:
-    """Works as the application at `address`, which is a host and a port. `failure` is the verdict of the last attempts."""
+    """Tests whether the application can sign in and commit at `address`, which is a host and a port.
+
+    `failure` is the problem that the last attempts have shown, or None. A commit that takes `wait_s` is such a problem.
+    """
 
     def __init__(self, instance: Instance, address: tuple[str, int], wait_s: float) -> None:
         self.failure: Finding | None = None
         self.wrote_ms = 0
-        self.own_commits = 0  # among those that PostgreSQL counts
+        self.own_commits = 0  # PostgreSQL's count of commits includes this many from the attempts.
         self.is_retrying = False
         self._instance = instance
         self._address = address
         self._wait_s = wait_s
         self._attempt: Future[Finding | None] | None = None
         self._began_s = 0.0  # when the present attempt began
-        self._failures = 0  # in a row
+        self._failures = 0  # This many attempts have failed in a row.
         self._passed_s = float("-inf")  # when an attempt last succeeded
-        self._wrote_s = float("-inf")  # when one last committed
+        self._wrote_s = float("-inf")  # An attempt last committed at this monotonic time.
         self._written: tuple[int, str] | None = None  # the next transaction id and the commit path after the last commit
 
     def is_proven(self, now_s: float) -> bool:
-        """Return whether the application could work recently."""
+        """Return whether there is no failure, and an attempt has succeeded within the last REPORT_S."""
         return self.failure is None and now_s - self._passed_s < REPORT_S
 
     def forget(self) -> None:
-        """Drop the verdict, because the instance is a standby."""
+        """Drop the results of all attempts, because the instance is a standby."""
         self.failure = None
         self.wrote_ms = 0
         self.is_retrying = False
@@ -97,7 +107,10 @@ class Writer:
         self._attempt = None
 
     def check(self, counters: Counters, now_s: float) -> None:
-        """Make an attempt, unless one is under way or it would take the last connection."""
+        """Start an attempt unless one is under way, wait up to RETRY_S for its result, and update `failure`.
+
+        No attempt is started if it would take the application's last free connection.
+        """
         name = self._instance.name
         if self._attempt is None:
             if counters.connections + 1 >= counters.connections_max:
@@ -143,6 +156,7 @@ class Writer:
         instance = self._instance
         login = instance.logins.of(OWNER)
         host, port = self._address
+        # The host name is verified only for the loopback address, and otherwise only the CA.
         tls = "verify-full" if host == LOOPBACK else "verify-ca"
         variables = instance.server.libpq(DATABASE) | {
             "PGHOST": host,
@@ -182,7 +196,7 @@ class Probe:
         self._writer = Writer(instance, address, wait_s)
         self._damage = Damage(instance)
         self._activity: Activity | None = None
-        self._counted: tuple[float, int] | None = None  # the time and the commits at the last measurement
+        self._counted: tuple[float, int] | None = None  # This has the time and the count of commits at the last `_measure`.
 
     def first_report(self) -> InstanceEvidence:
         """Return what is known without asking PostgreSQL."""
@@ -201,6 +215,7 @@ class Probe:
         self._measure(counters, now_s)
         stop_reason = write_stop.stop_reason(self._instance.data)
         shortage = shortage_finding(self._instance.name, Space.of(self._instance.volume), stop_reason)
+        # While a full disk makes the database read-only, that is the finding, and no attempt is made.
         if shortage is None:
             writer.check(counters, now_s)
         failure = shortage or writer.failure
@@ -222,7 +237,10 @@ class Probe:
         )
 
     def watch(self, publish: Callable[[InstanceEvidence], None]) -> NoReturn:
-        """Check for ever. A report is published if its verdict differs, after ROUND_S if it has waits, or after REPORT_S."""
+        """Run rounds for ever, and publish a report whenever its verdict changes.
+
+        An unchanged verdict is published again after REPORT_S, or after ROUND_S while clients are blocked or refused.
+        """
         verdict: object = None
         published_s = 0.0
         failure = ""
@@ -251,7 +269,8 @@ class Probe:
         while (left_s := until_s - time.monotonic()) > 0:
             if self._is_standby() != was_standby:
                 return
-            if self.refusals.has_logged.wait(left_s):  # Patroni and PostgreSQL both log a change of the role
+            # Any line in the server's log sets this event, and Patroni and PostgreSQL both log a change of the role.
+            if self.refusals.has_logged.wait(left_s):
                 self.refusals.has_logged.clear()
                 time.sleep(min(left_s, TICK_S))
 
@@ -259,7 +278,7 @@ class Probe:
         return (self._instance.data / "standby.signal").exists()
 
     def _measure(self, counters: Counters, now_s: float) -> None:
-        """Update the figures on the database's activity, at most every REPORT_S. The probe's own commits do not count."""
+        """Update the metrics of the database's activity, at most every REPORT_S. The probe's own commits do not count."""
         commits = (counters.commits or 0) - self._writer.own_commits
         if self._counted is None:
             self.reader.create_extension()
@@ -275,6 +294,7 @@ class Probe:
 
 
 def _has_waits(report: InstanceEvidence) -> bool:
+    """Return whether sessions are stuck behind locks, or connections are being refused."""
     return report.activity is not None and bool(report.activity.lock_waiters or report.activity.refused_per_s)
 
 
@@ -287,14 +307,18 @@ def _is_scarce(report: InstanceEvidence) -> bool:
 
 
 def _verdict(report: InstanceEvidence) -> object:
-    """Return what must be published at once if it changes. A remedy names the sessions that hold a lock."""
+    """Return the parts of a report whose change is published at once.
+
+    They include the process ids that hold a blocking lock, because the advice to the user names those.
+    """
     roots = [root.pid for root in report.blockage.roots] if report.blockage else None
     return report.is_proven, [finding.kind for finding in report.findings], roots, _has_waits(report)
 
 
 def start_probe(instance: Instance, write_znode: Callable[[str, bytes], None]) -> Probe:
     """Publish the first report of this process's task, and then check in the background until the process ends."""
-    port = os.environ.get("LOGGOS_STABLE_PORT")  # an agent of 0.15 sets none
+    # The application connects through this local port, which follows the primary. Nodes of release 0.15 do not set the variable.
+    port = os.environ.get("LOGGOS_STABLE_PORT")
     address = (LOOPBACK, int(port)) if port else (instance.server.host, instance.server.port)
     probe = Probe(instance, int(os.environ["LOGGOS_TASK"]), address)
 

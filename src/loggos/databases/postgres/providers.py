@@ -1,4 +1,8 @@
-"""What an import must know about the providers from which dumps come."""
+"""Adapts dumps from the hosting *providers* Heroku and Supabase, so that `loggos db import` can load them.
+
+Such a dump has event triggers that work only at the provider, and may call functions that it does not contain. The import passes
+each SQL statement of the dump to `Providers`. In a pattern, `<name>` stands for an SQL identifier.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,8 @@ from typing import Final
 
 from loggos.databases.postgres.dump_text import literal, name_of, pattern
 
-# Heroku's and Supabase's event triggers guard extensions, or grant them to roles that only the provider has.
+# This matches the providers' event triggers by their functions: any in the schema _heroku, or Supabase's in the schema
+# extensions. These triggers guard extensions, or grant them to roles that only the provider has.
 _EVENT_TRIGGER: Final = pattern(
     r"CREATE EVENT TRIGGER (<name>) .* EXECUTE (?:FUNCTION|PROCEDURE) "
     r'(?:"?_heroku"?\.|"?extensions"?\."?(?:grant_pg_\w+_access|set_graphql_placeholder)\b)'
@@ -17,6 +22,7 @@ _OF_EVENT_TRIGGER: Final = pattern(r"(?:ALTER|COMMENT ON) EVENT TRIGGER (<name>)
 # the request's token, which PostgREST puts into a setting.
 _AUTH_CALL: Final = pattern(r'(?<![\w"])"?auth"?\."?(uid|role|email|jwt)"?\(\)')
 _CLAIMS: Final = b"nullif(pg_catalog.current_setting('request.jwt.claims', true), '')::jsonb"
+# This has the return type and the SQL expression of each replacement for a function of the schema auth.
 _AUTH_FUNCTIONS: Final = {
     b"uid": (b"uuid", b"(%s ->> 'sub')::uuid" % _CLAIMS),
     b"role": (b"text", b"%s ->> 'role'" % _CLAIMS),
@@ -29,8 +35,8 @@ class Providers:
     """Leaves out what works only at a provider, and adds what its dumps take for granted."""
 
     def __init__(self) -> None:
-        self._triggers: list[str] = []
-        self._functions: list[bytes] = []
+        self._triggers: list[str] = []  # These event triggers were left out.
+        self._functions: list[bytes] = []  # Replacements for these functions have been yielded.
 
     def is_left_out(self, statement: bytes) -> bool:
         """Return whether a statement creates or changes an event trigger of a provider."""
@@ -41,7 +47,10 @@ class Providers:
         return changed is not None and name_of(changed[1]) in self._triggers
 
     def functions(self, statement: bytes, schemas: Collection[str]) -> Iterator[bytes]:
-        """Yield what creates the functions of Supabase that a statement calls. `schemas` are those that the dump has created."""
+        """Yield psql input that creates each function of Supabase's schema auth that a statement calls, unless it exists.
+
+        `schemas` are those that the dump has created. A dump with the schema auth has the real functions.
+        """
         if "auth" in schemas or not statement.startswith((b"CREATE ", b"ALTER ")):
             return
         for name in _AUTH_CALL.findall(statement):

@@ -1,4 +1,8 @@
-"""A psql that runs a script from a pipe, and answers queries in between, so that all share one transaction."""
+"""Drives one psql process through a pipe, so that a script and the queries in between share one transaction.
+
+`loggos db import` uses this to load a dump. psql connects with libpq's environment variables. The output of statements is
+discarded, and only `ask` redirects it to the pipe, for one query.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,9 @@ def _bound(sql: str, values: tuple[str, ...]) -> bytes:
 
 
 class PsqlPipe:
-    """psql ends at the first error, after which every method but `close` raises BrokenPipeError.
+    """A running psql. It ends at the first error, after which every method but `close` raises BrokenPipeError.
 
-    In a statement, `$1` and `$2` stand for the texts that follow it.
+    In the SQL for `run` and `ask`, `$1`, `$2` and so on stand for the further arguments, which are inserted as quoted strings.
     """
 
     def __init__(self) -> None:
@@ -48,7 +52,10 @@ class PsqlPipe:
         self._input.write(_bound(sql, values) + b"\n")
 
     def ask(self, expression: str, *values: str) -> Any:
-        """Return the value of an expression or a query with at most one row and column, converted as JSON is."""
+        """Wait for all earlier statements, and return the value of an expression, or of a query with at most one row and column.
+
+        The value is passed as JSON, so an array becomes a list, and NULL becomes None.
+        """
         self.run(f"\n\\o\nSELECT coalesce(pg_catalog.to_jsonb(({expression})), 'null');\n\\o /dev/null", *values)
         self._input.flush()
         answer = self._output.readline()
@@ -57,7 +64,11 @@ class PsqlPipe:
         return json.loads(decoded(answer))
 
     def attempt(self, statement: str, conditions: str) -> str:
-        """Run a statement, and return "" or its error. `conditions` names the errors to expect, as PL/pgSQL's WHEN does."""
+        """Run a statement, and return "" if it succeeds, or the message of an expected error, which leaves the transaction
+        usable.
+
+        `conditions` names the expected errors, as PL/pgSQL's WHEN does. Any other error ends psql.
+        """
         self.run("DO $1;", decoded(_bound(_ATTEMPT.format(conditions=conditions), (statement,))))
         return str(self.ask("pg_catalog.current_setting('loggos.error')"))
 

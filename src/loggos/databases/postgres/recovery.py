@@ -1,4 +1,11 @@
-"""Runs PostgreSQL on a data directory that Patroni does not have yet: to replay an archive, and for the first base backup."""
+"""Recovers a PostgreSQL data directory from an *archive*, the bucket with a database's base backups and WAL.
+
+`recover` downloads a base backup, replays the WAL, and verifies that the replay has reached the archive's end. PostgreSQL alone
+would take a missing or damaged segment for the end, and silently lose the later commits. Restores and tests of backups use this.
+
+`running` starts PostgreSQL on a directory that Patroni does not manage yet, which is also needed for a database's first base
+backup. An `Instance` describes the replica that is being recovered. The *spool* is the folder into which WAL is downloaded.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +37,19 @@ from loggos.databases.postgres.wal import SEGMENT_BYTES
 from loggos.fleet.managed.archive_status import utc_text
 from loggos.fleet.managed.postgres.names import SUPERUSER
 
-_LOG: Final = Path("staging.log")  # in the task's working directory
-_LOG_LINES: Final = 20  # of it are copied into the task's log
+_LOG: Final = Path("staging.log")  # PostgreSQL's log goes to this file in the task's working directory.
+_LOG_LINES: Final = 20  # This many of the log's last lines are copied into the task's own log.
 _TARGET_NOT_REACHED: Final = "recovery ended before configured recovery target was reached"
-_REQUESTS: Final = "requests"  # in the spool: the files for which PostgreSQL has asked
+_REQUESTS: Final = "requests"  # This file in the spool lists the WAL files for which PostgreSQL has asked.
+# PostgreSQL stops with one of these errors if it lacks WAL that it needs.
 _WAL_FAILURE: Final = re.compile("WAL ends before|checkpoint record|could not restore file|has wrong size")
+# This captures what PostgreSQL logs about a WAL record that it cannot read.
 _WAL_COMPLAINT: Final = re.compile(r"LOG: +((?:invalid|incorrect|unexpected|record with|WAL file is from|contrecord) .*)")
 PROGRESS_S: Final = 2.0
 # The name of a WAL segment has 24 hexadecimal digits. The first of them are its timeline, and the others its position.
 _TIMELINE_DIGITS: Final = 8
 
-Progress = Callable[[str, int, int], None]  # receives a step, the bytes that it has done, and its total or 0
+Progress = Callable[[str, int, int], None]  # A progress callback gets a step's name, the bytes done, and the total or 0.
 
 logger = logging.getLogger("loggos.fleet.postgres")
 
@@ -58,9 +67,10 @@ def _log_progress(step: str, done_bytes: int, total_bytes: int) -> None:
 
 
 def recover(instance: Instance, archive: Archive, plan: RecoveryPlan, directory: Path, until_ms: int) -> Instance:
-    """Leave a stopped primary with the commits up to `until_ms`, or with all for 0, and return the instance with its version.
+    """Recover the commits up to the Unix time `until_ms`, or all commits for 0, and leave a stopped primary in `directory`.
 
-    The plan must have a base backup. Raises DatabaseError.
+    The plan's base backups are tried in order, and there must be at least one. Return the instance with the data's major version.
+    Raises DatabaseError.
     """
     *earlier_choices, last_choice = plan.backups
     for backup in earlier_choices:
@@ -114,9 +124,10 @@ class _Replay(NamedTuple):
         return len(needed.intersection(self.requests())) * SEGMENT_BYTES, len(needed) * SEGMENT_BYTES
 
     def obstacle(self, log: str) -> str:
-        """Return what has ended the replay before the end of the newest segment, or "". PostgreSQL takes damage for the end.
+        """Return what has ended the replay before the end of the newest segment, or "". `log` is PostgreSQL's log.
 
-        It asks for a later segment only once it has read the whole of the one before.
+        PostgreSQL asks for a segment only once it has read the whole of the previous one. So the replay is complete if PostgreSQL
+        has restored the newest segment, and has asked for a later one.
         """
         requests = self.requests()
         restored = re.findall(r'restored log file "(\w{24})"', log)
@@ -146,7 +157,9 @@ def _replay(instance: Instance, directory: Path, settings: dict[str, str], repla
             with running(instance, directory, settings | target):
                 return
         except DatabaseError as error:
-            if _TARGET_NOT_REACHED not in str(error):  # PostgreSQL recognises a target only by a later commit
+            # PostgreSQL recognises a target time only by a later commit. If there is none, all WAL is wanted, and is replayed
+            # below.
+            if _TARGET_NOT_REACHED not in str(error):
                 raise
     try:
         with running(instance, directory, settings):
@@ -208,7 +221,8 @@ def _download(archive: Archive, backup: BaseBackup, directory: Path) -> None:
     directory.mkdir()
     archive.download(backup, directory)
     directory.chmod(0o700)
-    with suppress(FileNotFoundError):  # Patroni's own file names the paths and the standbys of the source
+    # Patroni's postgresql.conf names the paths and the standbys of the backed-up server, so the original file replaces it.
+    with suppress(FileNotFoundError):
         (directory / "postgresql.base.conf").replace(directory / "postgresql.conf")
     for name in ("patroni.dynamic.json", "standby.signal"):
         (directory / name).unlink(missing_ok=True)
@@ -217,11 +231,15 @@ def _download(archive: Archive, backup: BaseBackup, directory: Path) -> None:
 
 @contextmanager
 def running(instance: Instance, directory: Path, settings: dict[str, str]) -> Iterator[None]:
-    """Run the block once PostgreSQL accepts writes, which only the superuser can make. Raises DatabaseError."""
+    """Start PostgreSQL on `directory`, enter the block once any recovery has ended, and stop PostgreSQL afterwards.
+
+    Only the superuser can sign in. `settings` override the instance's own. Raises DatabaseError if PostgreSQL stops by itself.
+    """
     with tempfile.NamedTemporaryFile("w") as rules, _LOG.open("w") as log:
         rules.write(f"hostssl all {SUPERUSER} all scram-sha-256\n")
         rules.flush()
         access = {"listen_addresses": instance.server.host, "port": str(instance.server.port), "hba_file": rules.name}
+        # This module parses the log, so the log must be in English and on standard error.
         readable = {"lc_messages": "C", "log_destination": "stderr", "logging_collector": "off", "log_min_messages": "warning"}
         # No subscription or scheduled job may act on behalf of a directory that may still be discarded, or is a copy.
         quiet = {"max_logical_replication_workers": "0", "max_worker_processes": "0", "log_timezone": "UTC"}

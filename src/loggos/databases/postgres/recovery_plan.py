@@ -1,12 +1,12 @@
-"""Chooses what a recovery uses: the generation, its base backups, and the WAL up to the last commit.
+"""Chooses what the recovery of a PostgreSQL database uses: the generation, its base backups, and the WAL up to the last commit.
 
-Recoveries, `loggos db restore`, drills, the restore of a cluster and the promise of `loggos backup` all ask `plan_recovery`.
+`Contents` is a listing of the database's *archive*, the bucket with its base backups and WAL. The archive has a folder for each
+*generation*, which is one line of the database's history. A recovery or a major upgrade begins the next generation, which is
+*founded* once it may accept commits. Everything that restores or verifies a backup calls `plan_recovery`, so that all agree.
 
-A generation takes its first base backup before it is founded. So an upgrade or a recovery that is interrupted leaves an
-*abandoned* generation, which has the highest number but lacks every later commit. Two rules keep it from being chosen:
-
-1. No generation after the founded one is used.
-2. The abandoned generations lose their base backups before a later one is founded (`Archive.abandon`).
+A generation takes its first base backup before it is founded. So an interrupted upgrade or recovery leaves an *abandoned*
+generation, which has the highest number but lacks every later commit. Two rules keep it from being chosen. First, no generation
+after the founded one is used. Second, abandoned generations lose their base backups before a later generation is founded.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from loggos.databases.postgres.archive import BaseBackup, Contents
 
-BASE_BACKUPS_TRIED: Final = 2  # the best one may have damage that only its download shows
+BASE_BACKUPS_TRIED: Final = 2  # The best base backup may have damage that only its download shows, so there is a fallback.
 
 
 class RecoveryPlan(NamedTuple):
@@ -26,7 +26,7 @@ class RecoveryPlan(NamedTuple):
     generation: int
     backups: Sequence[BaseBackup] = ()
     wal: Sequence[str] = ()  # the segments and histories that follow the first of `backups` without a gap
-    obstacle: str = ""  # why even that one cannot be recovered
+    obstacle: str = ""  # This says why even the first of `backups` cannot be recovered, or is "".
 
     @property
     def last_segment(self) -> str:
@@ -37,7 +37,7 @@ class RecoveryPlan(NamedTuple):
 def choose_generation(contents: Contents, founded: int, until_ms: int = 0) -> int:
     """Return the generation that has the commits up to `until_ms`, or all commits for 0. The result is 0 if there is none.
 
-    `founded` is `Generation.founded`. It is 0 for an archive that was brought back without the database's znodes.
+    `founded` is the latest founded generation, as recorded in ZooKeeper. It is 0 if that record was lost with the cluster.
     """
     if founded and not until_ms:
         return founded
@@ -59,12 +59,13 @@ def plan_recovery(contents: Contents, founded: int, until_ms: int = 0) -> Recove
 
 
 def _base_backups(contents: Contents, generation: int, until_ms: int) -> list[BaseBackup]:
+    """Return a generation's complete base backups that had ended by `until_ms`, or all of them for 0, the oldest first."""
     complete = [backup for backup in contents.of(generation).backups() if backup.end_ms]
     return [backup for backup in complete if not until_ms or backup.end_ms <= until_ms]
 
 
 def _plans_from(contents: Contents, backups: Iterable[BaseBackup]) -> Iterator[RecoveryPlan]:
-    """Yield a plan for each base backup. With the oldest first, the WAL is followed only once, however long the retention is."""
+    """Yield a plan for each base backup. The oldest must come first, so that the later ones can reuse its search of the WAL."""
     wal: Sequence[str] = ()
     for backup in backups:
         wal = contents.wal_from(backup, wal)

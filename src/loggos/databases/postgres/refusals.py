@@ -1,4 +1,7 @@
-"""Counts the connections that PostgreSQL refuses at a limit. It has no statistic for them, and only logs each one."""
+"""Counts the connections that PostgreSQL refuses at a connection limit, for the instance's health check.
+
+PostgreSQL has no statistic for refusals, and only logs each one. So the server's log is passed through this module.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +11,22 @@ from contextlib import suppress
 from threading import Event
 from typing import IO, Final
 
-WINDOW_S: Final = 10  # over which the rate is taken
+WINDOW_S: Final = 10  # The rate is averaged over at least this long.
 LINE_BYTES_MAX: Final = 64 << 10  # a longer line is copied in pieces
+# This matches, after an optional SQLSTATE, the errors for reserved slots, max_connections, and a role's or a database's limit.
 _REFUSAL: Final = re.compile(rb"FATAL:  (\w{5}: )?(remaining connection slots|sorry, too many clients|too many connections for)")
 
 
 class Refusals:
-    """One thread runs `copy_log`, and another calls `rate`."""
+    """Counts refusals in the log. One thread runs `copy_log`, and another calls `rate`."""
 
     def __init__(self) -> None:
-        self.lines = 0  # of any kind
+        self.lines = 0  # This counts all log lines, so that other code can notice that the server has logged something.
+        # Every log line sets this event, which wakes the health check.
         self.has_logged = Event()
         self._count = 0
-        self._readings: deque[tuple[float, int]] = deque()  # the first is the latest one that is at least WINDOW_S old
+        # Each reading is a time and the count at that time. Of the readings that are WINDOW_S old, only the latest is kept.
+        self._readings: deque[tuple[float, int]] = deque()
 
     def copy_log(self, source: IO[bytes], sink: IO[bytes]) -> None:
         """Pass PostgreSQL's log on until it ends, and count the refusals in it."""
@@ -29,7 +35,7 @@ class Refusals:
             self.has_logged.set()
             if _REFUSAL.search(line):
                 self._count += 1
-            with suppress(OSError):  # PostgreSQL would block if nothing read its log
+            with suppress(OSError):  # Reading continues even if the sink fails, because PostgreSQL would block on a full pipe.
                 sink.write(line)
                 sink.flush()
 

@@ -1,9 +1,12 @@
 """Compares PostgreSQL's roles with the wanted ones, and runs the statements that remove the difference.
 
-The reasons are in docs/decisions/databases.md.
+The wanted roles are in `Logins`: OWNER, which is the application's role, and the roles that the user has declared in the *fleet
+file*, Loggos's configuration. A declared role's `access` is "read", "write" or "replication", and the owner's is "". The
+*administrator* is a person who changes roles by hand. Roles that Loggos manages are *marked* with a comment.
 
-A role of the fleet file owns objects and has the privileges. After a rotation it has no password, and its two users sign in
-instead. Each is a member of the role, and has its settings and `role`, so that its sessions act as the role.
+A role owns objects and has the privileges. After a *rotation* of the passwords, the role itself has no password, and its two
+*users*, ROLE_a and ROLE_b, sign in by turns, so that two passwords can work at once. Each user is a member of the role, has the
+role's settings, and has the setting `role`, so that its sessions act as the role. A *verifier* is a password's SCRAM hash.
 """
 
 from __future__ import annotations
@@ -19,15 +22,18 @@ from loggos.databases.postgres.server import Server
 from loggos.fleet.managed.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
 from loggos.fleet.managed.postgres.role_rules import GROUPS, READS, WRITES
 
-MARK: Final = "Managed by Loggos"  # the comment of a role that loses its login when it is not wanted
-_LIST_SETTINGS: Final = re.compile(r"search_path|temp_tablespaces|\w+_preload_libraries")  # which are stored with quotes
-# No verifier may be recorded. A commit must not wait for a standby, which may be the one that cannot sign in.
+MARK: Final = "Managed by Loggos"  # A role with this comment loses its login when it is not wanted any more.
+# PostgreSQL stores these settings as lists, whose items may be quoted.
+_LIST_SETTINGS: Final = re.compile(r"search_path|temp_tablespaces|\w+_preload_libraries")
+# These settings keep verifiers out of all logs and statistics. They also keep a commit from waiting for a standby, which may
+# itself be unable to sign in until that commit.
 _SESSION: Final = """
 SET log_statement = none; SET log_min_duration_statement = -1; SET log_min_duration_sample = -1;
 SET log_transaction_sample_rate = 0; SET log_min_error_statement = panic; SET track_activities = off;
 SET pg_stat_statements.track = none; SET pgaudit.log = none;
 SET synchronous_commit = local; SET default_transaction_read_only = off; SET lock_timeout = '1s';
 """
+# This query returns a `_Catalog` as JSON.
 _CATALOG: Final = f"""
 SELECT json_build_object(
     'is_standby', pg_is_in_recovery(),
@@ -50,13 +56,13 @@ SELECT json_build_object(
             WHERE usesysid = r.oid AND backend_type IN ('client backend', 'walsender')))))
 FROM pg_authid r;
 """
-# Up to version 14, every role may create tables in this schema.
+# Up to version 14, every role may create tables in the schema public. This leaves that privilege to the owner alone.
 _CLOSE_PUBLIC: Final = f"""
 SELECT 'GRANT CREATE ON SCHEMA public TO {OWNER}', 'REVOKE CREATE ON SCHEMA public FROM PUBLIC'
 FROM pg_namespace WHERE nspname = 'public' AND has_schema_privilege('public', oid, 'CREATE') \\gexec
 """
 
-_Settings = dict[tuple[str, str], tuple[str, ...]]  # by database, which is "" for all, and name
+_Settings = dict[tuple[str, str], tuple[str, ...]]  # The key is a database ("" for all) and a setting's name.
 
 
 class _ActualRole(msgspec.Struct, frozen=True):
@@ -77,6 +83,8 @@ class _ActualRole(msgspec.Struct, frozen=True):
 
 
 class _Catalog(msgspec.Struct, frozen=True):
+    """The server's present roles. `is_closed` means that the application's database accepts no connections."""
+
     is_standby: bool
     is_closed: bool
     roles: dict[str, _ActualRole]
@@ -86,7 +94,7 @@ class _Catalog(msgspec.Struct, frozen=True):
 
 
 class _Wanted(NamedTuple):
-    """A role that may sign in if it has a password. None leaves an attribute to the administrator."""
+    """The wanted state of a role. Without a password, it cannot sign in by one. An attribute that is None is left unchanged."""
 
     name: str
     password: str | None
@@ -103,7 +111,10 @@ def _literal(text: str) -> str:
 
 
 def _attributes(wanted: _Wanted, catalog: _Catalog) -> Iterator[str]:
-    """Yield what lets a role sign in. It keeps LOGIN without a password, because background jobs of extensions need that."""
+    """Yield the CREATE ROLE or ALTER ROLE that gives a role its wanted password and attributes, if anything differs.
+
+    A role without a password keeps LOGIN, because the background jobs of extensions need that.
+    """
     actual = catalog.role(wanted.name)
     stored = verifier(wanted.password) if wanted.password else wanted.password
     clauses = []
@@ -129,13 +140,14 @@ def _settings(actual: _ActualRole) -> _Settings:
     settings: _Settings = {}
     for database, setting in actual.settings:
         name, _, value = setting.partition("=")
+        # An item is either in double quotes, with "" for a quote, or a plain word, which PostgreSQL reads in lower case.
         items = re.findall(r'"((?:[^"]|"")*)"|([^,\s]+)', value) if _LIST_SETTINGS.fullmatch(name) else []
         settings[database, name] = tuple(quoted.replace('""', '"') or plain.lower() for quoted, plain in items) or (value,)
     return settings
 
 
 def _acting_as(user: str, role: str, catalog: _Catalog) -> Iterator[str]:
-    """Yield what makes a user's sessions like those of its role. PostgreSQL applies only the settings of the user."""
+    """Yield statements that make a user act as its role. The role's settings are copied, since PostgreSQL inherits none."""
     if role not in catalog.role(user).groups:
         yield f"GRANT {_identifier(role)} TO {_identifier(user)}"
     present = _settings(catalog.role(user))
@@ -151,7 +163,8 @@ def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
     """Yield what lets a role connect, and gives it exactly the groups of its `access`. The owner's access is ""."""
     actual = catalog.role(role)
     if role not in catalog.roles:
-        yield f"ALTER ROLE {_identifier(role)} SET tcp_user_timeout = 0"  # it would also end a client that pauses while it reads
+        # The server's TCP timeout is meant for frozen standbys, but would also disconnect a client that pauses while it reads.
+        yield f"ALTER ROLE {_identifier(role)} SET tcp_user_timeout = 0"
     if actual.cannot_connect:
         yield f"GRANT CONNECT ON DATABASE {DATABASE} TO {_identifier(role)}"
     if not access:
@@ -164,7 +177,7 @@ def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
 
 
 def _adoption(name: str, actual: _ActualRole, groups: Sequence[str]) -> Iterator[str]:
-    """Yield what takes an administrator's role down to what a fleet file may give."""
+    """Yield statements that strip an existing, unmarked role of its special attributes, and of all groups except `groups`."""
     yield f"ALTER ROLE {_identifier(name)} NOSUPERUSER NOCREATEROLE NOCREATEDB NOBYPASSRLS"
     yield from (f"REVOKE {_identifier(group)} FROM {_identifier(name)}" for group in actual.groups if group not in groups)
 
@@ -175,6 +188,7 @@ def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
         yield f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
     kept: set[str] = set()
     for role in logins.roles:
+        # The role itself has a password only if it is among the accepted logins, which ends with its first rotation.
         passwords = {role.name: None} | {login.user: login.password for login in role.accepted}
         is_superuser = False if role.access else None  # the owner's attributes are left to the administrator
         is_replicator = role.access == "replication" if role.access else None
@@ -195,7 +209,7 @@ def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
 
 
 def _unwanted_sessions(logins: Logins, catalog: _Catalog) -> Iterator[int]:
-    """Yield the process ids of managed users that may no longer sign in, or that replicate without that access."""
+    """Yield the process ids of marked users that may not sign in any more, or that replicate without that access."""
     access = {login.user: role.access for role in logins.roles for login in role.accepted}
     for name, actual in catalog.roles.items():
         if not actual.is_marked:
@@ -221,7 +235,7 @@ def _described(statements: Sequence[str]) -> list[str]:
 def reconcile(server: Server, logins: Logins) -> list[str]:
     """Let exactly these of the application's logins work, and end the sessions of former ones. Raises DatabaseError.
 
-    The result has the statements that were needed, without their values. A standby only ends sessions.
+    Return the statements that were needed, without their values. A standby only ends sessions.
     """
 
     def sql(text: str) -> str:
@@ -235,6 +249,7 @@ def reconcile(server: Server, logins: Logins) -> list[str]:
         if again := list(_repairs(logins, catalog)):  # the users of a role that was just created lack its settings
             _change(sql, again)
     if pids := list(_unwanted_sessions(logins, catalog)):
+        # This waits up to 1,000 ms for each session to end.
         sql(f"SELECT pg_terminate_backend(pid, 1000) FROM unnest(ARRAY{pids}) pid")
     if not catalog.is_standby:
         _tidy_objects(server, logins, catalog)
@@ -242,9 +257,9 @@ def reconcile(server: Server, logins: Logins) -> list[str]:
 
 
 def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:
-    """Close the schema public if there are declared roles, and give each role the objects that its two users own.
+    """Restrict the schema public if there are declared roles, and give each role the objects that its two users own.
 
-    A session that leaves its role creates objects in the name of its user, which the next user could not reach.
+    After SET ROLE NONE, a session creates objects in the name of its user, which the role's other user could not access.
     """
     script = _CLOSE_PUBLIC if any(role.access for role in logins.roles) else ""
     for role in logins.roles:
@@ -256,7 +271,10 @@ def _tidy_objects(server: Server, logins: Logins, catalog: _Catalog) -> None:
 
 
 def reconcile_internal(sql: Callable[[str], str], passwords: Mapping[str, str]) -> list[str]:
-    """Like `reconcile`, but for the roles with which the instances and the agents sign in. Raises DatabaseError."""
+    """Like `reconcile`, but for Loggos's own roles. `sql` runs a script and returns its output. Raises DatabaseError.
+
+    KEEPER is a second superuser without a password, which can sign in only through the instance's private socket.
+    """
     catalog = _read(sql)
     wanted = (
         _Wanted(SUPERUSER, passwords[SUPERUSER], is_superuser=True),

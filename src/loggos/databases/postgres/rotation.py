@@ -1,8 +1,12 @@
-"""An agent's part in the logins of its node's instances, during a rotation of the passwords and between rotations.
+"""Applies a PostgreSQL database's present logins to its instances (replicas), during a rotation of the passwords and afterwards.
 
-The agent reconciles the application's roles, because an instance whose agent has died would keep outdated logins, and impose them
-if it were promoted. The *internal* passwords are those of the superuser, the replicator and Patroni's API. An instance changes
-them itself (keeper.py), and the agent only checks that it has.
+The *agent*, which runs a node's tasks, calls these functions. `host.agent.machine` is its copy of the replicated state. Rotations
+are numbered by their `round`. In the stage OFFERED, the next logins begin to work alongside the former ones. Clients are then
+restarted, and in the stage RETIRING the former logins stop working.
+
+The agent changes the application's roles itself, because an instance whose agent has died would keep outdated logins, and impose
+them if it were promoted. The *internal* passwords are those of the superuser, the replicator and Patroni's API. An instance
+changes those itself, from a file that the agent writes, and the agent only checks that it has done so.
 """
 
 from __future__ import annotations
@@ -28,7 +32,8 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.managed_parts import Host
     from loggos.fleet.state.table_rows import Task
 
-_FORMER_PASSWORD: Final = ("password authentication failed", "not authenticated")  # from PostgreSQL, and from Patroni
+# PostgreSQL and Patroni, respectively, answer with these errors while they still have the former password.
+_FORMER_PASSWORD: Final = ("password authentication failed", "not authenticated")
 
 logger = logging.getLogger("loggos.fleet")
 
@@ -40,14 +45,17 @@ async def enforce(host: Host, task: Task) -> None:
     rotation = host.agent.machine.rotation_of(task.workload)
     server = await databases.server(task)
     await host.agent.runner.put_file(task.id, LOGINS_FILE, msgspec.json.encode(logins))
+    # An instance that is still starting only gets the file.
     if not task.is_ready and not task.is_primary:
         return
+    # `rotation.internal` is the round of the internal passwords. It stays behind if `why_internal_stays` gave a reason.
     is_changing_internal = rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round
     try:
         for statement in await asyncio.to_thread(reconcile, server, logins):
             logger.info("reconciled a role", {"database": task.workload, "statement": statement})
         if is_changing_internal:
-            await asyncio.to_thread(server.api, "/reload", {})  # which Patroni refuses until it has the password
+            # This call serves as a test: Patroni refuses it until Patroni has the next password.
+            await asyncio.to_thread(server.api, "/reload", {})
     except DatabaseError as error:
         if is_changing_internal and any(text in str(error) for text in _FORMER_PASSWORD):
             raise DatabaseError("it has not changed its internal passwords yet") from None
@@ -57,7 +65,10 @@ async def enforce(host: Host, task: Task) -> None:
 
 
 async def written(host: Host, task: Task) -> int | None:
-    """Return a primary's position in the WAL, or None if it does not answer. No role is repaired on a standby, so that has 0."""
+    """Return a number that changes whenever an instance's roles may have changed, so that the agent can skip `enforce`.
+
+    For a primary, that is its WAL position, or None if it does not answer. For a standby, where no role is repaired, it is 0.
+    """
     if not task.is_primary:
         return 0
     try:
@@ -75,10 +86,14 @@ def _sign_in(server: Server, logins: Logins) -> None:
 
 
 async def why_internal_stays(host: Host, name: str) -> str:
-    """Return why the internal passwords cannot change, or "". An instance that missed them could not replicate."""
+    """Return a sentence on why the internal passwords of the database `name` cannot change, or "" if they can.
+
+    Every instance must be able to follow the change, because an instance with the former passwords could not replicate.
+    """
     machine = host.agent.machine
     stays = "The passwords of the superuser, the replicator and Patroni's API have not changed, because replica"
     for task in machine.open_tasks_of(name):
+        # The task is not on any node.
         if not task.holds_room:
             continue
         status = None
@@ -88,6 +103,7 @@ async def why_internal_stays(host: Host, name: str) -> str:
                 status = await asyncio.to_thread(server.api, "/patroni")
         if not status:
             return f"{stays} {task.number} does not respond. Rotate again when it does."
+        # Only an instance that can change its own passwords has this tag in Patroni.
         if not status.get("tags", {}).get(TAG):
             return (
                 f"{stays} {task.number} was started by an earlier release. Run `loggos fleet restart {name}`, and rotate again."

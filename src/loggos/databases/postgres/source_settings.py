@@ -1,6 +1,10 @@
 """Gives an imported database the settings and the search path of its source, and describes what may still differ.
 
 Everything here runs within the import's transaction, after the dump's last statement.
+
+`loggos db import` loads a dump from another database, the *source*. `Source` has what the dump says about that database, and
+`psql` is the open transaction. OWNER is the application's role here, which replaces the source's owner. The sentences that these
+functions produce go into the import's report for the user.
 """
 
 from __future__ import annotations
@@ -19,14 +23,18 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.psql_pipe import PsqlPipe
 
 _USER: Final = "$user"  # in a search path, the schema with the name of the session's role
-# A source is often made read-only for its move. The others name things of its server, or let acknowledged commits be lost.
+# These settings are never copied. The first is excluded because a source is often made read-only for its move. The others name
+# roles, tablespaces or libraries of the source's server, or could let acknowledged commits be lost.
 _NOT_TAKEN: Final = re.compile(
     r"default_transaction_read_only|role|session_authorization|synchronous_commit|\w+_tablespaces?|\w+_preload_libraries"
 )
+# These collations sort by code point, as every database here does.
 _BY_CODE_POINT: Final = re.compile(r"(?i)C|POSIX|C\.UTF-?8|PG_UNICODE_FAST")
-_SCHEMAS_SHOWN: Final = 10  # a database may have one for each tenant
+_SCHEMAS_SHOWN: Final = 10  # A sentence names at most this many schemas, since a database may have one for each tenant.
+# The report shows the local values of these settings, unless they were copied from the source.
 _SHOWN_SETTINGS: Final = ("TimeZone", "DateStyle", "default_text_search_config")
-# The value that the database gives every role, or else the server's.
+# This is the value of the setting $1 as ALTER DATABASE has set it, or else the server's. An entry has the form "name=value", so
+# the value begins at the name's length + 2.
 _VALUE: Final = f"""coalesce(
     (SELECT substr(entry, length($1) + 2) FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
      WHERE datname = '{DATABASE}' AND setrole = 0 AND starts_with(entry, $1 || '=')),
@@ -35,7 +43,8 @@ _VALUE: Final = f"""coalesce(
 _OF_OWNER: Final = f"""ARRAY(
     SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase
     WHERE setrole = '{OWNER}'::regrole AND coalesce(datname, '{DATABASE}') = '{DATABASE}')"""
-# An extension whose control file fixes its schema, such as pg_cron, is written for qualified names.
+# This lists the schemas of the extensions in $1 that belong on the search path. An extension whose control file fixes its schema,
+# such as pg_cron, is left out, because it is meant to be used with qualified names.
 _EXTENSION_SCHEMAS: Final = """ARRAY(
     SELECT DISTINCT nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace
     JOIN pg_available_extension_versions ON name = extname AND version = extversion
@@ -64,6 +73,7 @@ def adopt(psql: PsqlPipe, source: Source, extensions: Sequence[str]) -> Adopted:
             f"The role {OWNER} has settings that override the database's: {', '.join(overridden)}. {remedy}"
         )
     adopted.differences.append(_unrecorded_settings(psql, source, adopted))
+    # server_version_num is the major version times 10,000, plus the minor version.
     version = int(psql.ask("current_setting('server_version_num')")) // 10_000
     if source.version not in (0, version):
         adopted.differences.append(f"The source ran PostgreSQL {source.version}, and this database runs {version}.")
@@ -73,13 +83,14 @@ def adopt(psql: PsqlPipe, source: Source, extensions: Sequence[str]) -> Adopted:
 def _take_settings(psql: PsqlPipe, source: Source, adopted: Adopted) -> None:
     """Set the source's settings on the database, apart from those that are unsafe or that no ordinary role may set.
 
-    The former owner's settings become the database's too, so that the roles of the fleet file get the same answers.
+    The former owner's settings become the database's too, so that queries give the same results for every role here.
     """
     of_roles = source.role_settings()
     of_owner = of_roles.pop(source.owner or OWNER, {})
     left_out = []
     for name, value in (source.database.settings | of_owner).items():
         context = psql.ask("SELECT context FROM pg_settings WHERE lower(name) = $1", name)
+        # Any role may change a setting whose context is "user". A custom setting is not in pg_settings, and has no context.
         if _NOT_TAKEN.fullmatch(name) or context not in ("user", None):
             left_out.append(name)
         elif error := psql.attempt(f'ALTER DATABASE {DATABASE} SET "{name}" TO {value}', "OTHERS"):
@@ -141,7 +152,11 @@ def _hidden_schemas(psql: PsqlPipe, source: Source, path: list[str]) -> list[str
 
 
 def _with_users_schema(path: list[str], source: Source, adopted: Adopted) -> list[str]:
-    """Return a path in which "$user" finds what it found in the source, although the role has another name here."""
+    """Return a path in which "$user" finds what it found in the source, although the role has another name here.
+
+    If the source's owner had a schema of its own name, that schema replaces "$user". Otherwise a schema named like OWNER would
+    unexpectedly come first, so "$user" is removed, or only reported if the source's owner is unknown.
+    """
     if _USER not in path or source.owner == OWNER:
         return list(path)
     if source.owner in source.schemas:
@@ -162,19 +177,24 @@ def _unrecorded_settings(psql: PsqlPipe, source: Source, adopted: Adopted) -> st
     """Return a sentence on the settings that no dump records, with the values that the most important ones have here."""
     names = [name for name in _SHOWN_SETTINGS if name.lower() not in adopted.settings]
     values = "; ".join(f"{name} is {psql.ask(_VALUE, name)}" for name in names)
+    # Only a dump that has the options of CREATE DATABASE also has the database's own settings.
     holders = "server and roles" if source.database.options else "server, roles and database"
     here = f" Here, {values}." if values else ""
     return f"This dump lacks the settings of the source's {holders}, so compare SHOW ALL on both.{here}"
 
 
 def _text_differences(psql: PsqlPipe, options: Mapping[str, str]) -> list[str]:
-    """Return how the source's locale differs from that of every database here (bootstrap.py)."""
+    """Return sentences on how the source's locale and encoding, given as CREATE DATABASE `options`, differ from those here.
+
+    Every database here uses UTF-8, and sorts by code point.
+    """
     of_provider = options.get("ICU_LOCALE") or options.get("BUILTIN_LOCALE")
     collation = of_provider or options.get("LC_COLLATE") or options.get("LOCALE")
     characters = of_provider or options.get("LC_CTYPE") or options.get("LOCALE")
     differences = []
     if collation is None or not _BY_CODE_POINT.fullmatch(collation):
         there = f"The source's collation was {collation}" if collation else "The dump does not record the source's collation"
+        # Suggest the ICU collation of the source's language: en_US.UTF-8 becomes en-US-x-icu. und-x-icu is ICU's neutral one.
         language = re.split(r"[.@]", collation or "")[0].replace("_", "-")
         similar = psql.ask("SELECT min(collname) FROM pg_collation WHERE collname = $1", f"{language}-x-icu") or "und-x-icu"
         differences.append(

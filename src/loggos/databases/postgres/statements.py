@@ -1,4 +1,8 @@
-"""The slowest statements of a database, from pg_stat_statements, and the removal of a statement's constants."""
+"""Reads a PostgreSQL database's slowest statements from pg_stat_statements, for showing them to the user.
+
+A statement's constants and comments may contain secrets, so `normalised` removes them. `with_library` makes the server load
+pg_stat_statements.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,12 @@ if TYPE_CHECKING:
     from loggos.databases.postgres.server import Server
 
 LIBRARY: Final = "pg_stat_statements"
-SHOWN: Final = 10
-CHARS_MAX: Final = 1_000
+SHOWN: Final = 10  # At most this many statements are returned.
+CHARS_MAX: Final = 1_000  # A statement's text is cut to this length.
 TIMEOUT_S: Final = 5
-_FOLDERS: Final = ("lib", "lib/postgresql", "lib64/pgsql")  # beside the programs' folder
+_FOLDERS: Final = ("lib", "lib/postgresql", "lib64/pgsql")  # Installations keep their libraries in one of these siblings of bin/.
 _OF_PROBE: Final = "pg_catalog.lo_create|source FROM pg_catalog.pg_settings"  # matches the health check's statements
+# These clauses select the application's statements, without the superuser's and the health check's.
 OF_APPLICATION: Final = f"""FROM public.{LIBRARY} JOIN pg_database ON oid = dbid
   WHERE datname = '{DATABASE}' AND userid <> '{SUPERUSER}'::regrole AND query !~ '{_OF_PROBE}'"""
 _SLOWEST: Final = f"""
@@ -32,7 +37,10 @@ SELECT coalesce(jsonb_agg(slowest), '[]') FROM (
   {OF_APPLICATION}
   ORDER BY mean_exec_time DESC LIMIT {SHOWN}) slowest
 """
-# The alternatives: a quoted name or a parameter, which is kept; a comment; a string or a number; any other word.
+# The first line matches a quoted name or a parameter such as $1, which are kept. The second matches a comment, and takes all the
+# rest if a block comment is nested or unclosed. The third matches a constant: an escape string, a plain string, a dollar-quoted
+# string, or a number. A string may lack its end, since the text may be cut. The last line matches any other word, so that digits
+# within a name are not taken for a number.
 _TOKEN: Final = re.compile(
     r"""(?P<kept>"[^"]*"|\$\d+)
     | (?P<comment>--[^\n]*|/\*(?:(?!/\*).)*?\*/|/\*.*)
@@ -43,12 +51,15 @@ _TOKEN: Final = re.compile(
 
 
 def with_library(settings: Mapping[str, str], programs: Path) -> dict[str, str]:
-    """Return PostgreSQL's settings, so that they preload the library if it is installed."""
+    """Return `settings` with pg_stat_statements added to the preloaded libraries. `programs` is PostgreSQL's folder bin/.
+
+    Nothing is added if the library is not installed or already listed, or if the user has changed where libraries are found.
+    """
     libraries = settings.get("shared_preload_libraries", "")
     is_installed = any(any((programs.parent / folder).glob(f"{LIBRARY}.*")) for folder in _FOLDERS)
     if not is_installed or LIBRARY in libraries or "dynamic_library_path" in settings:
         return dict(settings)
-    # A utility statement is stored with its constants, which may be passwords.
+    # Utility statements such as ALTER ROLE are not tracked by default: they are stored with constants, which may be passwords.
     return {f"{LIBRARY}.track_utility": "off", **settings, "shared_preload_libraries": f"{libraries},{LIBRARY}".lstrip(", ")}
 
 
@@ -59,7 +70,10 @@ def slowest_statements(server: Server) -> list[Statement]:
 
 
 def normalised(text: str) -> str:
-    """Return a statement in one line, without comments and constants, some of which pg_stat_statements keeps."""
+    """Return a statement in one line, without comments, and with "?" for each constant.
+
+    pg_stat_statements keeps some of those.
+    """
     return " ".join(_TOKEN.sub(_replacement, text).split())
 
 

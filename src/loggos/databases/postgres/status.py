@@ -1,7 +1,12 @@
-"""Derives a database's status from the fleet's rows, and from the znodes that Patroni renews in each of its loops and that each
-instance's probe publishes (probe.py).
+"""Derives the status and the problems of a PostgreSQL database, as `loggos db` and the alerts show them.
 
-A node's control process has all of them, so this contacts no instance, and one that hangs delays nothing.
+There are three inputs. `fleet` is the replicated state with all workloads (a database is one) and their tasks. `tree` has the
+znodes, in which Patroni describes each instance, or replica. Further znodes have the *reports* of the *probes*: each instance's
+own health check, which publishes its problems as *findings*. Every node has all of these in memory, so this module contacts no
+instance, and an instance that hangs delays nothing.
+
+A Patroni *scope* is one Patroni cluster. The scopes of a database are numbered, and a recovery or an upgrade begins the next. An
+application's *release command* runs before each deployment, typically to migrate the schema.
 """
 
 from __future__ import annotations
@@ -31,9 +36,10 @@ from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, VolumeS
 if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
-LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
-PROMOTION_MS: Final = 30_000  # after which an only instance that has the leader lock, and is still no primary, is down
-UNCHECKED: Final = "database_unchecked"
+LAG_BYTES_MAX: Final = 64 << 20  # A standby that lags by more is reported. It also fails its readiness check at this lag.
+# A database's only instance may take this long from getting Patroni's leader lock to being the primary. Then it counts as down.
+PROMOTION_MS: Final = 30_000
+UNCHECKED: Final = "database_unchecked"  # This kind of finding means that a probe has stopped reporting.
 # The state that each kind of finding gives a database, the worst first.
 _STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", LOCKS: "blocked", UNCHECKED: "unknown"}
 T = TypeVar("T")
@@ -58,6 +64,8 @@ class _Sync(msgspec.Struct, frozen=True):
 
 
 class _Settings(msgspec.Struct, frozen=True):
+    """The part of Patroni's configuration that says whether commits wait even while there is no synchronous standby."""
+
     synchronous_mode_strict: bool = False
 
 
@@ -101,7 +109,7 @@ class _Scope:
 
 
 def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
-    """Return the status of a workload that is a database."""
+    """Return the status of a workload that is a database. `wall_ms` is the present Unix time."""
     name = workload.name
     scope = _Scope(tree, name)
     wanted_replicas = 0 if workload.is_stopped else workload.replicas
@@ -129,7 +137,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     if primary and primary.replica in reports and primary.replica not in stale:
         report = _with_lock_finding(fleet, name, reports[primary.replica])
         reports[primary.replica] = report
-        if report.holders:  # an earlier release's probe reports none
+        if report.holders:  # The holders are the clients with connections. The probe of an earlier release reports none.
             status = replace(status, connections=service_connections(report.holders, _replicas_of(fleet, status.used_by)))
     return _with_evidence(status, reports, stale)
 
@@ -153,9 +161,9 @@ def _replicas_of(fleet: FleetTables, names: tuple[str, ...]) -> dict[str, int]:
 
 
 def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, InstanceEvidence], list[int]]:
-    """Return the report of each replica's present task, and the running replicas whose reports are stale.
+    """Return the report of each replica's present task by replica number, and the running replicas whose reports are stale.
 
-    A launcher publishes a report before it starts Patroni. So an instance that runs without one has no probe.
+    An instance publishes its first report before it starts Patroni. So an instance that runs without a report has no probe.
     """
     reports = {}
     stale = []
@@ -165,7 +173,8 @@ def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int)
         report = _decoded(tree, path, InstanceEvidence)
         if task is not None and report.task == task.id:
             is_stale = wall_ms - tree.nodes[path.encode()].mtime > STALE_MS
-            kinds = (DAMAGED,) if is_stale or instance.role != PRIMARY else KINDS  # the others are about a primary at present
+            # Damaged pages stay relevant on any instance. All other findings count only in a fresh report of the primary.
+            kinds = (DAMAGED,) if is_stale or instance.role != PRIMARY else KINDS
             findings = tuple(finding for finding in report.findings if finding.kind in kinds)
             reports[instance.replica] = replace(report, findings=findings)
             if is_stale and (instance.role == PRIMARY or instance.state == STREAMING):
@@ -181,7 +190,7 @@ def _with_evidence(view: DatabaseView, reports: dict[int, InstanceEvidence], sta
         for finding in evidence.findings:
             earlier = found.get(finding.kind)
             found[finding.kind] = replace(finding, cause=f"{earlier.cause}. {finding.cause}") if earlier else finding
-    if view.state == "read-only":  # which says the same, and why
+    if view.state == "read-only":  # This state already says that commits wait, and why.
         found.pop(WAITING, None)
     if stale:
         cause = (
@@ -200,12 +209,14 @@ def _with_evidence(view: DatabaseView, reports: dict[int, InstanceEvidence], sta
     if not view.is_writable:
         return view
     state = next((state for kind, state in _STATES.items() if kind in found), "")
+    # The probe has not recently proven that the application can commit. Before its first test commit, that is normal.
     if not state and report is not None and not report.is_proven:
         state = "unknown" if report.wrote_ms or found else "starting"
     return replace(view, state=state or view.state)
 
 
 def _task_of(fleet: FleetTables, name: str, replica: int) -> Task | None:
+    """Return the task of a replica that is placed on a node and has not ended, or None."""
     return next((task for task in fleet.open_tasks_of(name) if task.number == replica and task.holds_room), None)
 
 
@@ -216,6 +227,7 @@ def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
         return ""
     candidates = " or ".join(scope.candidates).replace("-", " ")
     wanted = {member_name(instance.replica) for instance in view.instances}
+    # A candidate for promotion may be a replica that was removed when the database was scaled down.
     regrow = "" if wanted.issuperset(scope.candidates) else "Raise `replicas` until the database has that replica again. "
     return (
         f"Only {candidates} can become the primary, because the others may lack commits. {regrow}If that data is gone for good, "
@@ -233,7 +245,7 @@ def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> Ins
     if not member.state:
         state = "starting" if task.state <= TaskState.RUNNING else "stopping"
         return InstanceView(replica, task.node, state if fleet.is_visible(task) else "unknown")
-    if member.role == "uninitialized":  # it has no data, even if the record of the synchronous standby names it
+    if member.role == "uninitialized":  # The instance has no data yet, even if Patroni still lists it as the synchronous standby.
         return InstanceView(replica, task.node, "starting")
     if member_name(replica) == scope.leader and (member.role, member.state) == (PRIMARY, "running"):
         return InstanceView(replica, task.node, member.state, PRIMARY, member.timeline)
@@ -245,7 +257,11 @@ def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> Ins
 
 
 def _state(view: DatabaseView, workload: Workload, scope: _Scope, wall_ms: int) -> str:
-    """Return the database's state according to Patroni, before the probes' findings are considered."""
+    """Return the database's state according to Patroni, before the probes' findings are considered.
+
+    It is "stopped" on the user's request, "starting" or "down" without a primary, "read-only" if commits wait for a synchronous
+    standby that is missing, "degraded" if some replica is not streaming, and otherwise "ready".
+    """
     if workload.is_stopped or not workload.replicas:
         return "stopped"
     if view.primary is None:

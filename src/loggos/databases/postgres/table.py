@@ -1,4 +1,8 @@
-"""Expands the table [postgres.NAME] of a fleet file into a service with a volume and a stable address."""
+"""Reads the TOML table [postgres.NAME] of a *fleet file*, in which the user declares what Loggos runs.
+
+`expand` turns the table into the specification of a service that runs PostgreSQL under Patroni, with a volume for each replica. A
+`Section` is a TOML table whose errors name the offending key. `KEYS` declares the keys that the table may have.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +24,11 @@ from loggos.fleet.managed.postgres.rules import REPLICAS_MAX, UPGRADE_LEVEL, VER
 from loggos.fleet.specs.levels import CAPACITY_LEVEL
 from loggos.fleet.specs.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
 
-MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
+MEMORY_MIB_MIN: Final = 384  # Patroni and the backup tool Barman need memory too, besides PostgreSQL.
 SIZE_MIB_MIN: Final = 256
 SIZE_MIB_DEFAULT: Final = 4_096
 _DAY_MS: Final = 86_400_000
-# A start may include a clone or a restore.
+# The start timeout is long, because a start may include cloning the primary or restoring a backup.
 _DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": "2m"}
 
 
@@ -32,16 +36,20 @@ def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the database with this full name."""
     spec = replace(default_spec(name), postgres=Postgres())
     return replace(
+        # The keys that are named here are read in this order, after the keys that all workloads have.
         read_database(spec, section, KEYS, _DEFAULTS, "size", "version", "settings", "extensions", "retention"),
         command=("python", "-m", "loggos.fleet.postgres.launcher"),
         ports=(API_PORT,),
+        # Each health check is PORT:PATH on Patroni's API. A text after "#" must occur in the response's body.
         ready=f"{API_PORT}:/readiness?lag=64MB",
         live=f"{API_PORT}:/liveness",
-        primary=f'{API_PORT}:/primary#"role":%20"primary"',  # the status is 200 even before the promotion has finished
+        # The role is checked in the body, because the status is 200 even before the promotion has finished.
+        primary=f'{API_PORT}:/primary#"role":%20"primary"',
     )
 
 
 def _read_size(section: Section, spec: WorkloadSpec) -> tuple[VolumeSpec, ...]:
+    """Return the database's volume. This also checks the minimum of `memory`, along with that of `size`."""
     size_mib = section.get("size", parse_disk, SIZE_MIB_DEFAULT)
     for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
         if mib < least:
@@ -55,6 +63,7 @@ def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
 
 
 def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
+    """Return the declared roles as sorted pairs of a name and an access level: "read", "write" or "replication"."""
     roles = section.table("roles")
     for name, access in roles.values.items():
         if problem := role_problem(name, access):
@@ -65,6 +74,7 @@ def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
 
 
 def _parse_setting(name: str, value: object) -> str:
+    """Return a TOML value as the text of a PostgreSQL setting. Raises InputError if the setting is not allowed."""
     if not isinstance(value, str | int | float):
         raise InputError("a setting is a text, a number, true or false; write a name that contains a dot in quotes")
     text = str(value)
@@ -89,7 +99,10 @@ def _parse_days(value: object) -> int:
     return days
 
 
-_UPGRADED: Final = {"postgres.is_upgraded": UPGRADE_LEVEL}  # which `loggos db upgrade` sets
+# `loggos db upgrade` sets this further field, which belongs to the key `version`.
+_UPGRADED: Final = {"postgres.is_upgraded": UPGRADE_LEVEL}
+# Each Key has its name in the file, the field of WorkloadSpec that it sets, and its parser. `shown` is its label in `loggos fleet
+# show`. `level` is the feature level (the version of the cluster's formats) that the field needs.
 KEYS: Final = key_table(
     Key("replicas", "count", integer(1, REPLICAS_MAX), default=1),
     Key("version", "postgres.version", integer(VERSION_MIN, 99), shown="PostgreSQL", further_fields=_UPGRADED),

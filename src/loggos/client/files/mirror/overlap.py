@@ -1,4 +1,9 @@
-"""Checks that a mirror's source and target are directories, and that neither contains the other."""
+"""Checks that a mirror's source and target are directories, and that neither contains the other.
+
+A *mirror* copies a source directory to a target directory. Each of the two is a `Root`: an fsspec file system `fs`, and the
+directory's path `top`, which ends in a slash. Different URLs can lead to the same files, because Loggos also serves its files
+through the S3 protocol.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +26,18 @@ def check_roots(source: Root, target: Root, dry_run: bool) -> None:
 
 
 def _overlap(source: Root, target: Root, can_write: bool) -> bool:
-    """Return whether one of two directories contains the other, even if they are reached through different URLs or protocols."""
-    source_top = source.top.lstrip("/")  # s3://a may be loggos:///a
+    """Return whether one of two directories contains the other, even if they are reached through different URLs or protocols.
+
+    If one path begins with the other, the answer depends on whether both roots are on the same storage. `can_write` allows
+    testing that with a temporary file in the target.
+    """
+    source_top = source.top.lstrip("/")  # A leading slash is ignored, because s3://a may be the same directory as loggos:///a.
     target_top = target.top.lstrip("/")
     if not source_top.startswith(target_top) and not target_top.startswith(source_top):
         return False
+    # The source may be a snapshot below the target: a snapshot never changes, and the target's listing does not show it.
     if isinstance(source.fs, LoggosFileSystem) and "/.snapshot/" in f"/{source_top[len(target_top) :]}":
-        return False  # A snapshot never changes, and its directory does not list it.
+        return False
     if source.fs == target.fs:
         return True
     if source.is_local or target.is_local:
@@ -35,7 +45,8 @@ def _overlap(source: Root, target: Root, can_write: bool) -> bool:
     with suppress(OSError):
         if can_write:
             return _sees_writes(source, target)
-    with suppress(OSError):  # Without a write, the directory's id and modification time have to decide.
+    # Without a test write, the storage counts as the same if both report the same id and modification time for the directory.
+    with suppress(OSError):
         return bool(source.fs.info(source.top) == target.fs.info(source.top))
     return False
 
@@ -47,5 +58,5 @@ def _sees_writes(source: Root, target: Root) -> bool:
     try:
         return bool(source.fs.exists(probe))
     finally:
-        with suppress(OSError):  # The mirror's last step removes it otherwise.
+        with suppress(OSError):  # If this fails, the mirror's last step removes the file.
             target.fs.rm_file(probe)

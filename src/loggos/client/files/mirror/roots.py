@@ -1,4 +1,9 @@
-"""The source or target of a mirror: a directory of any fsspec file system, read as a tree of files or as objects."""
+"""The source or target of a mirror: a directory of any fsspec file system, read as a tree of files or as objects.
+
+A *mirror* copies a source directory to a target directory, and each of the two is a *root*. A root can be listed in two ways: as
+a *tree* of files and directories by path, or as flat *keys* like those of S3. An *object* is the content of a key together with
+its HTTP headers. `Root` serves any file system, and the subclasses of `ObjectRoot` serve S3 and Loggos's own file system.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +26,11 @@ from loggos.client.files.limits import PIECE_BYTES
 from loggos.client.files.mirror.headers import Headers
 from loggos.client.files.mirror.listings import Listed, Tree, as_keys
 
+# A mirror's temporary files are named by a dot, 24 random hexadecimal digits, and this suffix.
 TEMPORARY_SUFFIX: Final = "._MIRRORING_"
 TEMPORARY_NAME: Final = re.compile(rf"\.[0-9a-f]{{24}}{re.escape(TEMPORARY_SUFFIX)}")
 BROKEN_LINK: Final = "the symbolic link is broken: repair or remove it"
-Pieces = Callable[[], Iterable[bytes]]  # Each call starts from the first byte.
+Pieces = Callable[[], Iterable[bytes]]  # A function that returns content in chunks. Each call starts again from the first byte.
 
 
 class Content(NamedTuple):
@@ -65,7 +71,8 @@ class Root:
         self.fs = fs
         self.top = f"{path.rstrip('/')}/"
         self.is_local = isinstance(fs, LocalFiles)
-        self.listing_caveat = ""  # what the store is known to leave out of listings. It is set by a listing.
+        # A listing sets this to a warning for the user if the store is known to leave some keys out of its listings.
+        self.listing_caveat = ""
 
     def exists(self) -> bool:
         """Return whether the directory exists. Raises OSError if it is a file, or if the file system cannot answer."""
@@ -92,22 +99,22 @@ class Root:
 
     @cached_property
     def tree(self) -> Tree:
-        """The listing of a source, as paths."""
+        """The root's files and directories, listed once. This is for a source, which the mirror does not change."""
         return self.list_tree(follow_links=True)
 
     @cached_property
     def keys(self) -> dict[str, Listed]:
-        """The listing of a source, as keys."""
+        """The entries of `tree` as keys, each with its size and path."""
         return as_keys(self.tree.entries)
 
     @property
     def refused_keys(self) -> dict[str, str]:
-        """The reason for each name of a source that is not among its `keys`."""
+        """The names that cannot be copied, and so are missing from `keys`, each with the reason."""
         return self.tree.refused
 
     @property
     def has_objects(self) -> bool:
-        """Whether anything in a source has the headers of an object."""
+        """Whether any file in the root was stored as an S3 object, and so has headers."""
         return any(info.get("s3_object") for info in self.tree.entries.values())
 
     def pieces(self, name: str) -> Iterator[bytes]:
@@ -117,17 +124,17 @@ class Root:
                 yield piece
 
     def open(self, key: str, listed: Listed) -> Content:
-        """Open a listed key."""
+        """Return the size and the content of a key. `listed` is its entry in `keys`. Raises OSError for a broken link."""
         if self.tree.entries[listed.path].get("is_broken"):
             raise os_error(errno.ENOENT, self.top + listed.path, BROKEN_LINK)
         return Content(listed.size, None, partial(self.pieces, listed.path))
 
     def has(self, key: str) -> bool:
-        """Return whether a source has a file that its listing left out. Raises OSError if it will not say."""
-        return False  # Only the stores that filter their listings need to be asked.
+        """Return whether the root has a key that its listing left out. Raises OSError if the store refuses the query."""
+        return False  # An ordinary file system lists everything. Stores that filter their listings override this method.
 
     def check_absent(self, key: str) -> None:
-        """Raise OSError unless a source confirms that it lacks a key that it has not listed."""
+        """Raise OSError unless the source confirms that it really lacks a key that is missing from its listing."""
         try:
             is_present = self.has(key)
         except PermissionError as error:
@@ -138,7 +145,7 @@ class Root:
 
 
 class ObjectRoot(Root, ABC):
-    """A root that can also be the target of objects."""
+    """A root that stores objects with their headers, so that a mirror can write to it by key."""
 
     @property
     def is_bucket(self) -> bool:
@@ -152,7 +159,7 @@ class ObjectRoot(Root, ABC):
 
     @abstractmethod
     def list_keys(self) -> dict[str, Listed]:
-        """List the keys again. A root that does not exist has none."""
+        """Return a fresh listing of the keys. A root that does not exist has no keys."""
 
     @abstractmethod
     def make_buckets(self, keys: Collection[str]) -> None:
@@ -164,7 +171,7 @@ class ObjectRoot(Root, ABC):
 
     @abstractmethod
     def put(self, key: str, size: int, headers: Headers, pieces: Pieces) -> Content:
-        """Store an object, which appears whole or not at all, and open it."""
+        """Store an object atomically, and return the stored object, opened for reading."""
 
     @abstractmethod
     def delete(self, key: str) -> None:

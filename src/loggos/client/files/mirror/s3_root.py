@@ -1,7 +1,11 @@
 """A bucket or prefix of S3 as the source or target of a mirror.
 
-s3fs supplies the client, so its settings and AWS's apply. Its file operations are not used, because they change keys that are
-not paths, and know few headers. Headers are passed as they are: botocore would parse `Expires`, and reject non-ASCII metadata.
+A *mirror* copies a source directory to a target directory, and each of the two is a *root*. Keys here are relative to the root. A
+key is *irregular* if it has an empty component, "." or "..", which a store may normalise like a path.
+
+s3fs supplies the client, so the user's settings for s3fs and AWS apply. The file operations of s3fs are not used, because they
+change irregular keys, and support few headers. Headers bypass botocore's parameters, because botocore would parse `Expires`, and
+reject non-ASCII metadata.
 """
 
 from __future__ import annotations
@@ -27,11 +31,13 @@ from loggos.client.files.mirror.headers import Headers
 from loggos.client.files.mirror.listings import Listed, Tree, as_tree, is_directory_key, is_irregular
 from loggos.client.files.mirror.roots import TEMPORARY_SUFFIX, Content, ObjectRoot, Pieces
 
-PART_BYTES: Final = 16 << 20  # uploaded or downloaded in one request, and held in memory. S3's minimum is 5 MiB.
-_PARTS_MAX: Final = 10_000  # of one object, in S3
-_READ_TRIES: Final = 4  # for a response that is cut off; botocore repeats only requests that get none
+PART_BYTES: Final = 16 << 20  # This much is uploaded or downloaded in one request, and held in memory. S3's minimum is 5 MiB.
+_PARTS_MAX: Final = 10_000  # S3 allows this many parts in one object.
+# A download that is cut off is tried this often. botocore retries only requests that get no response at all.
+_READ_TRIES: Final = 4
 # Uploads carry Content-MD5 instead of botocore's own checksums, which several stores reject.
-_CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")  # of botocore 1.36 and later
+# These options control those checksums, and exist from botocore 1.36 on.
+_CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")
 _MINIO_CAVEAT: Final = (
     "MinIO lists no key a/b while it has any version of an object a, so such keys are not copied: "
     "if your application writes them, copy them by name"
@@ -74,13 +80,14 @@ def _parts(pieces: Iterable[bytes], part_bytes: int) -> Iterator[bytes]:
 
 
 def _body(content: bytes) -> dict[str, Any]:
+    """Return the parameters that upload `content`, with the MD5 digest by which the store verifies it."""
     digest = hashlib.md5(content, usedforsecurity=False).digest()
     return {"Body": content, "ContentMD5": base64.b64encode(digest).decode()}
 
 
 @contextmanager
 def _as_os_error(name: str) -> Iterator[None]:
-    """Raise the errors of botocore and aiohttp as OSError about `name`. s3fs converts only the store's, and names nothing."""
+    """Convert errors to an OSError about `name`. s3fs converts only the store's own errors, and sets no file name."""
     try:
         yield
     except UnicodeError:
@@ -97,6 +104,7 @@ class S3Root(ObjectRoot):
     def __init__(self, url: str, fs: Any, path: str) -> None:
         with _as_os_error(url):
             super().__init__(url, _own_client(fs), path)
+        # For each prefix that `_check_keeps` has tested: whether the store leaves keys with that prefix unchanged.
         self._keeps_prefix: dict[str, bool] = {}
 
     def _call(self, method: str, key: str, **options: Any) -> Any:
@@ -132,7 +140,7 @@ class S3Root(ObjectRoot):
         return False
 
     def list_keys(self) -> dict[str, Listed]:
-        """List the keys again. A root that does not exist has none."""
+        """Return a fresh listing of the keys. If the root is all buckets, an empty bucket is listed as an empty directory."""
         root_bucket, _ = self.locate("")
         if root_bucket:
             return dict(self._list("")) if self.exists() else {}
@@ -146,16 +154,16 @@ class S3Root(ObjectRoot):
 
     @cached_property
     def keys(self) -> dict[str, Listed]:
-        """The listing of a source, as keys."""
+        """The root's keys, listed once. This is for a source, which the mirror does not change."""
         return self.list_keys()
 
     def list_tree(self, follow_links: bool) -> Tree:
-        """Return the keys of a source that are paths."""
+        """Return the keys as a tree of files and directories, with the reason for each key that cannot be a path."""
         return as_tree(self.keys)
 
     @property
     def refused_keys(self) -> dict[str, str]:
-        """Nothing, because every name in S3 is a key."""
+        """The names that cannot be copied as keys. There are none, because every name in S3 is a key."""
         return {}
 
     @property
@@ -164,12 +172,13 @@ class S3Root(ObjectRoot):
         return bool(self.keys)
 
     def has(self, key: str) -> bool:
-        """Return whether an object exists. MinIO lists no `a/b` while there is an object `a`."""
-        if is_directory_key(key) or is_irregular(key):  # A store may answer for another key.
+        """Return whether an object exists, even if it is not listed. MinIO lists no `a/b` while there is an object `a`."""
+        if is_directory_key(key) or is_irregular(key):  # A store may normalise such a key, and answer for another.
             return False
         try:
             self._call("head_object", key)
         except OSError as error:
+            # A key that the store rejects as invalid, or that is not UTF-8, cannot exist either.
             if not isinstance(error, FileNotFoundError) and error.errno not in (errno.EINVAL, errno.EILSEQ):
                 raise
             return False
@@ -178,7 +187,7 @@ class S3Root(ObjectRoot):
     # --- reading ----------------------------------------------------------------------------------------------------------------
 
     def _get(self, key: str, **options: Any) -> tuple[dict[str, Any], bytes | None]:
-        """Return the response to a GetObject with its content, or with None if that is larger than a part."""
+        """Return the response to a GetObject, and its content. The content is None if it is larger than PART_BYTES."""
         for _ in range(_READ_TRIES):
             response = self._call("get_object", key, **options)
             try:
@@ -191,6 +200,7 @@ class S3Root(ObjectRoot):
         raise os_error(errno.EIO, key, f"every download was cut off ({cause}): mirror again")
 
     def _ranges(self, key: str, size: int, etag: str) -> Iterator[bytes]:
+        """Yield an object's content in ranges of PART_BYTES. The `etag` makes a request fail if the object was replaced."""
         for start in range(0, size, PART_BYTES):
             _, content = self._get(key, Range=f"bytes={start}-{min(start + PART_BYTES, size) - 1}", IfMatch=etag)
             if content is None:
@@ -250,7 +260,7 @@ class S3Root(ObjectRoot):
             try:
                 self._keeps_prefix[prefix] = any(self._list(probe))
             finally:
-                with suppress(OSError):  # A later mirror removes it.
+                with suppress(OSError):  # If this fails, a later mirror removes the test object.
                     self.delete(probe)
         if not self._keeps_prefix[prefix]:
             raise os_error(errno.EINVAL, key, "the target would store it under another key: rename the object")
@@ -262,6 +272,7 @@ class S3Root(ObjectRoot):
         if size <= PART_BYTES:
             self._call("put_object", key, Metadata=headers, **_body(b"".join(pieces())))
         else:
+            # The parts are larger than PART_BYTES if the object would otherwise need more than _PARTS_MAX of them.
             self._put_in_parts(key, headers, _parts(pieces(), max(PART_BYTES, size // _PARTS_MAX + 1)))
         return self.open(key)
 

@@ -1,7 +1,8 @@
-"""Mirrors objects into a directory of Loggos that cannot store their headers, and names each object that loses some.
+"""Copies S3 objects into a directory of Loggos that cannot store their HTTP headers, and reports each object that loses some.
 
-A local disk never has headers, so a note suffices there. Loggos has them in its buckets, so a copy without them is a mistake that
-the user can correct.
+A *mirror* copies a source directory to a target directory, and each of the two is a `Root`. If the target is a local disk, the
+loss of headers is unavoidable, and the mirror only prints a note. Loggos can store headers in its buckets, so here the loss is an
+error that the user can correct by choosing another target. The content is copied all the same.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from loggos.client.files.mirror.roots import Root
 
 
 class StrippedObjectMirror(DirectoryMirror):
-    """A `Mirror` that copies the content of objects to files. `why` says why the target keeps no headers, and what to do."""
+    """A mirror that copies the content of objects to files. `why` says why the target keeps no headers, and what to do."""
 
     def __init__(self, source: Root, target: Root, dry_run: bool, why: str) -> None:
         super().__init__(source, target, dry_run)
@@ -24,7 +25,10 @@ class StrippedObjectMirror(DirectoryMirror):
         self._keys_by_path = {listed.path or key: key for key, listed in source.keys.items()}
 
     def is_same(self, name: str) -> bool:
-        """Return whether the target has the content. Raises OSError if it has, but lacks headers."""
+        """Return whether the target file has the source's content.
+
+        Raises OSError if it does, but the object's headers are lost.
+        """
         if not super().is_same(name):
             return False
         self._check_has_no_headers(name)
@@ -36,6 +40,7 @@ class StrippedObjectMirror(DirectoryMirror):
         self._check_has_no_headers(name)
 
     def _check_has_no_headers(self, name: str) -> None:
+        """Raise OSError if the source object of the file `name` has headers, other than a default or implied content type."""
         key = self._keys_by_path[name]
         original = self._source.open(key, self._source.keys[key])
         if lost := headers.not_implied(name, original.headers or {}):

@@ -1,4 +1,7 @@
-"""Opens the source or target that a URL or a local path names."""
+"""Opens the source or the target directory of a mirror (a recursive copy), given as an fsspec URL or a local path.
+
+The result is a `Root`, which lists and reads that directory. Loggos's own file system and S3 have subclasses of it.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.mirror.loggos_root import LoggosRoot
 from loggos.client.files.mirror.roots import LocalFiles, Root
 
+# Matches the start of a URL. `chain` is fsspec's optional prefix of wrapping file systems, as in simplecache::s3://.
 _URL: Final = re.compile(r"(?P<chain>\w+::)*(?P<scheme>[\w+.-]+)://")
 
 
@@ -32,6 +36,7 @@ def _resolve(url: str, profile: str) -> tuple[Any, str]:
         is_url = url.startswith(("file:/", "local:/"))
         return local, os.path.realpath(local._strip_protocol(url) if is_url else os.path.expanduser(url))
     options = {"profile": profile} if profile and url.startswith("loggos://") else {}
+    # fsspec parses the URL correctly if it has no "::", or if another URL follows the last "::".
     if "::" not in url or "://" in url.rpartition("::")[2]:
         fs, path = fsspec.core.url_to_fs(url, **options)
         return fs, path
@@ -43,7 +48,10 @@ def _resolve(url: str, profile: str) -> tuple[Any, str]:
 
 
 def open_root(url: str, profile: str) -> Root:
-    """Return the root at a URL. `profile` is the path of the profile for loggos://. Raises ClientError if the URL is invalid."""
+    """Return the directory at a URL or a local path. Raises ClientError if the URL is invalid, or needs a missing package.
+
+    `profile` is the path of the file with the user's credentials for loggos:// URLs, or "".
+    """
     try:
         fs, path = _resolve(url, profile)
     except ImportError as error:
