@@ -1,8 +1,10 @@
-"""Counts the time for which processes were *starved*: they were ready to run, and got no CPU (docs/reference/timeouts.md).
+"""Measures the time for which processes were *starved*: they were ready to run, and got no CPU.
 
-A deadline that judges a process leaves that time out. A process that sleeps, is stopped or deadlocked is not starved, and neither
-is one that computes, so all of these still miss their deadlines. This needs Linux: elsewhere, no process counts as starved.
-It imports only the standard library, for the runner.
+Code that supervises a process subtracts that time from its timeouts, so that a busy host does not make the process look hung. A
+process that sleeps, computes, is stopped or is deadlocked is not starved, so it still misses its deadlines.
+
+The numbers come from Linux's /proc. On other systems, no process counts as starved. This module imports only the standard
+library, because the runner (the process that starts a node's tasks) uses it too.
 """
 
 from __future__ import annotations
@@ -13,7 +15,8 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-STRETCH_MAX: Final = 20  # by which starvation can multiply a deadline; a process beside 40 busy ones has this share of two cores
+# Starvation can lengthen a deadline by at most this factor. A process beside 40 busy ones on two cores gets 1/20 of a core.
+STRETCH_MAX: Final = 20
 _NS_PER_S: Final = 1e9
 
 
@@ -25,7 +28,7 @@ class ThreadTimes(NamedTuple):
     is_runnable: bool = False
 
 
-Threads = Mapping[int, ThreadTimes]  # by id
+Threads = Mapping[int, ThreadTimes]  # The key is the thread id.
 
 
 def read_threads(pids: Iterable[int]) -> Threads:
@@ -40,10 +43,12 @@ def read_threads(pids: Iterable[int]) -> Threads:
 
 
 def _read_thread(directory: str) -> ThreadTimes:
+    """Parse a thread's /proc/PID/task/TID directory: `schedstat` has its times, and `stat` has its state."""
     with open(f"{directory}/schedstat", "rb", buffering=0) as schedstat, open(f"{directory}/stat", "rb", buffering=0) as stat:
         ran_ns, waited_ns, _ = map(int, schedstat.read().split())
+        # The state follows the thread's name, which is in parentheses and may contain any character.
         state = stat.read().rpartition(b")")[2].split()[0]
-    has_statistics = ran_ns > 0  # a kernel may show only zeros
+    has_statistics = ran_ns > 0  # A kernel without scheduler statistics shows only zeros.
     return ThreadTimes(ran_ns / _NS_PER_S, waited_ns / _NS_PER_S, has_statistics and state == b"R")
 
 
@@ -53,9 +58,11 @@ def starved_between(before: Threads, after: Threads, elapsed_s: float) -> float:
     waited_s = 0.0
     for thread, now in after.items():
         then = before.get(thread, ThreadTimes())
+        # The kernel has not counted a wait that is still in progress, so the whole interval is taken as waiting time.
         is_still_waiting = then.is_runnable and now.is_runnable and now.ran_s == then.ran_s
         ran_s += max(now.ran_s - then.ran_s, 0.0)
         waited_s += elapsed_s if is_still_waiting else max(now.waited_s - then.waited_s, 0.0)
+    # At least 1/STRETCH_MAX of the interval counts as not starved, so that every deadline expires eventually.
     unstarved_s = max(ran_s, elapsed_s / STRETCH_MAX)
     starved_s = min(waited_s, elapsed_s - unstarved_s)
     return max(starved_s, 0.0)
@@ -70,7 +77,10 @@ class StarvationMeter:
         self._total_s = 0.0
 
     def read(self, pids: Iterable[int]) -> float:
-        """Return the seconds of starvation since the first call. A thread's waits since the last call are lost if it exits."""
+        """Measure the processes `pids`, and return the group's seconds of starvation since the first call.
+
+        If a thread has exited, its waits since the previous call are not counted.
+        """
         threads = read_threads(pids)
         now_s = self._clock()
         if self._last is not None:

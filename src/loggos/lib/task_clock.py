@@ -1,7 +1,10 @@
-"""The clock on which a task's deadlines run: real time, minus the time for which the task was starved.
+"""A clock for the timeouts of requests to a *task*, which is a supervised process such as a web server or a database.
 
-A task is *starved* while it is ready to run and gets no CPU (starvation.py). Such time does not count against its deadlines.
-Measuring has a cost, so it is done only while the clock is *watched*, which begins once a response of the task is late.
+A task is *starved* while it is ready to run and gets no CPU. The clock shows real time minus the starved time, so that a health
+check does not fail merely because the host is busy.
+
+Measuring starvation has a cost, so it is done only while the clock is *watched*. `task_timeout` starts watching once a response
+of the task is late.
 """
 
 from __future__ import annotations
@@ -12,17 +15,20 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import Final
 
-SAMPLE_S: Final = 0.5  # between two measurements, and until an answer counts as late
-WATCH_S: Final = 3.0  # for which measuring continues after a call of `watch`; longer than the pause between two health checks
+SAMPLE_S: Final = 0.5  # The interval between measurements. A response that takes longer counts as late.
+# Measuring continues this long after a call of `watch`, which is longer than the pause between two health checks.
+WATCH_S: Final = 3.0
 
-ReadStarvation = Callable[[], Awaitable[float | None]]  # returns the task's total in seconds, or None if that is unknown
+# A function that returns the task's total starvation in seconds, or None if that is unknown.
+ReadStarvation = Callable[[], Awaitable[float | None]]
 
 
 class TaskClock:
     """One task's clock. It equals `real_time` unless `follow` runs."""
 
     def __init__(self, real_time: Callable[[], float]) -> None:
-        self.starved_s = 0.0  # while it was watched
+        self.starved_s = 0.0  # This total covers only the periods in which the clock was watched.
+        # True once `follow` has been started.
         self.is_followed = False
         self._real_time = real_time
         self._watched_until_s = -inf
@@ -38,7 +44,7 @@ class TaskClock:
         self._is_watched.set()
 
     async def follow(self, read: ReadStarvation) -> None:
-        """Measure whenever the clock is watched, until cancelled."""
+        """Measure the task's starvation with `read` whenever the clock is watched. This runs until it is cancelled."""
         self.is_followed = True
         while True:
             await self._is_watched.wait()
@@ -63,6 +69,7 @@ class _Countdown:
         self._timer = self._loop.call_later(min(timeout_s, SAMPLE_S), self._check)
 
     def _check(self) -> None:
+        """Keep the clock watched, and either expire the timeout or schedule the next check."""
         self._clock.watch()
         left_s = self._deadline_s - self._clock.monotonic()
         if left_s > 0:

@@ -1,4 +1,6 @@
-"""A TLS client for a server that is asked often, and closes each connection, as Patroni does.
+"""A TLS client context that resumes sessions, for polling a server that closes each connection after one request.
+
+Patroni, which manages PostgreSQL's failover, is such a server.
 
 A handshake costs both sides several times the CPU of such a request. A resumed session of TLS 1.2 needs neither a key exchange
 nor a signature (RFC 5077). TLS 1.3 saves little by resuming, because OpenSSL still exchanges keys (`psk_dhe_ke` in RFC 8446).
@@ -14,7 +16,11 @@ from typing import Any
 
 
 class ResumingContext(ssl.SSLContext):
-    """The context of one server. After `remember`, its connections offer that session, whatever library opens them."""
+    """A client context for connections to one server.
+
+    After `remember`, every connection offers the remembered session. The two `wrap_*` methods insert it, so this also works for
+    libraries such as asyncio that have no parameter for a session.
+    """
 
     session: ssl.SSLSession | None = None
 
@@ -35,7 +41,7 @@ class ResumingContext(ssl.SSLContext):
 
 
 def resuming_context() -> ResumingContext:
-    """Return a context that verifies the server's certificate, but not its name. It has no CA yet."""
+    """Return a context that verifies the server's certificate, but not its name. The caller must load the CA certificates."""
     context = ResumingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.prefer_tls_12()

@@ -1,4 +1,9 @@
-"""Describes what a node's address means for its owner: who reaches the cluster, and which traffic is not encrypted."""
+"""Writes the notes that `loggos init` and `loggos join` print about a node's network address.
+
+The notes say who can reach the cluster, and which traffic is not encrypted. A node *advertises* the address at which other nodes
+reach it, and may listen on more. If its "fleet" service is enabled, it runs the user's processes (*tasks*, or *replicas* of a
+service), and a reverse *proxy* that forwards the requests of website *visitors* to them.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +21,14 @@ def public_hosts(hosts: Iterable[str]) -> list[str]:
 
 
 def _addresses(host: str) -> list[str]:
+    """Return the IP addresses of a host, or an empty list if it does not resolve."""
     with suppress(OSError, UnicodeError):
         return [str(socket_address[0]) for *_, socket_address in socket.getaddrinfo(host, 0)]
     return []
 
 
 def plain_traffic(hosts: Sequence[str]) -> str:
-    """Return the warning for a cluster that has nodes at these public hosts."""
+    """Return the warning about unencrypted traffic, for a cluster that has nodes at these public hosts."""
     return (
         f"The cluster's network is public ({', '.join(hosts)}). Requests from a proxy to a replica on another machine are not "
         "encrypted, and neither are those between your services. To run several machines, connect them by a private network or "

@@ -1,7 +1,7 @@
-"""The first start of a new cluster.
+"""Runs the first node of a new cluster for `loggos init`, and issues the cluster's first credentials.
 
-`loggos init` runs the cluster's first node in a child process. While that node runs, the command creates the administrator's
-profile, and the join tokens for the next machines.
+The command runs the node in a child process. Meanwhile it creates the administrator's *profile* (a file with the cluster's
+addresses, its CA and a user's secret), and the one-time tokens with which the next machines join.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from loggos.local.security import ensure_admin_profile
 from loggos.node.config import NodeConfig
 from loggos.protocols.api.members import MEMBERS_TOKEN
 
-_JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
+_JOIN_COMMANDS: Final = 2  # Two more machines make three, the smallest cluster that tolerates a failure.
 
 
 @contextmanager
@@ -38,6 +38,7 @@ def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool
     lifeline, lifeline_writer = os.pipe()  # The node stops once the writing end closes, so it cannot outlive this process.
 
     def run(report_to: int) -> int:
+        """Run the node, in the child. `report_to` is the pipe through which it reports on its start to the parent."""
         os.close(lifeline_writer)
         exit_on_stop_signals(is_graceful=True)
         return run_node(config, report_to, quiet=quiet, lifeline=lifeline)
@@ -56,7 +57,7 @@ def running_node(config: NodeConfig, warn: Callable[[str], None], *, quiet: bool
         yield child
     finally:
         if child.pid:
-            with suppress(ProcessLookupError, ChildProcessError):  # it was reaped just before a signal arrived
+            with suppress(ProcessLookupError, ChildProcessError):  # The child may have been reaped just before a signal arrived.
                 os.kill(child.pid, signal.SIGTERM)
                 wait_for_exit(child)
         os.close(lifeline_writer)
@@ -74,6 +75,7 @@ def wait_for_exit(child: ChildNode) -> int:
 
 def issue_credentials(files: NodeFiles, config: NodeConfig) -> list[str]:
     """Write the administrator's profile, and return commands with which other machines join. The node must be running."""
+    # This variant of the configuration has addresses that work from this machine.
     local = as_seen_locally(config)
     profile = ensure_admin_profile([local], files.admin_profile)
     move_in_profile(files.admin_profile, local, config)  # the saved profile gets the addresses that other machines use

@@ -1,7 +1,10 @@
-"""The procedures that install, restart and purge this machine's node, made of the steps in installation.py and firewall/.
+"""Installs this machine's node as systemd services, restarts it, and deletes its data, for the `loggos` commands that do so.
 
-The *units* are the node's systemd units, and `directory` is where they are written. A node has its *turn* to restart once the
-cluster can spare it (restart_turn.py). After a start, a *trial task* shows that the node can run tasks.
+A node has two systemd *units*: its own, and that of its *runner*, the process that runs the user's programs (*tasks*). `Units`
+describes both, and its `fleet` is unset if the node runs no tasks. `directory` is where the unit files are written.
+
+A node gets its *turn* to restart once the cluster can do without it. After a start, a small *trial task* shows that the node can
+run tasks.
 """
 
 from __future__ import annotations
@@ -52,6 +55,8 @@ def restart(
     """Restart the node once the cluster can spare it, and return its configuration and whether a trial task has run.
 
     Raises OperationError if the node gets no turn within `timeout_ms`, or does not start.
+
+    `force` restarts without waiting for the turn. `keep_tasks` leaves the runner and its tasks running.
     """
     config = check_restart(files, directory)
     units = Units(files.config, config, os.geteuid())
@@ -66,7 +71,7 @@ def restart(
         message = f"nothing was restarted, because the cluster cannot spare this node: {error}. Fix that, or add --force"
         raise OperationError(message) from None
     if has_run_trial and (force or not is_up):
-        turn.release()  # of an earlier restart that has failed
+        turn.release()  # An earlier restart that has failed may still hold this node's turn.
     return config, has_run_trial
 
 
@@ -85,7 +90,11 @@ def restart_in_turn(files: NodeFiles, units: Units, directory: Path, warn: Calla
 
 
 def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_firewall: bool = False) -> None:
-    """Apply the owner's choice. Without one, only a first installation gets the firewall: clients may rely on an open port."""
+    """Turn the firewall on or off, as `no_firewall` or the stored settings say.
+
+    If neither says anything, only a first installation gets the firewall, because the clients of an existing node may rely on an
+    open port. Nothing is done for units outside the system's unit directory.
+    """
     settings = read_settings(files.directory) or Settings(is_on=None)
     if no_firewall:
         settings = replace(settings, is_on=False)
@@ -97,7 +106,8 @@ def _set_up_firewall(files: NodeFiles, directory: Path, *, starts: bool, no_fire
 
 def _restart(units: Units, directory: Path, warn: Callable[[str], None], *, keeps_tasks: bool) -> bool:
     """Restart the node under these units, and return whether a trial task has run on it."""
-    # Neither a lost terminal nor SIGTERM may leave the runner stopped.
+    # Neither a lost terminal nor SIGTERM may leave the runner stopped. So SIGTERM raises KeyboardInterrupt, which lets cleanup
+    # run.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -121,14 +131,17 @@ def _own_api(files: NodeFiles, config: NodeConfig) -> AdminClient:
 
 
 def return_runner_to_node(files: NodeFiles) -> None:
-    """Let the node start its own runner, in case that it runs in the foreground next."""
+    """Remove the setting that leaves the runner to systemd, so that the node starts its own if it next runs without units."""
     table = read(files.config)
     if table.get("fleet", {}).pop("runner", None):
         files.write_config(table)
 
 
 def purge(files: NodeFiles, units: Units, warn: Callable[[str], None]) -> None:
-    """Delete what Loggos has stored, and the directories that this leaves empty. The configuration goes last, for a retry."""
+    """Delete the node's data, secrets and configuration, and the directories that this leaves empty.
+
+    The configuration is deleted last, so that an interrupted purge can be repeated. Raises ConfigError if the node still runs.
+    """
     if lock_holders(str(files.data)):
         raise ConfigError(f"nothing was deleted, because a node still uses {files.data}: stop it first")
     directories = [files.data, files.directory]
@@ -137,6 +150,7 @@ def purge(files: NodeFiles, units: Units, warn: Callable[[str], None]) -> None:
         runner_directory = Path(units.fleet.directory)
         directories.append(runner_directory)
         installation.delete(runner_entries(runner_directory))
+    # This deletes the systemd drop-in files that gave the node access to backup folders.
     close_all_to_node()
     installation.delete(
         [*data_entries(files.data), started_config(files.config), files.directory / SETTINGS_FILE, *files.entries()]

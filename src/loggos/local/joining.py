@@ -1,4 +1,7 @@
-"""The joining machine's side of the join protocol. The cluster's side is admin/api/joining.py.
+"""Adds this machine to an existing cluster, for `loggos join`. This is the joining machine's side of the protocol.
+
+The operator supplies the address of one node, and a one-time *join token*, which holds a secret and the fingerprint of the
+cluster's certificate authority (CA). The *peer port* is the port on which nodes connect to each other. The steps are:
 
 1. Fetch the cluster's CA certificates without verifying the server, and keep the one with the token's fingerprint.
 2. Over a connection that this CA verifies, send the secret, and have the cluster connect to this machine's peer port.
@@ -54,8 +57,9 @@ from loggos.storage.identity import check_no_unfinished_restore
 
 _CERTIFICATES_BYTES_MAX: Final = 64 << 10
 _CLAIM_BYTES: Final = 16
-_PROBE_WAIT_S: Final = 2.0  # the cluster has already sent its probe when the wait begins
-_PROBE_CONNECTIONS_MAX: Final = 64  # nodes that still dial a former member at this address connect too
+_PROBE_WAIT_S: Final = 2.0  # This wait is short, because the cluster has already sent its probe when the wait begins.
+# The probe may not be the first connection, because nodes may still be dialling a former member at this address.
+_PROBE_CONNECTIONS_MAX: Final = 64
 
 
 class _JoinerProfile(Profile, frozen=True):
@@ -79,8 +83,12 @@ def ensure_member(
     *,
     wants_vote: bool,
 ) -> NodeConfig:
-    """Add this machine to the cluster at `admin` unless it has joined already, and return its node's configuration."""
-    check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # before the token is spent
+    """Add this machine to the cluster at `admin` unless it has joined already, and return its node's configuration.
+
+    `machine` has the command's options for addresses and ports. With `wants_vote`, the node asks to become a voter in the
+    consensus protocol.
+    """
+    check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # This check must come before the token is spent.
     if files.is_configured and (token is None or _has_joined_with(files, token)):
         return _rejoin(files, machine, admin, warn)
     if token is None:
@@ -98,14 +106,14 @@ def is_running(files: NodeFiles) -> bool:
 
 
 def _rejoin(files: NodeFiles, machine: MachineOptions, admin: tuple[str, int], warn: Callable[[str], None]) -> NodeConfig:
-    """Update the configuration and the seed of a machine that is already a member, and return the former."""
+    """Update the configuration and the seed of a machine that is already a member, and return the updated configuration."""
     config = update_config(files, machine, warn)
     save_seed(config, admin, warn)
     return config
 
 
 def save_seed(config: NodeConfig, admin: tuple[str, int], warn: Callable[[str], None]) -> None:
-    """Save where the node looks for its cluster, and warn if that is neither a known member nor responds like one."""
+    """Save the node at `admin` as this node's seed. Warn if it is not a known member and cannot show the cluster's CA."""
     if not (config.address and config.security.secrets):
         raise ConfigError("this node was not set up by `init` or `join`: correct the addresses in its configuration instead")
     host, port = admin
@@ -144,7 +152,8 @@ def enrol(
     check_no_data(files)
     check_no_unused_import(files.data)
     ca, own_host = fetch_authority(admin, token.fingerprint)
-    table = first_settings(files, "loggos", FOUNDER, machine, lambda: own_host)  # the cluster supplies its name and the id
+    # The cluster's name and the node id are placeholders here. The cluster supplies the real ones when it admits the machine.
+    table = first_settings(files, "loggos", FOUNDER, machine, lambda: own_host)
     draft = validated(table, files)
     check_ports_free(draft)
     make_data_directory(files.data)
@@ -168,6 +177,7 @@ def _save_admission(files: NodeFiles, table: dict[str, Any], admission: Admissio
     """
     table |= {"cluster": admission.cluster, "id": admission.record.node, "consensus": admission.consensus}
     table = with_cluster_settings(table, admission.sections)
+    # The cluster still accepts clients that do not sign in, so this node must accept them too.
     if not admission.is_enforced:
         table["security"] = {**table["security"], "mode": "mixed"}
         table["insecure"] = True
@@ -175,8 +185,10 @@ def _save_admission(files: NodeFiles, table: dict[str, Any], admission: Admissio
     SecretsDirectory(files.secrets).write_authorities(admission.authorities)
     SecretsRecordStore(str(files.secrets), config.id).write(admission.record)
     files.write_config(table)
+    # The token's digest lets a repeated command recognise that this token has been used here.
     files.write(JOIN_DONE, _digest(token))
     files.write(JOIN_CLAIM, None)  # None deletes the file
+    # An unfinished `loggos init` may have left this marker.
     files.write(INIT_PENDING, None)
     return config
 
@@ -252,7 +264,8 @@ def _unreachable_hint(host: str) -> str:
 def _probe(api: AdminClient, config: NodeConfig, request: JoinRequest) -> ProbeResult:
     """Check that the cluster can connect to this joining machine's node-to-node port, and return the cluster's response.
 
-    Raises OperationError if the cluster reaches another machine at that address.
+    This function listens on that port while the cluster connects and sends a random word. The response names that word, so
+    receiving it proves that the advertised address leads here. Raises OperationError if it leads to another machine.
     """
     family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
     with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:

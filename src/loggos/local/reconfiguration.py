@@ -22,7 +22,8 @@ def update_config(
 ) -> NodeConfig:
     """Apply the command-line options in `machine` to a node's configuration file, and return the resulting configuration.
 
-    Raises ConfigError if that is invalid, or if `cluster` or `consensus` is given and differs from the configured one.
+    `machine` has the options for addresses and ports. `cluster` (the cluster's name) and `consensus` (its consensus engine)
+    cannot be changed, and are only compared. Raises ConfigError if one of them differs, or if the result is invalid.
     """
     table = read(files.config)
     former = validated(table, files)
@@ -31,6 +32,7 @@ def update_config(
     if consensus not in (None, former.consensus):
         what = f"this machine's cluster has the consensus engine {former.consensus}, not {consensus}"
         raise ConfigError(f"{what}: omit --consensus, or use another --data and --config-dir. {HOW_TO_SWITCH}")
+    # `init` and `join` always write the node's address, so a file without one was written by hand.
     if not former.address:
         raise ConfigError(f"{files.config} has no key address: start this node with `loggos node --config {files.config}`")
     changed = with_options(table, machine)

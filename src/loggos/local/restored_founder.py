@@ -1,6 +1,7 @@
 """Sets up a cluster's first node, its *founder*, with the contents of a backup, for `loggos init --restore`.
 
-The file RESTORE_DONE records which backup was restored, and whether as a rehearsal. So repeating the command restores nothing.
+A *rehearsal* is a restored cluster for testing a backup. It runs no workloads, so it is safe beside production. The file
+RESTORE_DONE records which backup was restored, and whether as a rehearsal, so that repeating the command restores nothing.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ def already_restored(files: NodeFiles, backup: str, *, is_rehearsal: bool) -> st
 
     `backup` is the wanted one, or "" for any. Raises ConfigError if the machine has another node, which must not be overwritten.
     """
+    # The data directory holds a node if it has an identity file, and lacks the marker of an unfinished restore.
     has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
     if files.is_configured and has_node:
         restored, rehearsal_suffix, _ = (files.read(RESTORE_DONE) or "").partition(_AS_REHEARSAL)
@@ -38,6 +40,8 @@ def already_restored(files: NodeFiles, backup: str, *, is_rehearsal: bool) -> st
             hint = "omit --restore to start that node, or name an empty --data and --config-dir"
             raise ConfigError(f"the backup is not restored, because {files.data} holds {contents}: {hint}")
         return restored + rehearsal_suffix
+    # A configuration without data, and without the marker of an unfinished `loggos init`, belongs to a member that has lost its
+    # data.
     if files.is_configured and files.read(INIT_PENDING) is None:
         hint = f"omit --restore to let the node rejoin it, or delete {files.config} to start another from the backup"
         raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
@@ -56,7 +60,9 @@ def restore_founder(
 ) -> Restore:
     """Write a backup's data, set the machine up, and return the finished restore. Raises BackupError and ConfigError.
 
-    `open_backup` is called once the data directory is known to be empty. A secrets directory that is in its place keeps its CA.
+    `open_backup` is called once the data directory is known to be empty. If the machine already has a secrets directory, the
+    restored cluster keeps that directory's certificate authority (CA). `cluster` (a name) and `consensus` (an engine) default to
+    those in the backup.
     """
     check_empty(files.data)
     secrets = SecretsDirectory(files.secrets)
@@ -64,15 +70,18 @@ def restore_founder(
     restore = open_backup()
     manifest = restore.manifest
     if files.is_configured:
-        update_config(files, MachineOptions(), warn, cluster, consensus)  # only checks
+        # Without options, this changes nothing. It raises if `cluster` or `consensus` conflicts with the existing configuration.
+        update_config(files, MachineOptions(), warn, cluster, consensus)
         table = with_options(read(files.config), machine)
     else:
         table = founder_settings(files, machine, cluster or manifest.cluster, consensus or manifest.consensus)
 
     def set_up() -> None:
+        """Write the node's secrets and configuration. `restore.write` calls this."""
         if authorities:
-            secrets.write_authorities(authorities)  # a copy may be readable by others
-        for name in (LOCATION_FILE, SEED_FILE):  # they lead to the former cluster's nodes
+            # Writing the CA's files again makes them private, in case they were copied here with loose permissions.
+            secrets.write_authorities(authorities)
+        for name in (LOCATION_FILE, SEED_FILE):  # These files hold the addresses of the former cluster's nodes.
             (files.secrets / name).unlink(missing_ok=True)
         write_founder(files, table)
 

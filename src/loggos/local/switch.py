@@ -12,6 +12,9 @@ neither count as a success nor stop a node out of turn:
     may_go_back  the node was stopped during its turn, and has not been seen to work since
     needed       the version has failed, but its node runs, and the cluster cannot spare it
     switched     the node and the services work
+
+*Services* are the user's long-running applications and databases on the cluster, and the *runner* is the process that runs them
+on this machine. A switch has succeeded only if the services that were ready before it work afterwards.
 """
 
 from __future__ import annotations
@@ -40,9 +43,10 @@ _PROGRESS: Final = Path("/run/loggos-switch")
 # The wait for the turn is short, and `loggos upgrade` repeats the switch after "no_turn". So a node does not restart long after
 # its owner has interrupted the upgrade.
 _TURN_S: Final = 20.0
-_SECOND_TURN_S: Final = 120.0  # the wait for the turn in which to go back
+_SECOND_TURN_S: Final = 120.0  # After a failure, the node waits this long for the turn in which to go back.
 _LISTING_S: Final = 60.0  # for how long a failed request for the list of services is repeated
-_SERVICES_S: Final = 600.0  # enough for a standby to catch up, and for a slow application to start
+# Services get this long to recover, so that a database's standby can catch up and a slow application can start.
+_SERVICES_S: Final = 600.0
 _POLL_S: Final = 2.0
 _FAULTY_STATES: Final = ("degraded", "unknown", "failed")
 
@@ -63,12 +67,16 @@ class Switch:
         self._has_stopped = False
 
     def run(self) -> None:
-        """Restart the node with this version, and wait for the services that were ready. Raises LoggosError and OSError."""
+        """Restart the node with this version, wait for the services that were ready, and record the outcome for steps.sh.
+
+        A failed restart is reported and recorded, not raised. Raises LoggosError and OSError if handling that failure fails too.
+        """
         is_up = show(NODE, "ActiveState") == "active"
         try:
+            # A node that is already down needs no turn.
             with self._turn.held(_TURN_S) if is_up else nullcontext():
                 self._restart(is_up=is_up)
-        except NoTurnError:  # the turn has reported its reasons
+        except NoTurnError:  # `RestartTurn` has already reported why the cluster cannot spare the node.
             _record("no_turn")
             return
         except (LoggosError, OSError) as error:
@@ -85,14 +93,16 @@ class Switch:
         versions.remember_former()
         self._has_stopped = True
         _record("may_go_back")
-        stop(RUNNER, NODE, RUNNER)  # the runner twice, because a node in a crash loop starts it again
+        stop(RUNNER, NODE, RUNNER)  # The runner is stopped twice, because a node in a crash loop starts it again.
         versions.activate(Path(sys.prefix))
-        units = Units(self._files.config, self._config, os.geteuid())  # only after `activate`, to name Python by the link
+        # This must follow `activate`, so that the systemd units name Python by its path through the link.
+        units = Units(self._files.config, self._config, os.geteuid())
         installed_node.restart_in_turn(self._files, units, self._directory, self._report, keep_tasks=False)
+        # `member` returns None if the node finds no leader.
         if self._node.member() is None:
             if is_up:
                 raise OperationError("the node has started, but finds no leader")
-            return  # the cluster may need the other machines' switches for its quorum
+            return  # The node was down before, and a quorum may need the other machines to switch too.
         _await_services(self._node, set(versions.READY_SERVICES.read_text().split()), self._report)
 
     def _save_ready_services(self, *, is_up: bool) -> None:
@@ -122,6 +132,7 @@ def _record(progress: str) -> None:
 
 
 def _services(node: OwnNode) -> list[Status]:
+    """Return the status of each service in the cluster. The list is empty if this node is configured to run no workloads."""
     if "fleet" not in node.config.services:
         return []
     with FleetClient(node.config.client_address, node.api.profile) as fleet:

@@ -5,7 +5,8 @@
     /opt/loggos-versions/former  a link to the version to go back to; it exists only while a switch is unfinished
     /opt/loggos-versions/ready   the services that were ready before that switch
 
-The units and the tasks' environments name only /opt/loggos, so a switch rebuilds no environment.
+A *switch* is the part of an upgrade that restarts the node with another version. The systemd units, and the Python environments
+that are built for the user's applications, refer only to /opt/loggos. So a switch has to rebuild none of those environments.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _RENAME_EXCHANGE: Final = 2
 
 
 def installed_python() -> str:
-    """Return the path by which the units start this interpreter. For the current version, it leads through the link."""
+    """Return the path by which systemd should start this interpreter: through /opt/loggos if this is the current version."""
     if CURRENT.is_symlink() and CURRENT.resolve() == Path(sys.prefix).resolve():
         return str(CURRENT / "bin/python")
     return sys.executable
@@ -59,10 +60,14 @@ def _link(path: Path, target: Path) -> None:
 
 
 def _move_behind_link() -> None:
-    """Exchange a hand-made environment with a link to its next place, so that neither its node nor a crash finds it missing."""
+    """Move a hand-made environment from /opt/loggos into VERSIONS, and leave a link to it in its place.
+
+    The folder and the link are exchanged atomically, so that neither the running node nor a crash finds /opt/loggos missing.
+    """
     kept = VERSIONS / f"by-hand-{CURRENT.stat().st_ino}"
     kept.unlink(missing_ok=True)
-    kept.symlink_to(kept)  # After the exchange, this link is at CURRENT and the environment is at `kept`.
+    # The link points at its own path for the moment. After the exchange, it is at CURRENT and the environment is at `kept`.
+    kept.symlink_to(kept)
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.renameat2(_AT_FDCWD, bytes(CURRENT), _AT_FDCWD, bytes(kept), _RENAME_EXCHANGE):
         number = ctypes.get_errno()

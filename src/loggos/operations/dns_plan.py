@@ -1,4 +1,12 @@
-"""What the cluster's DNS records should follow, and what the log holds about them. dns/ changes the records."""
+"""The input (`DnsPlan`) and the stored state (`DnsState`) of DNS failover. The package dns/ makes the actual changes.
+
+If the user configures a DNS zone in [proxy.dns], the cluster's leader keeps the records of its websites pointing at the machines
+that *serve*: those whose reverse *proxy* can take the requests of *visitors*. The records *name* a machine if they hold its
+addresses.
+
+The *fleet* is the part of the cluster that runs applications and proxies. The state is stored as a *setting*, which is a row in
+the cluster's replicated log that is identified by a kind and a name.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +27,15 @@ from loggos.operations.settings import SettingRow
 if TYPE_CHECKING:
     from loggos.fleet.state.tables import FleetTables
 
-DNS: Final = "dns"  # the kind of the one setting with a `DnsState`
-RECORDS: Final = "records"  # its name
-SETTLE_S: Final = 10  # for a change to reach all of a provider's sites, of which a query by anycast sees only the nearest
+DNS: Final = "dns"  # The kind of the setting that holds the `DnsState`.
+RECORDS: Final = "records"  # The name of that setting.
+# A change is given this long to reach all sites of a DNS provider. A query cannot check that, since anycast leads to the nearest
+# site only.
+SETTLE_S: Final = 10
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """A node of the fleet, with the addresses at which visitors reach it. One that `is_leaving` stops serving by plan."""
+    """A node, with the addresses at which visitors reach it. `is_leaving` means that it stops serving on purpose."""
 
     node: int
     addresses: tuple[str, ...]
@@ -34,7 +44,7 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 class DnsPlan(msgspec.Struct, frozen=True):
-    """[proxy.dns] with the text of its secret, which is empty if that cannot be read, and the machines as they are."""
+    """The `settings` in [proxy.dns], the `credentials` for the zone ("" if unreadable), and the machines' current state."""
 
     settings: ProxyDns
     credentials: str
@@ -44,7 +54,7 @@ class DnsPlan(msgspec.Struct, frozen=True):
         return f"DnsPlan({self.settings}, {self.machines})"  # without the credentials
 
     def digest(self, addresses: Iterable[str]) -> str:
-        """Identify the records that result from these settings and addresses."""
+        """Return a hash that identifies the records which result from these settings and addresses."""
         return hashlib.sha256(msgspec.json.encode((self.settings, sorted(addresses)))).hexdigest()[:16]
 
 
@@ -58,12 +68,12 @@ class Outages(msgspec.Struct, frozen=True):
 class DnsState(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a later leader needs to know. Times are on the wall clock.
 
-    - `nodes`: those that the records should name.
-    - `known`: those that were there from the start, or have been named since.
+    - `nodes`: the ids of the nodes that the records should name.
+    - `known`: the nodes that were there from the start, or have been named since.
     - `published`: the addresses that the records may have at present.
     - `verified`: the digest of the records that were read back as correct at `checked_ms`, or "" while they are being changed.
     - `failure`: why the last attempt failed, or "".
-    - `spent_until_ms`: when the allowance of calls to the provider will be whole again.
+    - `spent_until_ms`: when the token bucket that limits the rate of calls to the provider will be full again.
     """
 
     nodes: tuple[int, ...] = ()
@@ -77,13 +87,18 @@ class DnsState(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
-    """Return what the records should follow, or None without [proxy.dns] and in a rehearsal."""
+    """Return the current plan. `keys` decrypt the secret that holds the credentials.
+
+    Return None if [proxy.dns] is not set, or if the cluster is a *rehearsal*: a copy restored to test a backup, which must not
+    take over the records of production.
+    """
     proxy = proxy_spec(fleet)
     if proxy is None or proxy.dns is None or fleet.is_rehearsal:
         return None
     serving = serving_nodes(fleet)
     leaving = leaving_nodes(fleet)
-    running = {task.node: fleet.spec_of(task) for task in fleet.open_tasks_of(PROXY)}  # may be of an earlier revision
+    # A running proxy may still have an earlier configuration, and that decides on which addresses it listens.
+    running = {task.node: fleet.spec_of(task) for task in fleet.open_tasks_of(PROXY)}
     machines = []
     for row in fleet.nodes:
         addresses = visitor_addresses(running.get(row.node, proxy), row.offer)
@@ -93,7 +108,11 @@ def dns_plan(fleet: FleetTables, keys: Sequence[bytes]) -> DnsPlan | None:
 
 
 def is_being_published(host: str, plan: DnsPlan, state: DnsState, now_ms: int) -> bool:
-    """Return whether the host's records are about to be written, so that a CA would not find the proxies yet."""
+    """Return whether a host's records are still being written or spreading, so that ordering its certificate should wait.
+
+    A certificate authority would not find the proxies yet. After a failure the result is False, so that the order does not wait
+    for ever.
+    """
     has_address = any(each.is_serving and each.addresses for each in plan.machines)
     if not plan.settings.covers(host) or not has_address or state.failure:
         return False

@@ -1,4 +1,4 @@
-"""Reads cells that carry a unit, such as "12 ms", and converts between the units that one column mixes.
+"""Reads cells of a CSV table that carry a unit, such as "12 ms", and converts between the units that one column mixes.
 
 Dashboards scale each cell by itself, so one column holds "904 req/s" and "1.13K req/s", or "870 ms" and "1.2 s". Units that
 differ only in such a scale have the same base.
@@ -16,12 +16,16 @@ from typing import Final, NamedTuple
 
 from loggos.lib.tabular.number_formats import normalize
 
+# Group 1 is a number, with optional sign, separators and exponent. Group 2 is the text after it, which may be a unit.
 _CELL: Final = re.compile(r"([+-]?(?:[\d.,][\d.,' ]{0,40})?\d(?:[eE][+-]?\d+)?)\s*([^\d\s.,:+-][^\d:]{0,23})")
+# Matches a percent sign, a temperature, a unit of size, time or frequency with an optional prefix, any short "x/y" such as
+# "req/s", or a word that column headers put in the place of a unit, such as "count" or "utc".
 _UNITS: Final = re.compile(
     r"%|°[CF]|[kKMGTPmµμun]?i?(?:B|b|bits?|bytes?|s|sec|seconds?|min|minutes?|h|hours?|Hz)(?:/s|ps)?|\w{0,12} ?/ ?\w{1,6}"
     r"|rps|rpm|qps|count|number|utc|gmt|iso|local",
     re.IGNORECASE,
 )
+# The length of each unit of time, in seconds.
 _SECONDS: Final = {
     "ns": 1e-9, "us": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "sec": 1.0, "second": 1.0, "min": 60.0, "minute": 60.0,
     "h": 3_600.0, "hour": 3_600.0, "day": 86_400.0, "week": 604_800.0,
@@ -30,7 +34,9 @@ _PREFIXES: Final = {
     "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9, "T": 1e12, "P": 1e15,
     "Ki": 2.0**10, "Mi": 2.0**20, "Gi": 2.0**30, "Ti": 2.0**40, "Pi": 2.0**50,
 }  # fmt: skip
+# Group 1 is the prefix and group 2 the base, as in "MiB/s".
 _PREFIXED: Final = re.compile(rf"({'|'.join(_PREFIXES)})((?:B|b|bit)(?:/s|ps)?|Hz)")
+# Abbreviations of thousand, million, billion and trillion. They stand alone or before a unit, as in "1.2K req/s".
 _MULTIPLES: Final = {"k": 1e3, "K": 1e3, "M": 1e6, "Mil": 1e6, "B": 1e9, "Bil": 1e9, "T": 1e12, "Tri": 1e12}
 
 
@@ -84,13 +90,15 @@ def conversion_factor(unit: str, target: str) -> float | None:
 def column_unit(cells: Sequence[str]) -> str | None:
     """Return the unit in which to read a column that begins with these cells, or None if most of them do not share one.
 
-    That is the most frequent unit, without a multiple such as "K". It is "" for plain numbers of which some have a multiple.
+    The result is the most frequent unit, without a multiple such as "K". It is "" for plain numbers of which some have a
+    multiple, and None if no cell has a unit or a multiple.
     """
     units = Counter(split_cell(cell)[1] for cell in cells)
     if not any(units):
         return None
     [(usual, _)] = units.most_common(1)
     convertible = sum(count for unit, count in units.items() if conversion_factor(unit, usual) is not None)
+    # More than half of the cells must be convertible to the most frequent unit.
     if 2 * convertible <= len(cells):
         return None
     multiple, _, base = usual.partition(" ")

@@ -1,4 +1,8 @@
-"""What the names in a folder of data files mean. Jobs and SQL share these rules, which are those of Hadoop, Hive and Spark."""
+"""Interprets the file and folder names in a dataset (a folder of data files), by the rules of Hadoop, Hive and Spark.
+
+Batch jobs and SQL queries both use these rules to decide which files to read. A *partition folder* is named like `year=2025`: it
+gives all rows in the files below it a column `year` with that value.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +12,16 @@ from fnmatch import fnmatchcase
 from typing import Final
 from urllib.parse import unquote
 
-_HIVE_NULL: Final = "__HIVE_DEFAULT_PARTITION__"
-_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,18}")  # "007" stays text, as a number it would lose its zeros
+_HIVE_NULL: Final = "__HIVE_DEFAULT_PARTITION__"  # Hive writes this in a folder's name for a null value.
+_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,18}")  # Leading zeros do not match, so "007" stays text and keeps them.
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
-_HIDING: Final = ("_", ".")
+_HIDING: Final = ("_", ".")  # A name that begins with one of these is hidden from readers.
 
 
 def is_data(name: str, pattern: Sequence[str], *, has_partitions: bool) -> bool:
-    """Return whether a file or folder is read, unlike `_SUCCESS` or `.a.crc`. `pattern` has one glob for each level.
+    """Return whether a file or folder holds data to read, unlike `_SUCCESS` or `.a.crc`.
+
+    `pattern` is the user's path pattern, split at its slashes. `has_partitions` says whether partition folders are recognised.
 
     A name with a leading "_" or "." is read only if a glob spells that character out, or if it is a partition like `_year=2025`.
     """

@@ -1,8 +1,11 @@
-"""Decides whether the first row of a CSV file is a header.
+"""Decides whether the first row of a CSV file is a header, for the batch jobs and SQL queries that read such files.
 
-A job writes tuples without a header, so the first row of each of its parts is data. One part seldom shows that, but the parts of
-a folder do together: with a header they begin alike, and a job never writes a header without a row below it. Spark also writes no
-header by default, so its parts are judged too.
+A batch job of Loggos, Hadoop or Spark writes its output as a folder of *parts*: files named like part-00000. Parts may lack a
+header, since a Loggos job writes none for tuples, and Spark writes none by default. One part seldom shows whether it has one, so
+the parts of a folder are compared: with a header, they all begin with the same row.
+
+The habits of Loggos's own jobs are evidence too. Their CSV lines end in CRLF, they never write a header without a row below it,
+and they put quotation marks around a header's names unless all of those are identifiers.
 """
 
 from __future__ import annotations
@@ -17,11 +20,15 @@ from loggos.base.errors import InputError
 from loggos.lib.tabular import delimited
 from loggos.lib.tabular.delimited import SAMPLE_ROWS, Row, is_number_or_date
 
-_PART: Final = re.compile(r"part-(?:(?:\d+-)?[mrw]-)?\d{5}(?:\.gz)?")  # as Loggos and Hadoop name them
+# Loggos and Hadoop name their parts like part-00000 or part-r-00000.
+_PART: Final = re.compile(r"part-(?:(?:\d+-)?[mrw]-)?\d{5}(?:\.gz)?")
+# Spark names its parts like part-00000-UUID-c000.csv.
 _SPARK_PART: Final = re.compile(r"part-\d{5,}-(?:tid-\d+-)?[0-9a-f-]{36}(?:-\d+-\d+)?[-.]c\d{3}\.csv(?:\.\w+)?")
-_PARTITION_FOLDERS: Final = re.compile(r"(?:(?:^|/)[^/=]+=[^/]*)+$")
-_PARTS_SAMPLED: Final = 16  # of a folder; each costs a request before the first row is read
-_SAMPLE_CELL_CHARS_MAX: Final = 64 << 20  # as long as a line may be
+_PARTITION_FOLDERS: Final = re.compile(r"(?:(?:^|/)[^/=]+=[^/]*)+$")  # Matches the end of a path such as /year=2025/month=1.
+# At most this many parts of a folder are compared, because each costs a request before the first row is read.
+_PARTS_SAMPLED: Final = 16
+_SAMPLE_CELL_CHARS_MAX: Final = 64 << 20  # A sampled cell may be as long as the longest allowed line.
+# Matches the values other than plain numbers and dates that are unlikely as column names: booleans, NaN, infinity and times.
 _OTHER_VALUE: Final = re.compile(r"true|false|yes|no|t|f|nan|-?inf|(?:[\d/-]+[T ])?\d\d?:\d\d[-+:.\dZ]*", re.IGNORECASE)
 
 
@@ -37,7 +44,7 @@ class PartLayout(NamedTuple):
 
 
 class _Start(NamedTuple):
-    """The first rows of a part."""
+    """The beginning of one part: its first `line` as text, with the line end, and its first `rows` after parsing."""
 
     path: str
     line: str
@@ -50,7 +57,7 @@ class _Start(NamedTuple):
         return _SPARK_PART.fullmatch(posixpath.basename(self.path)) is not None
 
     def is_unlike_a_jobs_header(self) -> bool:
-        """Return whether the first line ends as a job's, but lacks the quotation marks that a job would give to such names."""
+        """Return whether the first line ends in CRLF like a Loggos job's, but lacks the quotes that a job puts on such names."""
         is_unquoted = not self.line.lstrip("\ufeff").startswith('"')
         are_identifiers = all(name.lstrip("\ufeff").isidentifier() for name in self.names())
         return not self.is_from_spark() and self.line.endswith("\r\n") and is_unquoted and not are_identifiers
@@ -67,7 +74,7 @@ class _Start(NamedTuple):
 
 
 def part_layouts(paths: Sequence[str], lines_of: Callable[[str], Iterator[str]]) -> dict[str, PartLayout]:
-    """Return the layout of those files that are parts of a job's output. `lines_of` yields lines with their line ends.
+    """Return the layout of each of the `paths` that is named like a part. `lines_of` yields a file's lines with their ends.
 
     Raises InputError if the parts in a folder leave open whether they have a header.
     """
@@ -76,7 +83,8 @@ def part_layouts(paths: Sequence[str], lines_of: Callable[[str], Iterator[str]])
         folder, name = posixpath.split(path)
         if _PART.fullmatch(name):
             folders.setdefault(folder, []).append(path)
-        elif _SPARK_PART.fullmatch(name):  # One write fills all partition folders, often with one part each.
+        # Spark often writes only one part to each partition folder, so the parts of all those folders are compared.
+        elif _SPARK_PART.fullmatch(name):
             folders.setdefault(_PARTITION_FOLDERS.sub("", folder), []).append(path)
     layouts = {}
     for parts in folders.values():
@@ -84,6 +92,7 @@ def part_layouts(paths: Sequence[str], lines_of: Callable[[str], Iterator[str]])
         sampled = list(islice((start for start in starts if start.rows), _PARTS_SAMPLED))
         if sampled:
             layout = _layout_of(sampled)
+            # Only one part of the folder keeps `doubtful_header`, so that the user is warned once.
             layouts.update(dict.fromkeys(parts, layout._replace(doubtful_header=())))
             layouts[sampled[0].path] = layout
     return layouts
@@ -98,9 +107,10 @@ def header_warning(path: str, layout: PartLayout) -> str:
 
 
 def _start_of(path: str, lines: list[str]) -> _Start:
+    """Parse the first `lines` of a part, after detecting their delimiter."""
     first = lines[0] if lines else ""
     delimiter = delimited.delimiter_of(lines, cell_chars_max=_SAMPLE_CELL_CHARS_MAX)
-    if first.endswith("\r\n") and "," in first:  # A job's CSV has these line ends, and its text does not.
+    if first.endswith("\r\n") and "," in first:  # A job ends CSV lines in CRLF, but not the lines of its plain text output.
         delimiter = ","
     dialect = delimited.dialect_of(delimiter)._replace(cell_chars_max=_SAMPLE_CELL_CHARS_MAX)
     return _Start(path, first, delimited.sample_rows(lines, dialect))
@@ -129,11 +139,13 @@ def _have_header(starts: Sequence[_Start]) -> bool:
         return False
     names = {frozenset(start.names()) for start in starts}
     may_be_empty_table = len(names) == 1 and starts[0].is_from_spark()  # Spark writes a header even without rows.
+    # A job never writes a header alone, so parts with one row each hold data.
     if all(len(start.rows) == 1 for start in starts) and not may_be_empty_table:
         return False
     widths = {len(start.names()) for start in starts}
     if len(names) == 1 or len(widths) > 1:  # The parts begin alike, or have different columns.
         return True
+    # The first rows differ, none looks like a header, and one has nothing below it, so they are data.
     if len(unproven) == len(starts) and any(len(start.rows) == 1 for start in starts):
         return False
     first = starts[0]
@@ -143,10 +155,14 @@ def _have_header(starts: Sequence[_Start]) -> bool:
 
 
 def begins_with_data(rows: Sequence[Row]) -> bool:
-    """Return whether the first row has a value and no name above the columns of numbers, times and booleans."""
+    """Return whether the first of the `rows` is evidently data, and not a header.
+
+    A *value* is a number, a date, a time or a boolean. The first row is data if its cells are values too in the columns that
+    consist of values. A table that has only text gives no evidence, so the result is False.
+    """
     first, *body = ([cell.strip() for cell in row.cells] for row in rows)
     values = list(filter(_is_value, first))
-    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]  # its header for columns without names
+    is_from_pandas = first == ["", *map(str, range(len(first) - 1))]  # pandas writes ",0,1,2" above unnamed columns.
     if not values or is_from_pandas:
         return False
     if _has_rising_years(first) and not any(map(_has_rising_years, body)):  # The columns are named after years.
@@ -167,6 +183,7 @@ def _is_value(cell: str) -> bool:
 
 
 def _has_rising_years(cells: Sequence[str]) -> bool:
+    """Return whether the values in a row are two or more ascending years, as in the header "country,2023,2024"."""
     values = list(filter(_is_value, cells))
     are_years = all(re.fullmatch(r"(19|20)\d\d", value) for value in values)
     return len(values) > 1 and are_years and values == sorted(set(values))

@@ -1,4 +1,8 @@
-"""Asks the kernel whether the clock is synchronised, and compares it with the clocks of the other members."""
+"""The check of `loggos doctor` on this machine's clock.
+
+It asks the kernel whether the clock is synchronised, and compares the clock with those of the cluster's other nodes (*members*).
+A `Subject` describes the node under examination, and a `Finding` is one line of the doctor's report.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,9 @@ from loggos.files.s3.signatures import CLOCK_SKEW_S_MAX
 from loggos.local.doctor.finding import Finding
 from loggos.local.doctor.subject import RESPONSE_S, Subject
 
-_UNSYNCHRONISED_US: Final = 16_000_000  # the kernel's highest maximum error, which timedatectl also compares with
+# The kernel's estimate of the maximum error stops at this value when nothing synchronises the clock. timedatectl uses the same
+# test.
+_UNSYNCHRONISED_US: Final = 16_000_000
 _TIMEX_LONGS: Final = 64  # the size of the buffer for adjtimex(2), which is more than `struct timex` needs
 _MAXERROR_INDEX: Final = 3  # in that buffer, the maximum error follows the fields `modes`, `offset` and `freq`
 _SYNCHRONISE: Final = "Install chrony or systemd-timesyncd, and run `sudo timedatectl set-ntp true`"
@@ -43,6 +49,9 @@ def judge_offset(node: int, sent_s: float, wall_ms: int | None, received_s: floa
 
     The member read `wall_ms` at some moment between `sent_s` and `received_s`. Only a time outside that interval counts as an
     offset, so that a slow response is not mistaken for one.
+
+    An offset up to CLOCK_STEP_MS (250 ms) is accepted. An offset above CLOCK_SKEW_S_MAX (15 minutes, at which signed S3 requests
+    are rejected) is a failure, and one in between is a warning. `wall_ms` is None if the member has not responded.
     """
     if wall_ms is None:
         remedy = "Check that it runs this release, and that its admin port is open"
@@ -51,6 +60,7 @@ def judge_offset(node: int, sent_s: float, wall_ms: int | None, received_s: floa
     behind_s = sent_s - wall_ms / 1000
     offset_s = max(ahead_s, behind_s)
     if offset_s <= CLOCK_STEP_MS / 1000:
+        # The true offset is at most the distance from the member's time to the farther end of the interval.
         possible_offset_s = -min(ahead_s, behind_s)
         return Finding("clock", "ok", f"The clock of node {node} is within {possible_offset_s:.3f} s of this one")
     direction = "ahead of" if ahead_s > 0 else "behind"
@@ -62,6 +72,7 @@ def check_clocks(subject: Subject) -> Iterator[Finding]:
     """Yield a finding for this machine's clock, and one for each other member's."""
 
     def compare(node: int) -> Finding:
+        # "console" is the member's admin API.
         address = subject.addresses.get(node, {}).get("console")
         sent_s = time.time()
         page = subject.transport.read_page(address, "/clock", RESPONSE_S) if address else {}

@@ -1,4 +1,7 @@
-"""Runs all of the doctor's checks."""
+"""Runs all checks of `loggos doctor`, the command that diagnoses a machine before or after a node is installed on it.
+
+A `Subject` describes the machine's node, or the one that would be set up. Each `Finding` is one line of the command's report.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from loggos.local.doctor.subject import Subject, check_node
 
 
 def examine(subject: Subject, hosts: Sequence[str]) -> Iterator[Finding]:
-    """Yield the findings about this machine, and about its connections to the members and to `hosts`."""
+    """Yield the findings about this machine, and about its connections to the other nodes and to the user's `hosts`."""
     yield check_node(subject)
     yield programs.check_python()
     yield from programs.check_postgres()

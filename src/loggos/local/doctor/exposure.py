@@ -2,6 +2,10 @@
 
 Each listening socket is sorted into a `_Kind`, and each kind that occurs becomes one finding. Of all firewalls, only the rules of
 Loggos are known here.
+
+The `Subject` is this machine's node, and *members* are the nodes of its cluster. *Tasks* are the user's processes that a node
+runs, and *visitors* are the users of the websites that those serve. The *owner* administers the machine. Loggos's firewall
+*closes* a port to all but members and admitted networks, unless the owner has *opened* it.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ class Listener(NamedTuple):
     program: str = ""
 
     def faces(self, addresses: Collection[str]) -> bool:
-        """Return whether it may accept connections to one of these addresses. By default, "::" also accepts IPv4."""
+        """Return whether the socket may accept connections to one of the `addresses`. By default, "::" also accepts IPv4."""
         return any(self._accepts_at(address) for address in addresses)
 
     def _accepts_at(self, address: str) -> bool:
@@ -67,7 +71,7 @@ def read_listeners() -> Iterator[Listener]:
 
 
 def check_exposure(subject: Subject) -> Iterator[Finding]:
-    """Yield what listens in public on this machine."""
+    """Yield the findings about this machine's ports that listen on a public address."""
     try:
         listeners = sorted(set(read_listeners()))
     except (psutil.Error, OSError):
@@ -96,9 +100,12 @@ def _exposed_by_kind(
 ) -> dict[_Kind, list[Listener]]:
     """Group the listeners that strangers may reach by their kind, and leave out the others."""
     advertised, _ = subject.config.own_address
+    # If the node advertises a public address that no interface has, NAT forwards that address, so every local one counts as
+    # public.
     is_behind_nat = parse_ip(advertised) is not None and is_public(advertised) and advertised not in addresses
     public = [address for address in addresses if is_behind_nat or is_public(address)]
     has_public_ipv4 = any(map(_is_ipv4, public))
+    # A machine without a public IPv4 address may still have one at its provider, which cannot be seen from here.
     may_be_forwarded = [] if has_public_ipv4 else list(filter(_is_ipv4, addresses))
     kinds: dict[_Kind, list[Listener]] = {}
     for listener in listeners:
@@ -111,6 +118,7 @@ def _exposed_by_kind(
 
 
 def _kind(port: int, subject: Subject, firewall: FirewallState) -> _Kind:
+    """Classify a listening port. The first rule that applies decides."""
     config = subject.config
     is_of_node = subject.exists and port in node_ports(config) | browser_ports(config)
     if port in firewall.open_ports:
@@ -119,6 +127,7 @@ def _kind(port: int, subject: Subject, firewall: FirewallState) -> _Kind:
         return _Kind.CLOSED
     if port in _MEANT_FOR_ALL:
         return _Kind.INTENDED
+    # The node's configuration cannot be read, so its ports are unknown.
     if subject.obstacle:
         return _Kind.UNIDENTIFIED
     if subject.exists and is_for_members(port, config):
@@ -130,6 +139,7 @@ def _kind(port: int, subject: Subject, firewall: FirewallState) -> _Kind:
 
 
 def _judge_kind(kind: _Kind, listeners: Sequence[Listener], firewall: FirewallState) -> Finding:
+    """Return the one finding that covers all `listeners` of a kind."""
     names = _named(listeners)
     if kind is _Kind.INTENDED:
         return Finding("public", "ok", f"Ports for visitors, clients or SSH listen in public: {names}")

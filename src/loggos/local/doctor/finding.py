@@ -1,4 +1,4 @@
-"""The result of one of the doctor's checks."""
+"""The result of one check of `loggos doctor`, the command that diagnoses a machine. Each is one line of its report."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ Verdict = Literal["ok", "warning", "failed", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a check has observed, and what to do about it. The fields are the keys of `doctor --json`."""
+    """What a check has observed, and what to do about it. The fields are the keys of `loggos doctor --json`.
+
+    `check` is the check's name, such as "disk". `evidence` says what was observed, and `remedy` is required unless the verdict is
+    "ok". The verdict "unknown" means that the check could not decide.
+    """
 
     check: str
     verdict: Verdict
@@ -23,5 +27,5 @@ class Finding:
 
 
 def listed(numbers: Iterable[int]) -> str:
-    """Return ports or versions in order, for a sentence."""
+    """Return numbers, such as ports or node ids, sorted and separated by commas."""
     return ", ".join(map(str, sorted(numbers)))

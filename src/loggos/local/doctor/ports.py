@@ -1,6 +1,10 @@
 """The check of `loggos doctor` that connects to the ports of other machines. Before installation, it also binds this machine's.
 
 A refusal shows that no firewall drops the packets. It does not show that the port is open, since a firewall can refuse too.
+
+The `Subject` is this machine's node, and *members* are the nodes of its cluster. A node's *peer port* carries the traffic between
+nodes. *Tasks* are the user's processes that a node runs, each on a port from a configured range, and the *proxy* is the reverse
+proxy that forwards web requests to them. In a configuration, the port 0 means that no fixed port is set.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from loggos.security.tls_errors import describe_connect_error
 OPEN: Final = "open"
 REFUSED: Final = "refused"
 FILTERED: Final = "filtered (no response)"
-_CONNECTIONS_MAX: Final = 70  # at a time: all ports of seven machines
+_CONNECTIONS_MAX: Final = 70  # This many connections are tried at once, which covers all ports of seven machines.
 _ADMIT: Final = "Admit this machine in that one's ufw or firewalld, and in the provider's firewall"
 
 
@@ -61,7 +65,7 @@ def task_ports(config: NodeConfig) -> range:
 
 
 def is_for_members(port: int, config: NodeConfig) -> bool:
-    """Return whether only members have a reason to connect to a port."""
+    """Return whether only other nodes need a port: the peer port, those that replicate topics and files, and those of tasks."""
     services = service_ports(config.services)
     between_nodes = (config.own_address[1], services.get(("streams", "replica_port")), services.get(("files", "block_port")))
     return port in between_nodes or port in task_ports(config)
@@ -94,11 +98,13 @@ def try_port(host: str, port: int) -> str:
 
 
 def judge_ports(target: Target, results: Mapping[int, str], config: NodeConfig) -> Finding:
-    """Return what the `results` of `try_port` show about the way to one machine."""
+    """Return the finding about one machine. `results` maps each of its ports to what `try_port` has returned."""
     evidence = _describe_results(target, results)
     blocked = [port for port, result in results.items() if result not in (OPEN, REFUSED)]
     if len(blocked) == len(results):
         return Finding("ports", "failed", evidence, f"Check the address, and that the machine is up. {_ADMIT}")
+    # A host that serves clients but is no member may be a node that has yet to join. Its firewall then rightly blocks this
+    # machine.
     serves_clients = results.get(config.ports.console) == results.get(config.ports.zookeeper) == OPEN
     may_be_unjoined_node = not target.node and serves_clients
     if blocked and may_be_unjoined_node and all(is_for_members(port, config) for port in blocked):
@@ -108,6 +114,7 @@ def judge_ports(target: Target, results: Mapping[int, str], config: NodeConfig) 
     if refused := [port for port in target.served if results[port] == REFUSED]:
         remedy = f"Start that node. If it listens on {listed(refused)}, remove the firewall rule that rejects this machine"
         return Finding("ports", "failed", evidence, remedy)
+    # A member's other ports are known only from a running cluster.
     knows_only_peer_port = len(target.served) == 1
     if knows_only_peer_port:
         return Finding("ports", "unknown", evidence, "Its other ports are not known here. Check again when both nodes serve")

@@ -1,4 +1,7 @@
-"""Checks the machine's Python, PostgreSQL and Redis. A node runs without databases, so a missing one is only a warning."""
+"""The checks of `loggos doctor` on the machine's Python, PostgreSQL and Redis. Each `Finding` is one line of its report.
+
+Loggos can run PostgreSQL and Redis for applications, but a node works without them, so a missing one is only a warning.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ from loggos.local.doctor.finding import Finding
 
 
 def check_python(release_level: str = sys.version_info.releaselevel) -> Finding:
-    """Return the version of Python. pip refuses one that is too old, but accepts Ubuntu 22.04's 3.11.0rc1."""
+    """Report Python's version, with a warning for a pre-release.
+
+    Old versions need no check, because pip refuses to install Loggos on them. But pip accepts Ubuntu 22.04's 3.11.0rc1.
+    """
     evidence = f"{sys.executable} is Python {platform.python_version()}"
     if release_level != "final":
         return Finding("python", "warning", f"{evidence}, a pre-release", "Install Loggos with a released Python, such as 3.12")
@@ -22,7 +28,11 @@ def check_python(release_level: str = sys.version_info.releaselevel) -> Finding:
 
 
 def check_postgres(root: Path = Path("/")) -> Iterator[Finding]:
-    """Run the server of each supported version of PostgreSQL, and look for the program that restore drills need."""
+    """Yield a finding for each supported version of PostgreSQL that is installed below `root`, or a warning if none runs.
+
+    Each version should have pg_amcheck. A *restore drill*, which tests a backup by restoring it, uses that to look for
+    corruption.
+    """
     try:
         find_programs(root=root)  # raises if no version is installed
         for _, folder in sorted(installed_versions(root).items()):
@@ -37,7 +47,7 @@ def check_postgres(root: Path = Path("/")) -> Iterator[Finding]:
 
 
 def check_redis() -> Finding:
-    """Run the server of Redis or Valkey."""
+    """Return whether a supported version of Redis or Valkey is installed, and can be run."""
     try:
         server = find_server()
         version = _version(server).partition(" sha=")[0]

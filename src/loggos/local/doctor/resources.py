@@ -1,4 +1,9 @@
-"""The checks of `loggos doctor` on what the system gives a node: its disk, open files and cgroups."""
+"""The checks of `loggos doctor` on what the system gives a node: its disk, open files and cgroups.
+
+The `Subject` is this machine's node, which may not exist yet. Its `obstacle` is set if its files cannot be read. A node whose
+"fleet" service is enabled runs the user's processes (*tasks*) through a separate process, the *runner*, which limits their CPU
+and memory with cgroups. Each `Finding` is one line of the doctor's report.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +24,8 @@ from loggos.node.connection_limits import connection_limits, descriptors_for_all
 from loggos.node.replica import DISK_ANSWER_TIMEOUT_MS
 
 _SYNCS_MAX: Final = 100
-_SYNCING_MS_MAX: Final = 3_000  # a running node shares the disk
-_PEERS_MAX: Final = VOTERS_MAX - 1
+_SYNCING_MS_MAX: Final = 3_000  # The disk test ends after this time, because a running node may be using the same disk.
+_PEERS_MAX: Final = VOTERS_MAX - 1  # The limit on open files must allow for this many other nodes.
 _USE_SSD: Final = "Every write waits for a sync. Keep the data on a local SSD that nothing else keeps busy"
 _START: Final = "Start the node, and run the command with sudo"
 
@@ -45,8 +50,8 @@ def check_disk(subject: Subject) -> Finding:
 def judge_syncs(directory: Path, times_s: Iterable[float]) -> Finding:
     """Return whether the disk syncs fast enough. `times_s` is measured as it is read, so a slow disk gets fewer syncs.
 
-    The disk fails if its median sync exceeds the lag at which a leader steps down. It gets a warning if one sync does, or if the
-    median exceeds the interval of a leader's heartbeats.
+    A cluster's leader steps down if its disk takes longer than DISK_ANSWER_TIMEOUT_MS. So the check fails if the median sync
+    exceeds that. It warns if one sync does, or if the median exceeds the interval of the leader's heartbeats.
     """
     times_ms: list[float] = []
     for time_s in times_s:
@@ -62,10 +67,14 @@ def judge_syncs(directory: Path, times_s: Iterable[float]) -> Finding:
 
 
 def check_open_files(subject: Subject) -> Iterator[Finding]:
-    """Yield the limit of each running service, or before installation the limit that this process can get."""
+    """Yield a finding on the limit of open files of each of the node's processes.
+
+    Before installation, the finding is about the highest limit that this process can get.
+    """
     if not subject.exists:
         yield _judge_limit("a node in this shell", raise_descriptor_limit())
         return
+    # No process has the id 0, so an unknown process gives the finding "unknown".
     for name, pid in (subject.pids or {"the node": 0}).items():
         try:
             yield _judge_limit(name, _read_soft_limit(pid))
@@ -81,6 +90,7 @@ def _read_soft_limit(pid: int) -> int:
 
 
 def _judge_limit(name: str, limit: int) -> Finding:
+    """Judge a limit on open files: ok if it allows the full number of connections, and failed if a node would not start."""
     evidence = f"The limit of {name} is {limit:,}"
     wanted = descriptors_for_all(_PEERS_MAX)
     if limit >= wanted:

@@ -1,4 +1,9 @@
-"""Finds the node that the doctor examines: its configuration, its processes, and what it reports."""
+"""Finds the node that the diagnostic command `loggos doctor` examines, and gathers what all checks need to know about it.
+
+The result, a `Subject`, has the node's configuration, its processes, and what it reports about itself and about the other nodes
+of its cluster (*members*). An *installed* node runs under systemd, as one unit for the node and one for its *runner*, the process
+that starts the user's programs.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ from loggos.node.config import NodeConfig, parse_address, read
 from loggos.node.membership.saved_members import decode_record
 from loggos.security.node_directory import DIRECTORY_VARIABLE
 
-RESPONSE_S: Final = 5.0  # within which TCP repeats a lost SYN twice
+RESPONSE_S: Final = 5.0  # The timeout of the doctor's requests. TCP repeats a lost SYN twice within this time.
 AS_OWNER: Final = "Run the command with sudo, and name a configuration that you wrote yourself with --config"
 
 
@@ -37,21 +42,25 @@ class Subject:
     config: NodeConfig
     exists: bool = False
     obstacle: str = ""
-    pids: Mapping[str, int] = field(default_factory=dict)  # by name; 0 if the process was not found
-    peers: Mapping[int, tuple[str, int]] = field(default_factory=dict)  # the other members
-    transport: Transport = field(default_factory=lambda: Transport(None))
-    status: Mapping[str, Any] = field(default_factory=dict)
-    addresses: Mapping[int, Mapping[str, str]] = field(default_factory=dict)  # by member and protocol
+    # The process id of each systemd unit, or of "the node". It is 0 if the process was not found.
+    pids: Mapping[str, int] = field(default_factory=dict)
+    # The host and the node-to-node port of each other member, by node id.
+    peers: Mapping[int, tuple[str, int]] = field(default_factory=dict)
+    transport: Transport = field(default_factory=lambda: Transport(None))  # An HTTP client for the nodes' admin API.
+    status: Mapping[str, Any] = field(default_factory=dict)  # The node's page /status, or empty if it does not respond.
+    # The addresses at which the members serve, by node id and then by protocol.
+    addresses: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
 
 def find_subject(data: str | None, config_dir: str | None, config_file: Path | None, base_port: int | None) -> Subject:
-    """Return the node that the flags or $LOGGOS_NODE_DIR name, or else the installed one, or else the user's.
+    """Return the node that the command's flags or $LOGGOS_NODE_DIR name, or else the installed one, or else this user's own.
 
     Raises ConfigError if the named configuration cannot be read.
     """
     if not (data or config_dir or config_file or base_port):
         config_dir = os.environ.get(DIRECTORY_VARIABLE) or None
     files = NodeFiles.locate(data, config_dir)
+    # `planned` is the configuration that `loggos init` would write. It is used if no real one can be read.
     options = MachineOptions(advertise="127.0.0.1", base_port=base_port, listen="0.0.0.0")
     planned = validated(first_settings(files, cluster="loggos", node=1, options=options, detect=lambda: ""), files)
     if config_file or config_dir:
@@ -65,7 +74,8 @@ def find_subject(data: str | None, config_dir: str | None, config_file: Path | N
             _, installed_config = installed
             return _query_node(validated(read(installed_config), files), pids)
         is_of_other_user = os.path.isdir(files.directory) and not os.access(files.directory, os.X_OK)
-        if files.is_configured or is_of_other_user:  # in the second case, the failure to read becomes the obstacle
+        # For another user's directory, reading fails, and that error becomes the subject's `obstacle`.
+        if files.is_configured or is_of_other_user:
             return _query_node(validated(read(files.config), files), pids={})
         return Subject(planned)
     except ConfigError as error:
@@ -75,6 +85,7 @@ def find_subject(data: str | None, config_dir: str | None, config_file: Path | N
 def _query_node(config: NodeConfig, pids: Mapping[str, int]) -> Subject:
     """Return an existing node with what it reports. `pids` are its units' processes, and empty if systemd does not run it."""
     if not pids:
+        # A running node holds the lock on its data directory.
         holders = lock_holders(config.data)
         pids = {"the node": holders[0] if holders else 0}
     subject = Subject(config, exists=True, pids=pids)
@@ -87,14 +98,19 @@ def _query_node(config: NodeConfig, pids: Mapping[str, int]) -> Subject:
     except (ConfigError, OSError) as error:
         return replace(subject, obstacle=str(error))
     addresses = {node["id"]: node["addresses"] for node in directory.get("nodes", ())}
+    # "parts" lists the services that have registered with the cluster, such as the Kafka broker, with their own addresses.
     for process in status.get("parts", ()):
         addresses.setdefault(process["node"], {}).update(process["addresses"])
     return replace(subject, status=status, addresses=addresses)
 
 
 def _peers(config: NodeConfig) -> dict[int, tuple[str, int]]:
-    """Read the members from disk, because a node that cannot reach them has no leader to ask."""
+    """Return the address of each other member, from the node's saved list of members or else from its configuration.
+
+    The list is read from disk, because a node that cannot reach the others has no leader to ask.
+    """
     members = {int(node): address for node, address in config.peer_addresses().items()}
+    # `Units` only supplies the path of the saved list, so its other arguments do not matter.
     record = Units(Path(), config, 0).record
     with suppress(FileNotFoundError):
         saved = decode_record(record.read_bytes(), str(record)).members

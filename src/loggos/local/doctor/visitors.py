@@ -1,7 +1,11 @@
-"""Resolves the hosts of the cluster's routes, and says what their visitors would meet if a machine died.
+"""The check of `loggos doctor` on whether *visitors*, the users of the cluster's websites, can reach them, also if a machine
+dies.
 
-An *entrance* says where a host's DNS records lead: to which nodes, and to which foreign addresses. Its `failover_s` is set if the
-cluster keeps those records up to date itself.
+The *fleet* is the service that runs the user's applications. A *route* maps a host name to an application, and a reverse *proxy*
+on the nodes serves the routes. This check resolves each route's host in DNS.
+
+The result for one host is an `Entrance`: the nodes to which its records lead, and any *foreign* addresses, which belong to no
+node. If the cluster keeps those records up to date itself, `failover_s` is the time after which visitors avoid a dead machine.
 """
 
 from __future__ import annotations
@@ -26,12 +30,13 @@ _KEEP_RECORDS: Final = "Name the host in [proxy.dns], or use a floating address 
 
 
 def check_visitors(subject: Subject) -> Iterator[Finding]:
-    """Yield a finding for each routed host, if this machine's node runs the fleet on a network."""
+    """Yield a finding for each host that has a route. Yield none unless this machine's node runs the fleet beyond loopback."""
     runs_fleet = subject.status and "fleet" in subject.config.services
     if not runs_fleet or is_loopback(subject.config.host):
         return
     try:
         with FleetClient(as_seen_locally(subject.config).client_address, subject.transport.profile) as fleet:
+            # The tables are a snapshot of the fleet's nodes, workloads and tasks.
             tables = fleet.send(PLAN_INPUTS(), timeout_s=RESPONSE_S).tables
     except LoggosError as error:
         yield Finding(CHECK, "unknown", f"The routes cannot be read: {error}", "See `loggos status`")
@@ -63,8 +68,10 @@ def judge(entrance: Entrance, tables: Tables) -> Finding:
         )
         return Finding(CHECK, "unknown", evidence, remedy)
     evidence = f"{host} resolves to node {listed(nodes)}, where the proxy is ready"
+    # A cluster of one machine has nothing to fail over to.
     if len(tables.nodes) == 1:
         return Finding(CHECK, "ok", evidence)
+    # This is the largest share of visitors that the loss of a single node would send to a dead address.
     worst_share = max(dead_share(entrance, [node]) for node in nodes)
     evidence += f". After the loss of a machine, {misdirected(entrance, worst_share)}"
     if entrance.failover_s:

@@ -1,6 +1,10 @@
-"""Reads the inputs of the firewall's rules: the owner's settings, the node's ports, the members, and the listening sockets.
+"""Reads the inputs from which the root service of Loggos's firewall builds its nftables rules.
 
-Ports and networks come only from root's files and from the kernel. The unprivileged node supplies single addresses to admit.
+The firewall closes the ports between nodes, and the ports of *tasks* (the user's processes that a node runs), to everyone but the
+cluster's nodes (*members*). The inputs are the settings of the machine's administrator (its *owner*), the node's ports, the
+members' addresses, and the listening sockets. Tasks are recognised by their user ids, which are in TASK_USERS.
+
+Ports and networks come only from root's files and from the kernel. The unprivileged node supplies only single addresses to admit.
 """
 
 from __future__ import annotations
@@ -34,9 +38,9 @@ _LISTENING: Final = "0A"
 class Settings:
     """The owner's choices for one machine. The fields are the keys of SETTINGS_FILE."""
 
-    is_on: bool | None = True  # None if the owner has only made exceptions so far
-    networks: tuple[str, ...] = ()
-    ports: tuple[int, ...] = ()
+    is_on: bool | None = True  # None if the owner has made exceptions, but has turned the firewall neither on nor off.
+    networks: tuple[str, ...] = ()  # These networks are admitted in addition to the members.
+    ports: tuple[int, ...] = ()  # These ports of tasks are open to everyone.
 
 
 def parse_network(text: str) -> Network:
@@ -77,8 +81,13 @@ def read_node(config: Path) -> tuple[set[int], Path]:
 
 
 def has_other_ids(config: Path) -> bool:
-    """Return whether the runner has given out user ids by which the rules would miss a task, or take the proxy for one."""
-    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):  # no runner has started, or it reports the damage
+    """Return whether user ids are in use by which the rules would miss a task, or mistake the reverse proxy for one.
+
+    The *runner*, which starts tasks, gives each *account* (an application, or the proxy) a block of user ids, and records the
+    first id of each block. The proxy's ports must stay public, so only its block may lie outside TASK_USERS.
+    """
+    # The table is missing until a runner has started, and the runner itself reports a damaged one.
+    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         layout = Layout(Path(tomllib.loads(config.read_text("utf-8"))["fleet"]["directory"]))
         first_ids = json.loads(layout.account_table.read_bytes())
         for account, first_id in first_ids.items():
@@ -90,7 +99,7 @@ def has_other_ids(config: Path) -> bool:
 
 
 def read_members(path: Path) -> set[Network]:
-    """Return the addresses that the node has written. Any other content admits nobody, and the node replaces it."""
+    """Return the members' addresses that the node has written to `path`. Invalid lines and an unreadable file admit nobody."""
     members = set()
     with suppress(OSError), open(path, "rb", opener=_open_untrusted) as file:
         for line in (file.read(_MEMBERS_BYTES_MAX) or b"").splitlines():
@@ -113,13 +122,17 @@ def read_listeners() -> Iterator[tuple[int, int]]:
             file.readline()  # the header
             for fields in map(str.split, file):
                 if fields[_STATE_COLUMN] != _LISTENING:
-                    break  # the kernel lists the connections last
+                    break  # The kernel lists all listening sockets before the connections.
                 _, _, hex_port = fields[_LOCAL_ADDRESS_COLUMN].rpartition(":")
                 yield int(hex_port, 16), int(fields[_USER_COLUMN])
 
 
 def task_ports(listeners: Iterable[tuple[int, int]]) -> set[int]:
-    """Return the ports on which only tasks listen. So a task cannot close another program's port from a second address."""
+    """Return the ports on which only tasks listen, given the port and the user of each listening socket.
+
+    A port that another program also uses, and SSH's port, are left out. Otherwise a task could make the firewall close such a
+    port by listening on it at a second address.
+    """
     of_tasks: set[int] = set()
     of_others = {_SSH_PORT}
     for port, user in listeners:

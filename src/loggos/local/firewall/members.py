@@ -1,4 +1,7 @@
-"""Keeps the firewalls of a cluster's machines open to each other's nodes. This part runs inside each installed node.
+"""Keeps the firewalls of a cluster's machines open to each other's nodes. This code runs inside each node that systemd starts.
+
+The *members* are all nodes of the cluster, and *peers* are the members other than this node. The *roster* is this node's list of
+the members, and the *mesh* is its set of connections to them.
 
 The node writes the addresses of the members to a file, from which its own machine's firewall makes its rules. A peer's file lacks
 this node if the peer was off when this node joined, if this node has moved, or if it connects from another address than the
@@ -44,9 +47,12 @@ from loggos.security.tls_contexts import NO_CHECK_TIME, client_context
 logger = logging.getLogger("loggos.cli.firewall")
 
 _POLL_S: Final = 1.0
-_INHERITED_S: Final = 10.0  # the last run's addresses stay this long, until names are resolved and peers have called
-_RETRY_S: Final = 2.0  # between announcements to a peer that is not connected
-_REPEAT_S: Final = 60.0  # the same for one that is, because a route or a temporary address may change under an open connection
+# After a restart, the addresses that were already in the file stay this long, so that names can be resolved and peers can call.
+_INHERITED_S: Final = 10.0
+_RETRY_S: Final = 2.0  # The interval between announcements to a peer that is not connected.
+# The interval between announcements to a connected peer. They continue because a route or a temporary address may change while a
+# connection is open.
+_REPEAT_S: Final = 60.0
 
 
 def firewall_problems(node: int, state: FirewallState) -> list[Problem]:
@@ -64,9 +70,9 @@ class _Peer:
 
     thread: threading.Thread | None = None
     began_s: float = float("-inf")
-    was_connected: bool = False
+    was_connected: bool = False  # True if the peer has been connected ever since that announcement began.
     resolved: tuple[str, ...] = ()  # the IP addresses of the peer's host
-    status: int = 0  # of the peer's HTTP response
+    status: int = 0  # The HTTP status of the peer's last response, or 0.
 
 
 class MemberAddresses:
@@ -91,7 +97,9 @@ class MemberAddresses:
             await asyncio.sleep(_POLL_S)
 
     def _targets(self) -> dict[tuple[str, int], bool]:
-        """Return the admin address of each peer and of the seed, and whether it is connected."""
+        """Return where to announce this node: a map from the admin address of each peer and of the seed to whether it is
+        connected.
+        """
         mesh = self._node.member.mesh
         known_nodes = read_location(self._secrets.path).nodes
         targets = {}
@@ -134,21 +142,23 @@ class MemberAddresses:
         with suppress(ConfigError, *RESPONSE_ERRORS):  # the mesh reports a peer that cannot be reached
             peer.resolved = _resolve(address)
             context = client_context(self._secrets.ca_bundle())
+            # Certificates' dates are ignored, so that a wrong clock cannot lock a node out.
             context.verify_flags |= NO_CHECK_TIME
+            # The proof of membership is a secret that derives from the key of the cluster's CA.
             secret = self._secrets.keys(KEY_PURPOSE)[0].hex()
             body = msgspec.json.encode(Announcement(secret, record.node, record.joined, record.cluster_id, record.recovered_from))
             with closing(open_connection(join_address(*address), context)) as connection:
                 peer.status = send(connection, API_PATH + MEMBERS_ANNOUNCE.name, body, "", CONNECT_TIMEOUT_S).status
 
     def write(self, uptime_s: float) -> None:
-        """Save the addresses to admit, if they have changed."""
+        """Save the addresses that the firewall must admit, if they have changed. `uptime_s` is the time since `run` began."""
         peer_addresses = [link.address for link in self._node.member.mesh.links.values()]
         member_hosts = {host for host, _ in [self._node.config.own_address, *peer_addresses]}
         addresses = set(filter(parse_ip, member_hosts))
         for (host, _), peer in self._peers.items():
             if host in member_hosts:  # the seed need not be a member
                 addresses.update(peer.resolved)
-        addresses.update(self._roster.sources())  # from which members have announced themselves
+        addresses.update(self._roster.sources())  # These are the addresses from which members have announced themselves.
         if uptime_s < _INHERITED_S:
             addresses |= self._inherited
         text = "".join(f"{each}\n" for each in sorted(addresses)).encode()

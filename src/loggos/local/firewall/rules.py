@@ -1,11 +1,12 @@
-"""Writes the firewall's nftables table, loads it with `nft`, and reads it back.
+"""Writes the nftables table of Loggos's firewall, loads it with `nft`, and reads it back.
 
-The table has three kinds of sets: `closed` ports accept connections only from `admitted` addresses, and `opened` ports are the
-owner's exceptions. Only numbers and parsed addresses are inserted into its text.
+The firewall protects the ports between nodes, and the ports of *tasks*, which are the user's processes that a node runs. The
+table has three kinds of sets: `closed` ports accept connections only from `admitted` addresses, and `opened` ports are the
+administrator's exceptions. Only numbers and parsed addresses are inserted into its text.
 
-A task is recognised by the user of its socket, so its port is closed from the moment that it listens, and no other program's port
-is. The kernel names that user only on the way out, so `outbound` drops the SYN-ACK. One with a SYN cookie has no socket, so
-`inbound` also drops the SYN for each port on which a task was seen to listen.
+A task is recognised by the user id of its socket, so its port is closed from the moment that it listens, and no other program's
+port is. The kernel knows that user only for outgoing packets, so the chain `outbound` drops the SYN-ACK. A SYN-ACK that carries a
+SYN cookie has no socket, so the chain `inbound` also drops the SYN for each port on which a task was seen to listen.
 """
 
 from __future__ import annotations
@@ -25,9 +26,11 @@ from loggos.local.firewall.state import FirewallState
 
 Network = IPv4Network | IPv6Network
 TABLE: Final = "inet loggos"
-TASK_USERS: Final = range(IDS[0] + BLOCK_IDS, IDS[1] + 1)  # the first block is the proxy's
-DELETION: Final = f"add table {TABLE}\ndelete table {TABLE}\n"  # which also succeeds without the table
-_NFT_TIMEOUT_S: Final = 20  # three calls fit into the service's watchdog
+# Loggos gives out the user ids in IDS in blocks. The first block is left out here: it belongs to the reverse proxy, whose ports
+# are public.
+TASK_USERS: Final = range(IDS[0] + BLOCK_IDS, IDS[1] + 1)
+DELETION: Final = f"add table {TABLE}\ndelete table {TABLE}\n"  # Adding first makes this script succeed if there is no table.
+_NFT_TIMEOUT_S: Final = 20  # Three calls of `nft` must fit into the systemd watchdog interval of the firewall's service.
 _CHAINS: Final = f"""\
 chain inbound {{
     type filter hook input priority filter; policy accept;
@@ -59,7 +62,7 @@ class FirewallError(ConfigError):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What varies in the table."""
+    """The contents of the table's sets: the `closed` and the `opened` ports, and the `admitted` networks."""
 
     closed: frozenset[int]
     opened: frozenset[int]
@@ -111,8 +114,9 @@ def read_table() -> str:
 
 
 def state_of(listing: str) -> FirewallState:
-    """Return what a listing of the table protects. Raises FirewallError if it lacks rules."""
+    """Parse the output of `read_table` into the ports and networks in force. Raises FirewallError if rules are missing."""
     # The kernel's listing is spelled differently from the script, so only the words that decide a packet's fate are counted.
+    # "dormant" marks a table that has been switched off, and must not occur at all.
     if any(listing.count(word) != _CHAINS.count(word) for word in (" hook ", " jump ", " drop", "dormant")):
         raise FirewallError("the kernel does not list the rules that were loaded", "stop the program that removes them")
 

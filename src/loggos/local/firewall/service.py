@@ -22,11 +22,14 @@ from loggos.local.firewall.rules import FirewallError, Rules, nft, read_table, s
 from loggos.local.firewall.state import STATE_FILE, FirewallState
 from loggos.local.prepare import started_config
 
-_POLL_S: Final = 1.0  # between two readings of the files and the listeners
-_RETRY_S: Final = 10.0  # after a failure
-_PAUSE_S: Final = 0.1  # bounds the work while another program keeps changing its own rules
-_NETLINK_NETFILTER: Final = 12
+# The firewall closes the ports between nodes, and those of tasks (the user's processes that a node runs), to all but the
+# cluster's nodes and the networks that the administrator admits. Its inputs are read at this interval.
+_POLL_S: Final = 1.0
+_RETRY_S: Final = 10.0  # The interval while the rules are not in force.
+_PAUSE_S: Final = 0.1  # A pause after each notice of changed rules bounds the work while another program keeps changing its own.
+_NETLINK_NETFILTER: Final = 12  # Linux's number for that netlink protocol.
 _NFTABLES_EVENTS: Final = 1 << 6  # the mask of the group NFNLGRP_NFTABLES
+# The state to report if the runner (the process that starts tasks) uses user ids outside the range that the rules match.
 _OTHER_IDS: Final = FirewallState(
     "failed",
     "the runner's users lack the default ids, by which the rules recognise tasks",
@@ -35,24 +38,35 @@ _OTHER_IDS: Final = FirewallState(
 
 
 class Reconciler:
-    """Loads the table whenever its inputs have changed, or the kernel lists something else than after the last loading."""
+    """Keeps the firewall's nftables table loaded for the node whose configuration file is `config`.
+
+    It loads the table again whenever the inputs have changed, or another program has changed the table in the kernel.
+    """
 
     def __init__(self, config: Path) -> None:
         self._config = config
+        # The rules that were last loaded, or None after a failure.
         self._loaded: Rules | None = None
+        # The kernel's listing of the table directly after that load.
         self._listing = ""
 
     def _wanted(self, config: Path) -> Rules:
+        """Return the rules that follow from the node's ports, its cluster's addresses, the settings, and the listening tasks."""
         ports, members = inputs.read_node(config)
         settings = inputs.read_settings(self._config.parent) or inputs.Settings()
         opened = frozenset(settings.ports)
         admitted = {*inputs.read_members(members), *map(inputs.parse_network, settings.networks)}
         of_tasks = inputs.task_ports(inputs.read_listeners())
-        closed = ports | (of_tasks - opened)  # The owner cannot open the ports between nodes.
+        closed = ports | (of_tasks - opened)  # The administrator cannot open the ports between nodes.
         return Rules(closed=frozenset(closed), opened=opened, admitted=frozenset(admitted))
 
     def reconcile(self, *, may_have_changed: bool) -> FirewallState:
-        """Bring the table up to date, and return its state. `may_have_changed` refers to the kernel's rules."""
+        """Bring the table up to date, and return the firewall's state.
+
+        With `may_have_changed`, the table is also read back from the kernel, to detect changes by another program.
+        """
+        # The node listens where its configuration said at its last start, so the copy from that start is preferred to an edited
+        # file.
         started = started_config(self._config)
         config = started if started.exists() else self._config
         try:
@@ -107,7 +121,7 @@ def _publish(state: FirewallState, former: FirewallState | None, state_file: Pat
 
 
 def main() -> None:
-    """Keep the rules of the node that the command line names, and publish their state."""
+    """Keep the rules loaded for the node that --config names, and publish their state in the file --state. Never returns."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument("--state", type=Path, default=STATE_FILE)

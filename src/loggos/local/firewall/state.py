@@ -1,4 +1,8 @@
-"""The firewall's state on this machine. Only root may list rules, so the firewall's service publishes what it has read back."""
+"""Reports whether Loggos's firewall is in force on this machine, for the node and for commands such as `loggos doctor`.
+
+The firewall closes the ports between nodes, and those of *tasks* (the user's processes that a node runs), to strangers. Only root
+may list nftables rules, so the firewall's systemd service publishes its state in a file that every user can read.
+"""
 
 from __future__ import annotations
 
@@ -8,21 +12,29 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-UNIT_FILE: Final = Path("/etc/systemd/system/loggos-firewall.service")  # masked while the owner has turned the firewall off
+# While the administrator has turned the firewall off, this is a symbolic link to /dev/null, which masks the unit.
+UNIT_FILE: Final = Path("/etc/systemd/system/loggos-firewall.service")
 STATE_FILE: Final = Path("/run/loggos-firewall/state.json")  # systemd deletes it when the service ends or hangs
 TURN_ON: Final = "run `sudo loggos firewall on`"
 
 
 @dataclass(frozen=True, slots=True)
 class FirewallState:
-    """Whether the rules are in force, and otherwise why not and what to do. "off" is the owner's choice, unlike "absent"."""
+    """Whether the rules are in force, and otherwise the `reason` and a `remedy`. `state` is one of these:
+
+    - "protected": the kernel has the rules.
+    - "absent": the firewall is not installed.
+    - "off": the administrator has turned it off.
+    - "failed": the service runs, but cannot put the rules in force.
+    - "unknown": the service is installed, but does not run.
+    """
 
     state: Literal["protected", "absent", "off", "failed", "unknown"]
     reason: str = ""
     remedy: str = ""
     closed_ports: tuple[int, ...] = ()  # the ports between nodes, and those on which tasks listen
-    open_ports: tuple[int, ...] = ()  # the owner's exceptions
-    admitted: tuple[str, ...] = ()  # addresses and networks
+    open_ports: tuple[int, ...] = ()  # the ports that the administrator has opened to everyone
+    admitted: tuple[str, ...] = ()  # the addresses and networks that may connect to the closed ports
 
     @property
     def is_protected(self) -> bool:

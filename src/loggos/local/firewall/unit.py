@@ -1,4 +1,8 @@
-"""Installs and removes the firewall's unit. The other units do not name it, so turning it on restarts neither node nor task."""
+"""Installs and removes the systemd unit of Loggos's firewall, which closes a node's internal ports to strangers.
+
+The node has two other units: its own, and that of the *runner*, which runs the user's processes. Their files do not name the
+firewall's unit. Links in their `.wants` directories pull it in instead, so turning the firewall on restarts neither of them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,11 @@ _LINKS: Final = [UNIT_FILE.parent / f"{unit}.wants" / UNIT_FILE.name for unit in
 
 
 def apply_settings(files: NodeFiles, settings: Settings, *, starts: bool = True) -> None:
-    """Store the owner's choices, and write or mask the unit. With `starts`, wait for its first result. Raises ConfigError."""
+    """Store the administrator's `settings`, and write the unit if they turn the firewall on, or mask it if they turn it off.
+
+    If `settings.is_on` is None, the unit is left as it is. With `starts`, systemd applies the change at once, and this call waits
+    until the service has tried to load its rules. Raises ConfigError.
+    """
     files.write(SETTINGS_FILE, json.dumps(asdict(settings)))
     if settings.is_on is None:
         return

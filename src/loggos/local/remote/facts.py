@@ -1,6 +1,9 @@
-"""The facts that `loggos setup` and `loggos upgrade` know about a machine, and the checks on them. This module does no I/O.
+"""The facts that `loggos setup` and `loggos upgrade` gather about a remote machine, and the checks on them. It does no I/O.
 
-The step `inspect` of steps.sh runs on the machine, and prints each fact as a line "fact KEY VALUE". A key can occur repeatedly.
+Those commands run on the user's computer, and install Loggos on machines through SSH. The shell function `inspect` of steps.sh
+runs on each machine, and prints each fact as a line "fact KEY VALUE". A key can occur repeatedly.
+
+On a machine, /opt/loggos (CURRENT) is Loggos's virtual environment, or a link to it. An upgrade *switches* that link.
 """
 
 from __future__ import annotations
@@ -21,13 +24,15 @@ from loggos.security.tls_contexts import PEM_CERTIFICATE
 
 # The first release of each distribution whose own Python, PostgreSQL and Redis suit Loggos.
 _APT_RELEASES: Final = {"debian": (12,), "ubuntu": (24, 4)}
+# The Debian package that provides each program.
 _APT_PACKAGES: Final = {"nft": "nftables", "postgres": "postgresql", "redis-server": "redis-server"}
 _INSTALLERS: Final = frozenset({"pip", "setuptools", "wheel"})
+# What the top folder of Loggos's virtual environment normally holds. Any other entry was put there by the user.
 _ENVIRONMENT_ENTRIES: Final = frozenset(
     {"bin", "include", "lib", "lib64", "share", "pyvenv.cfg", "pip.conf", "complete", ".gitignore", ".lock", "CACHEDIR.TAG"}
 )
-_RESERVE_MIB: Final = 1024  # below which a node stops writing records and blocks
-_BASE_INSTALLATION_MIB: Final = 400
+_RESERVE_MIB: Final = 1024  # With less free space than this, a node stops writing topic records and file blocks.
+_BASE_INSTALLATION_MIB: Final = 400  # The least space that an installation is assumed to take.
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +46,9 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """One machine. `version` is that of the Loggos in /opt/loggos or "", and `build` is the name of the folder behind that link.
+    """The facts about the machine that `ssh` reaches as `destination`.
+
+    `version` is that of the Loggos in /opt/loggos or "", and `build` is the name of the folder behind that link.
 
     `unit` is the line that starts the node in its systemd unit, or "". `unfinished` is the command, "init" or "join", that
     `loggos setup` has begun there without success. `restored` names the backup from which the node has started, if any.
@@ -51,20 +58,20 @@ class Facts:
     """
 
     destination: str
-    system: str = ""
-    identity: str = ""
+    system: str = ""  # The distribution and its release, such as "ubuntu 24.04".
+    identity: str = ""  # The boot id and the network namespace, which reveal two names for one machine.
     has_python: bool = False
-    programs: frozenset[str] = frozenset()
-    free_mib: int = 0
-    used_mib: int = 0
+    programs: frozenset[str] = frozenset()  # Those of systemd, nft, postgres and redis-server that the machine has.
+    free_mib: int = 0  # The free space in /opt.
+    used_mib: int = 0  # The size of the present installation.
     version: str = ""
     build: str = ""
-    extras: frozenset[str] = frozenset()
+    extras: frozenset[str] = frozenset()  # The optional dependency groups of Loggos that are installed.
     additions: frozenset[str] = frozenset()
     unindexed: frozenset[str] = frozenset()
     own_files: frozenset[str] = frozenset()
-    is_switching: bool = False
-    is_running: bool = False
+    is_switching: bool = False  # True if an upgrade has begun to switch versions, and has not finished.
+    is_running: bool = False  # True if the node's systemd unit is active.
     unit: str = ""
     node: Node | None = None
     unfinished: str = ""
@@ -103,6 +110,7 @@ class Facts:
         if self.free_mib < needed_mib:
             lack = f"{self.destination} has {self.free_mib} MiB free in {CURRENT.parent}"
             raise ConfigError(f"{lack}, and Loggos needs {needed_mib} MiB, with the node's reserve: free some space")
+        # On a machine without an installed node, `loggos setup` installs Python with apt.
         is_python_to_come = self.has_apt and not self.unit
         if not self.has_python and not is_python_to_come:
             raise ConfigError(
@@ -121,6 +129,8 @@ def parse_facts(destination: str, lines: Iterable[str]) -> Facts:
             values[key].append(value)
     single = defaultdict(str, {key: occurrences[0] for key, occurrences in values.items()})
     packages = dict(map(_name_and_version, values["package"]))
+    # "requires" lists the dependencies of Loggos, "requested" the packages that pip was explicitly asked for, and "unindexed"
+    # those that came from a file or a URL.
     requirements = [Requirement(text) for text in values["requires"]]
     requested = _package_names(values["requested"])
     unindexed = _package_names(values["unindexed"]) - {"loggos"}
@@ -160,7 +170,10 @@ def _name_and_version(folder: str) -> tuple[str, str]:
 
 
 def _needs(requirement: Requirement, extra: str) -> bool:
-    """Return whether a requirement belongs to an extra, or with "" to the base. The laptop's platform must not matter."""
+    """Return whether a requirement belongs to an extra, or to the base installation if `extra` is "".
+
+    The marker is searched as text, because evaluating it would test this computer's platform instead of the machine's.
+    """
     marker = str(requirement.marker or "")
     return f'extra == "{extra}"' in marker if extra else "extra ==" not in marker
 
@@ -170,12 +183,13 @@ def _required_names(extra: str, requirements: Sequence[Requirement]) -> list[str
 
 
 def _is_installed(extra: str, requirements: Sequence[Requirement], packages: dict[str, str]) -> bool:
-    """pip does not record extras, so one counts as installed if all of its packages are."""
+    """Return whether all packages of an extra are installed. That is the only evidence, since pip does not record extras."""
     names = _required_names(extra, requirements)
     return bool(names) and all(name in packages for name in names)
 
 
 def _parse_node(destination: str, config: Sequence[str], ca: Sequence[str]) -> Node | None:
+    """Return the node that the lines of a machine's node.toml and ca.pem describe, or None if it has no node.toml."""
     if not config:
         return None
     try:

@@ -1,4 +1,7 @@
-"""The steps that `loggos setup` and `loggos upgrade` share."""
+"""The steps that `loggos setup` and `loggos upgrade` share: inspecting remote machines over SSH, and installing Loggos on them.
+
+`RemoteMachine.run` takes a description for error messages, and then the name and the arguments of a shell function in steps.sh.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from loggos.local.versions import VERSIONS
 
 
 def inspect(machines: Sequence[RemoteMachine]) -> list[Facts]:
-    """Return the facts of the machines. They are asked in turn, because `ssh` may prompt the user. Changes nothing."""
+    """Return what is installed on each machine, without changing anything. Raises ConfigError if they cannot form one cluster.
+
+    The machines are inspected one after another, because `ssh` may prompt the user.
+    """
     facts = [parse_facts(each.destination, each.run("read the installation", "inspect")) for each in machines]
     check_one_cluster(facts)
     return facts
@@ -24,7 +30,11 @@ def with_extras(requirement: str, extras: Collection[str]) -> str:
 
 
 def install_version(machine: RemoteMachine, wheel: Wheel, extras: Collection[str], additions: Collection[str]) -> None:
-    """Install a wheel beside the machine's current version, with its dependencies from the machine's package index."""
+    """Install a wheel beside the machine's current version, with its dependencies from the machine's package index.
+
+    `extras` are optional dependency groups of Loggos, and `additions` are further Python packages to install with it. The
+    machine's node keeps running its current version.
+    """
     machine.note(f"installing Loggos {wheel.version}")
     path = VERSIONS / f"upload-{secrets.token_hex(4)}" / wheel.file_name
     machine.upload(path, wheel.content)

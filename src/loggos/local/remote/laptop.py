@@ -3,7 +3,8 @@
 The *laptop* is the computer on which that command runs. A *profile* is a file with a cluster's addresses, its CAs and a user's
 secret. A *context* is the name by which commands choose a profile.
 
-A profile's file is named after its CA too, so the profile of another cluster with the same name is never overwritten.
+A profile's `ssh` key lists the machines through which commands tunnel to the cluster. A profile's file name includes a digest of
+the cluster's CA, so the profile of another cluster with the same name is never overwritten.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class _Candidate(NamedTuple):
 
 
 def context_name(cluster: str) -> str:
-    """Return the name of a cluster's context."""
+    """Return the name of a cluster's context: the cluster's name, with unusual characters replaced."""
     return re.sub(r"[^\w.-]", "-", cluster).lstrip(".-") or "loggos"
 
 
@@ -60,10 +61,13 @@ def connect_laptop(
 ) -> tuple[str, Path]:
     """Save a profile with which this computer has reached the cluster of `node`, and make its context the current one.
 
-    Only a cluster that `is_restored` takes over the context of another one.
+    `machines` are those that the user has named, and `members` are all nodes of the cluster. If another cluster's context has the
+    same name, only a cluster that `is_restored` from a backup takes it over.
+
     Return the context's name and the profile's path. Raises OperationError if no profile works.
     """
     failure = "none of these machines has admin.profile: write a profile with `loggos user add` on one, and copy it here"
+    # A profile lists the nodes' client addresses under `cluster`, and their admin API addresses under `consoles`.
     cluster = tuple(member.zookeeper for member in members if member.zookeeper)
     consoles = tuple(member.console for member in members if member.console)
     for name, path, candidate in _candidates(machines, node, is_restored=is_restored):
@@ -96,7 +100,7 @@ def _candidates(machines: Sequence[RemoteMachine], node: Node, *, is_restored: b
     current_first = sorted(contexts, key=lambda name: name != current)
     for name in current_first:
         path = Path(contexts[name].profile)
-        if path.parent == profiles_folder():  # the owner's own files stay as they are
+        if path.parent == profiles_folder():  # A profile that the user keeps elsewhere must not be rewritten.
             with suppress(ConfigError):
                 profile = read_profile(path)
                 if certificates_in(profile.ca) & node.authorities:  # it trusts one of the cluster's CAs

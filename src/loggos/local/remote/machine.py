@@ -1,7 +1,10 @@
-"""Runs the steps of steps.sh on another machine, through the user's own `ssh` with its configuration and host keys.
+"""Runs commands as root on another machine, for `loggos setup` and `loggos upgrade`.
 
-A *step* is a shell function. The whole script is sent as the input of `sh`, followed by one call. In the output, a *note* is a
-line of progress for the user, and a line of its own carries the step's exit code. Without that line, the step did not finish.
+It uses the user's own `ssh`, with its configuration and host keys. The commands are in the script steps.sh beside this module.
+
+A *step* is a shell function of that script. The whole script is sent as the input of `sh`, followed by a call of one step. In the
+output, a *note* is a line of progress for the user. Another marked line carries the step's exit code, and if that line is
+missing, the step did not finish.
 """
 
 from __future__ import annotations
@@ -25,16 +28,19 @@ Notify = Callable[[str], None]
 _Result = TypeVar("_Result")
 
 _STEPS: Final = files(__package__).joinpath("steps.sh").read_text("utf-8")
-_SSH_FAILED: Final = 255
+_SSH_FAILED: Final = 255  # The exit code of `ssh` for its own errors.
 _NOTE: Final = "loggos: "  # begins a note
 _EXIT_CODE: Final = "loggos-exit-code "  # begins the line with a step's exit code
-_LINES_SHOWN: Final = 15  # of a step that has failed; the cause is near the end of apt's and pip's output
-_PERSIST_S: Final = 600  # a shared connection outlasts the steps on the other machines, so that the user signs in only once
+_LINES_SHOWN: Final = 15  # The user sees this many last lines of a failed step, since apt and pip print the cause near the end.
+# An idle SSH connection stays open this long. It must outlast the steps on other machines, so that the user signs in only once.
+_PERSIST_S: Final = 600
 _CLOSE_S: Final = 5.0
-_ALIVE_S: Final = 30  # a small machine responds slowly while it installs packages
+_ALIVE_S: Final = 30  # The SSH keepalive interval is long, because a small machine responds slowly while it installs packages.
 _NO_SUDO: Final = 77  # the exit code of _AS_ROOT for a user who cannot become root
+# This shell code runs its arguments as root: directly if the user is root, and otherwise through sudo without a password.
 _AS_ROOT: Final = f'test "$(id -u)" = 0 && exec "$@"; sudo -n true || exit {_NO_SUDO}; exec sudo -n "$@"'
-_SECRET_LINES: Final = ("{", "profile")  # the beginnings of a result, which may hold a token, and of a line of a profile
+# Output lines that begin like this are never shown: a JSON result may hold a join token, and a client profile holds a secret.
+_SECRET_LINES: Final = ("{", "profile")
 
 
 class RemoteError(OperationError):
@@ -64,7 +70,8 @@ class RemoteMachine:
         """
         script = _STEPS
         script += "".join(f"export {name}={shlex.quote(value)}\n" for name, value in (secrets or {}).items())
-        script += f"{{ run_step {shlex.join([step, *arguments])}; }}\n"  # the braces keep half a call from running
+        # If the connection breaks within this line, the unclosed brace keeps the shell from running a truncated call.
+        script += f"{{ run_step {shlex.join([step, *arguments])}; }}\n"
         ssh_code, lines = self._exchange(["sh", "-s"], script.encode())
         codes = [line.removeprefix(_EXIT_CODE) for line in lines if line.startswith(_EXIT_CODE)]
         lines = [line for line in lines if not line.startswith(_EXIT_CODE)]
@@ -117,15 +124,18 @@ class RemoteMachine:
         return ssh.returncode, [line for line in lines if line]
 
     def _show_end(self, lines: Sequence[str]) -> None:
+        """Show the last lines of a failed step's output, except for secrets and for the notes, which were shown already."""
         for line in lines[-_LINES_SHOWN:]:
             if not line.startswith((_NOTE, *_SECRET_LINES)):  # a note has been shown
                 self.note(f"| {line}")
 
     def _failed(self, what: str, lines: Sequence[str]) -> RemoteError:
+        """Show the end of the output, and return the error for a step that ran and failed."""
         self._show_end(lines)
         return RemoteError(f"cannot {what} on {self.destination}: correct the cause above, and run this command again")
 
     def _not_run(self, what: str, code: int, lines: Sequence[str]) -> RemoteError:
+        """Show the end of the output, and return the error for a command that `ssh` ended with the exit code `code`."""
         self._show_end(lines)
         if code == _SSH_FAILED:
             advice = f"check that `ssh {self.destination}` works, and run this command again"

@@ -1,4 +1,9 @@
-"""Reads a cluster's members through its machines, which is the evidence that `loggos setup` and `loggos upgrade` end with."""
+"""Lists a cluster's nodes (*members*) over SSH, and waits until they are healthy. `loggos setup` and `loggos upgrade` end with
+this.
+
+A node that joins begins as a *learner*, which copies the cluster's state. The cluster may then promote it to a *voter* in the
+consensus protocol. A *draining* node is being emptied so that it can be removed.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ from loggos.local.remote.facts import Node
 from loggos.local.remote.machine import RemoteMachine
 from loggos.protocols.api.members import MemberView
 
-_MEMBERS_S: Final = 600.0  # for nodes that have joined to copy the cluster's state
+_MEMBERS_S: Final = 600.0  # The longest wait. Nodes that have just joined need time to copy the cluster's state.
 _POLL_S: Final = 2.0
 
 
@@ -26,7 +31,10 @@ def list_members(machine: RemoteMachine) -> list[MemberWithData]:
 
 
 def await_members(nodes: Mapping[RemoteMachine, Node]) -> list[MemberWithData]:
-    """Wait until the machines' nodes are up, and vote if they can. Return all members. Raises OperationError."""
+    """Wait until the given nodes are connected, have caught up, and are voters if they are due to be. Return all members.
+
+    Raises OperationError after _MEMBERS_S, or if one of the nodes has been removed from the cluster.
+    """
     first = next(iter(nodes))
     deadline = time.monotonic() + _MEMBERS_S
     while True:

@@ -1,4 +1,11 @@
-"""Carries out the plans of `loggos setup`: packages, Loggos and `doctor` on all machines at once, and then one node at a time."""
+"""Carries out `loggos setup`, the command that turns remote machines into a cluster over SSH.
+
+Each machine has a `MachinePlan`, which says what it lacks and how it gets a node. `install` works on all machines at once: it
+installs system packages and Loggos, and runs the diagnostic command `loggos doctor`. `start_nodes` then starts one node at a
+time.
+
+`RemoteMachine.run` takes a description for error messages, and then the name and the arguments of a shell function in steps.sh.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +26,7 @@ def install(plans: Plans, wheel: Wheel) -> None:
 
 
 def _install_on(machine: RemoteMachine, plan: MachinePlan, wheel: Wheel) -> None:
+    """Install and check Loggos on one machine. A machine that keeps its installation only gets the missing optional extras."""
     if not plan.installs:
         if plan.extras:
             machine.note("installing extras")
@@ -31,7 +39,7 @@ def _install_on(machine: RemoteMachine, plan: MachinePlan, wheel: Wheel) -> None
     install_version(machine, wheel, plan.extras, plan.additions)
     machine.run("link Loggos into /opt", "activate", wheel.build)
     machine.note("checking the machine")
-    # Warnings are shown by the check of the running node.
+    # Only failures are shown here. The command runs `loggos doctor` again once the node runs, and then shows the warnings.
     if failed := [each for each in examine(machine) if each.verdict == "failed"]:
         show_findings(machine, failed)
         raise RemoteError(f"{machine.destination} is not fit for a node: correct that, and run this command again")
@@ -50,7 +58,10 @@ def show_findings(machine: RemoteMachine, findings: Sequence[Finding]) -> None:
 
 
 def start_nodes(plans: Plans, request: SetupRequest) -> None:
-    """Give each machine a running node. Those that are members go first, because a join needs a quorum. Raises RemoteError."""
+    """Give each machine a running node. Raises RemoteError.
+
+    The machine that founds the cluster, and those that already belong to it, go first, because a join needs a quorum.
+    """
     members = [machine for machine, plan in plans.items() if plan.role is not Role.JOIN]
     for machine in members:
         if plans[machine].role is Role.FOUND:
@@ -64,6 +75,7 @@ def start_nodes(plans: Plans, request: SetupRequest) -> None:
 
 
 def _found(machine: RemoteMachine, request: SetupRequest) -> None:
+    """Create the cluster by running `loggos init` on its first machine, from a backup if the request names one."""
     machine.note("restoring the cluster" if request.restore else "starting the cluster")
     given = {"--name": request.name, "--advertise": request.advertise, "--restore": request.restore}
     flags = [f"{flag}={value}" for flag, value in given.items() if value]
@@ -71,7 +83,9 @@ def _found(machine: RemoteMachine, request: SetupRequest) -> None:
 
 
 def _join(machine: RemoteMachine, member: RemoteMachine, request: SetupRequest) -> None:
+    """Get a one-time join token from the node on `member`, and run `loggos join` with it on `machine`."""
     machine.note("joining the cluster")
+    # `loggos members replace` issues a token for a machine that takes the place of an existing node.
     command = ["replace", str(request.replaces)] if request.replaces else ["token"]
     if request.accepts_loss:
         command += ["--accept-loss", "--yes"]

@@ -1,6 +1,10 @@
-"""Decides what `loggos setup` does on each machine, from the machines' facts alone. This module does no I/O.
+"""Decides what `loggos setup`, the command that turns remote machines into a cluster over SSH, does on each of them.
 
-The laptop remembers nothing between two runs. A run that follows an interrupted one therefore plans only what is left.
+The plans follow from the user's options and from the `Facts` that were read from each machine. This module does no I/O, and
+nothing is remembered on the user's computer. So after an interruption, repeating the command plans only what is left.
+
+A *member* is a machine that already has a node, and the others are *fresh*. *Extras* are optional dependency groups of Loggos,
+and *additions* are other Python packages that the user has installed beside it.
 """
 
 from __future__ import annotations
@@ -20,12 +24,12 @@ from loggos.local.remote.wheel import Wheel
 class SetupRequest:
     """The options of `loggos setup`. `secrets` are the environment variables that a restore needs."""
 
-    name: str = ""
-    advertise: str = ""
+    name: str = ""  # The cluster's name.
+    advertise: str = ""  # The address at which other nodes reach the first one.
     extras: frozenset[str] = frozenset()
-    restore: str = ""
-    replaces: int = 0
-    accepts_loss: bool = False
+    restore: str = ""  # The location of the backups from which to start the cluster.
+    replaces: int = 0  # The id of the node whose place a fresh machine takes, or 0.
+    accepts_loss: bool = False  # True if that replacement may go ahead although data is lost.
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
@@ -61,6 +65,7 @@ def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -
         if member.version not in ("", version):
             advice = "run `loggos upgrade` first, or install that version on this computer"
             raise ConfigError(f"{member.destination} has Loggos {member.version}, and this is {version}: {advice}")
+    # A fresh machine gets every extra and addition that any member has, so that all machines can run the same work.
     extras = request.extras.union(*(each.extras for each in members))
     additions = frozenset[str]().union(*(each.additions for each in members))
     plans = []
@@ -76,8 +81,10 @@ def plan_setup(machines: Sequence[Facts], request: SetupRequest, version: str) -
 
 
 def _role(machine: Facts, *, is_first: bool) -> Role:
+    """Return how a machine gets its node. `is_first` marks the machine that is to create the cluster, because none exists."""
     if machine.node is None:
         return Role.FOUND if is_first else Role.JOIN
+    # An earlier `loggos setup` was interrupted during `loggos init` here, so that command is repeated.
     if machine.unfinished == "init" and not machine.is_running:
         return Role.FOUND
     return Role.KEEP if machine.unit and not machine.unfinished else Role.START
@@ -112,10 +119,12 @@ def describe(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) 
 
 
 def _caveats(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) -> Iterator[str]:
+    """Yield the warnings that follow the plans."""
     kept = [plan.facts for plan in plans if not plan.installs]
     restored = [facts.restored for facts in kept if facts.restored]
     if request.restore and restored:
         yield f"Nothing is restored again: the cluster has already started from the backup {restored[0]}."
+    # The remaining warnings matter only if a machine gets an installation.
     if len(kept) == len(plans):
         return
     if len({plan.facts.system for plan in plans}) > 1:
@@ -127,6 +136,7 @@ def _caveats(plans: Sequence[MachinePlan], request: SetupRequest, wheel: Wheel) 
 
 
 def _actions(plan: MachinePlan, request: SetupRequest, version: str) -> list[str]:
+    """Return the planned actions on one machine, as phrases for the user."""
     facts = plan.facts
     actions = []
     if plan.installs and facts.has_apt and facts.missing_packages:

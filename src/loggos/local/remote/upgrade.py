@@ -1,4 +1,8 @@
-"""Plans and carries out `loggos upgrade`.
+"""Plans and carries out `loggos upgrade`, which brings a cluster's machines to this computer's version of Loggos over SSH.
+
+A machine *switches* by restarting its node with the next version, once the cluster can do without that node (its *turn*). If the
+version fails, the machine goes back to its former one. The cluster's *feature level* rises once all nodes support the next level,
+and older versions then refuse to run. A *build* names one exact wheel, since two wheels can have the same version number.
 
 1. Every machine installs the version beside its current one. A failure here has changed no node.
 2. The first machine serves a request from a temporary cluster of that version. The last node to switch raises the feature
@@ -20,8 +24,8 @@ from loggos.local.remote.installing import install_version, with_extras
 from loggos.local.remote.machine import RemoteError, RemoteMachine, on_all
 from loggos.local.remote.wheel import Wheel
 
-_OLDEST: Final = Version("0.15.0")  # going back needs the former version's `loggos restart`
-_TURN_S: Final = 30 * 60  # as `loggos restart`
+_OLDEST: Final = Version("0.15.0")  # Going back needs `loggos restart`, which earlier versions lack.
+_TURN_S: Final = 30 * 60  # The longest wait for a node's turn, which is the same as in `loggos restart`.
 # The message for each outcome of the step `switch`, other than "switched".
 _FAILURES: Final = {
     "no_turn": "the cluster could not spare the node of {machine} for 30 minutes",
@@ -50,6 +54,7 @@ def outdated(machines: Sequence[Facts], wheel: Wheel) -> list[Facts]:
             raise ConfigError(f"{has}, which is later than this {wheel.version}: upgrade Loggos on this computer")
         if Version(machine.version) < _OLDEST:
             raise ConfigError(f"{has}, to which it could not go back: upgrade it by hand, as docs/upgrades.md says")
+        # The folder has this build's name, but pip has installed another version into it.
         if machine.build == wheel.build and machine.version != wheel.version:
             raise ConfigError(f"{has}, which was put into the folder of {wheel.version} with pip: upgrade it by hand")
     to_switch = [machine for machine in machines if machine.is_switching or machine.build != wheel.build]
@@ -74,7 +79,7 @@ def describe(machines: Sequence[Facts], wheel: Wheel) -> list[str]:
 
 
 def upgrade(facts: Mapping[RemoteMachine, Facts], wheel: Wheel) -> None:
-    """Switch the machines to the wheel, in this order. Raises OperationError, which says what each machine is left with."""
+    """Switch the machines to the wheel, in the order of `facts`. Raises OperationError, which says what each is left with."""
     machines = list(facts)
     try:
         on_all(machines, lambda each: install_version(each, wheel, facts[each].extras, facts[each].additions))
@@ -95,12 +100,12 @@ def upgrade(facts: Mapping[RemoteMachine, Facts], wheel: Wheel) -> None:
 
 
 def _switch(machine: RemoteMachine, wheel: Wheel) -> str:
-    """Switch one machine, and return the outcome. This retries for as long as the cluster cannot spare the node."""
+    """Switch one machine, and return "switched" or a key of _FAILURES. A node without a turn is retried for up to _TURN_S."""
     deadline = time.monotonic() + _TURN_S
     while True:
         try:
             outcome: str = machine.result("switch the version", "switch", wheel.build)["outcome"]
-        except RemoteError:  # it has shown its cause
+        except RemoteError:  # The cause has already been shown to the user.
             return "unknown"
         if outcome != "no_turn" or time.monotonic() > deadline:
             return outcome

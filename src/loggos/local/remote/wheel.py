@@ -1,4 +1,4 @@
-"""Packs the Loggos that runs this process into a wheel, so that other machines get this very version.
+"""Packs the running Loggos into a wheel, so that `loggos setup` and `loggos upgrade` can install this very version elsewhere.
 
 Loggos is not on PyPI, and pip keeps no copy of what it has installed. The package is pure Python, so its files and its metadata
 are all that a wheel needs (PEP 427). The same files give the same bytes.
@@ -43,7 +43,10 @@ class Wheel:
 
     @property
     def build(self) -> str:
-        """The name of its folder on a machine. Two commits can have one version number."""
+        """The name of the folder into which a machine installs the wheel.
+
+        It includes a digest of the content, because two commits can have the same version number.
+        """
         return f"{self.version}-{self.sha256[:_BUILD_CHARS]}"
 
 
@@ -69,6 +72,7 @@ def own_wheel() -> Wheel:
 
 
 def _package_files() -> dict[str, bytes]:
+    """Return the content of each file of the `loggos` package, by its path in the wheel, without caches and hidden files."""
     root = Path(loggos.__file__).parent
     entries = {}
     for path in sorted(root.rglob("*")):
@@ -80,7 +84,10 @@ def _package_files() -> dict[str, bytes]:
 
 
 def _described_files(distribution: metadata.Distribution, prefix: str) -> dict[str, bytes]:
-    """Return the metadata, and the files that are installed outside the package."""
+    """Return the wheel's metadata files, and the data files that pip installs below share/, by their paths in the wheel.
+
+    `prefix` is "loggos-VERSION".
+    """
     entries = {}
     for file in sorted(distribution.files or ()):
         if "share" in file.parts and "__pycache__" not in file.parts:

@@ -1,4 +1,7 @@
-"""Runs a project's working copy in the terminal, for `loggos fleet local` (docs/decisions/packaging.md).
+"""Runs an application from its source folder (the *working copy*) on a developer's machine, for `loggos fleet local`.
+
+The application's processes run in the terminal, while a private one-node cluster runs its databases. For each process, that node
+also runs a *stand-in*: an idle task to which it assigns a port and environment variables as if it were the real process.
 
     cluster.py    the project's own node, which runs for as long as a command needs it
     stand_ins.py  what is deployed there: the databases, and an idle task in place of each process

@@ -1,7 +1,10 @@
-"""Starts and stops the node that has one project's local databases and bucket, for `loggos fleet local`.
+"""Starts and stops the private one-node cluster of `loggos fleet local`, which runs a project on a developer's machine.
 
-No other cluster is ever used, so none can be mistaken for it. Several commands can share the node. Each holds a shared lock on
-users.lock while it runs, so the one that can lock that file exclusively is the last, and stops the node.
+The node holds the project's local databases and its S3 bucket. The command never connects to another cluster, so it cannot change
+production by mistake.
+
+Several commands can share the node. Each holds a shared lock on users.lock while it runs, so the one that can lock that file
+exclusively is the last, and stops the node.
 """
 
 from __future__ import annotations
@@ -22,7 +25,9 @@ from loggos.local.shutdown import stop_cluster
 from loggos.node.ports import PORTS_PER_NODE, ZOOKEEPER, is_free
 
 HOST: Final = "127.0.0.1"
-_BASE_PORTS: Final = range(12_000, 13_000, PORTS_PER_NODE)  # below those of tasks, and those that the kernel gives out
+# A node uses PORTS_PER_NODE consecutive ports from one of these. They lie below the ports of applications, and below the kernel's
+# ephemeral ports.
+_BASE_PORTS: Final = range(12_000, 13_000, PORTS_PER_NODE)
 
 
 def directory_of(project: Path, application: str) -> Path:
@@ -45,9 +50,11 @@ def running_cluster(directory: Path, report: Callable[[str], None]) -> Iterator[
         try:
             with exclusively(directory):
                 fcntl.flock(users, fcntl.LOCK_SH)
+                # A running node holds the lock on its data directory.
                 if not is_locked(data):
                     report(f"Starting a local node. Its data is in {directory}")
                     _start(data, _choose_base_port(directory))
+            # The file "port" has the base port, and ZOOKEEPER is the offset of the client port.
             yield f"{HOST}:{int((directory / 'port').read_text()) + ZOOKEEPER}"
         finally:
             with exclusively(directory):
@@ -75,7 +82,7 @@ def _is_only_user(users: int) -> bool:
 
 
 def _choose_base_port(directory: Path) -> int:
-    """Return free ports for the node, and remember them. It keeps its former ones if it can."""
+    """Return the first of PORTS_PER_NODE free ports, and save it in the file "port". The previous choice is tried first."""
     record = directory / "port"
     former = [int(record.read_text())] if record.exists() and record.read_text().isdecimal() else []
     # Each project begins its search elsewhere, so that projects rarely want the same ports.
@@ -89,6 +96,7 @@ def _choose_base_port(directory: Path) -> int:
 
 
 def _start(data: Path, base_port: int) -> None:
+    """Start the node with `loggos up --detach`, without the variables that select another cluster. Raises ConfigError."""
     command = [sys.executable, "-P", "-m", "loggos", "up", "--detach", "--nodes=1", "--no-console", "--json"]
     command += [f"--data={data}", f"--base-port={base_port}"]
     variables = {name: value for name, value in os.environ.items() if name not in ("LOGGOS_CLUSTER", "LOGGOS_PROFILE")}

@@ -1,4 +1,4 @@
-"""Notices that a source file of the working copy was changed, added or removed."""
+"""Detects changed, added and removed source files, so that `loggos fleet local` can restart a developer's processes."""
 
 from __future__ import annotations
 
@@ -11,22 +11,27 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.code.folder import list_folder
 
-# Only these count, since a program that writes other files into its folder would restart itself for ever.
+# Only files with these suffixes are watched. Otherwise a program that writes into its own folder would restart for ever.
 SOURCE_SUFFIXES: Final = (
     ".py", ".html", ".htm", ".jinja", ".jinja2", ".j2", ".css", ".scss", ".js", ".mjs", ".cjs", ".jsx", ".ts", ".tsx", ".vue",
     ".svelte", ".go", ".sql", ".toml", ".yaml", ".yml", ".ini",
 )  # fmt: skip
 
-Times = dict[Path, int | None]  # of the last modification, or None for what is missing
+Times = dict[Path, int | None]  # Each path's modification time in nanoseconds, or None if the path is missing.
 
 
 class Edits:
-    """Compares the times of the source files that would be uploaded. It lists them again only if a folder has changed."""
+    """Polls the modification times of the source files below some folders.
+
+    It ignores the files that a deployment would not upload, such as those in .gitignore. The folders are listed again only when
+    the time of one of them has changed, which happens when an entry is added or removed.
+    """
 
     def __init__(self, folders: Collection[Path]) -> None:
         self._roots = folders
         self._folders: Times = {}
         self._files: Times = {}
+        # This first call records the times to compare with.
         self.changed()
 
     def changed(self) -> list[Path]:
@@ -40,10 +45,11 @@ class Edits:
         return sorted(path for path in before.keys() | self._files.keys() if before.get(path) != self._files.get(path))
 
     def _list(self) -> list[Path]:
-        """Return the source files, and note the times of the folders, also of those that have none yet."""
+        """Return the source files, and record the time of every folder, including those that have no source file yet."""
         folders = _times(self._roots)
 
         def is_left_out(path: Path) -> bool:
+            """Return whether the listing skips a path. As a side effect, record the time of each folder that it enters."""
             if path.is_symlink() or path.name in ("node_modules", "__pycache__", ".git"):
                 return True
             if path.is_dir():
@@ -51,6 +57,7 @@ class Edits:
                 return False
             return path.suffix not in SOURCE_SUFFIXES
 
+        # `sys.maxsize` lifts the limit on the size of an upload.
         files = [member.source for root in self._roots for member in list_folder(root, sys.maxsize, is_left_out)]
         self._folders = folders
         return files

@@ -1,4 +1,7 @@
-"""Runs the processes of a working copy side by side, and passes on their output with their names."""
+"""Runs a project's processes side by side on a developer's machine, for `loggos fleet local`.
+
+Each line of their output is passed to a callback together with the name of its process.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,12 @@ from typing import IO, Final, NamedTuple
 
 from loggos.host.signals import describe_exit_code
 
-STOP_S: Final = 5.0  # from the stop signal until a process is killed; a developer does not wait for a long job
+STOP_S: Final = 5.0  # A process is killed this long after the stop signal. The time is short, because a developer is waiting.
 POLL_S: Final = 0.05
 LINE_BYTES_MAX: Final = 64 << 10
 _CANNOT_RUN: Final = 127  # the exit code that a shell gives to a command which it does not find
-_LAST_OUTPUT_S: Final = 1  # the wait for an ended process's output; a daemon that has left the session may keep the pipe open
+# The wait for an ended process's last output is limited, because a daemon that it has started may keep the pipe open.
+_LAST_OUTPUT_S: Final = 1
 
 Write = Callable[[str, str], None]  # gets a process's name, and one line
 
@@ -98,6 +102,7 @@ class Processes:
                 self._finish(name)
 
     def _finish(self, name: str) -> int:
+        """Kill what is left of a program's process group, wait for its last output, and return its exit code."""
         _, process, reader = self._running.pop(name)
         _signal_group(process, signal.SIGKILL)
         code = process.wait()
@@ -105,13 +110,18 @@ class Processes:
         return code
 
     def _pass_on(self, name: str, output: IO[bytes]) -> None:
+        """Send each line of a process's output to the callback, until the pipe closes. This runs in a thread."""
         with output:
             while line := output.readline(LINE_BYTES_MAX):
                 self._write(name, line.decode(errors="replace").rstrip("\r\n"))
 
 
 def _has_members(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether any process of a group is left. A shell ends at once on a signal, before the program that it has started."""
+    """Return whether any process is left in the group that `process` leads.
+
+    The leader alone does not show that: a shell exits at once on a signal, before the program that it has started.
+    """
+    # This reaps an exited leader, which would otherwise still count as a member.
     process.poll()
     try:
         os.killpg(process.pid, 0)

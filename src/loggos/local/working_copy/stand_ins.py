@@ -1,7 +1,10 @@
-"""Turns a fleet file into what the local node of `loggos fleet local` runs: the databases, the proxy, and stand-ins.
+"""Decides what to deploy on the private node of `loggos fleet local`, which runs an application on a developer's machine.
+
+A *fleet file* describes the application as *workloads*: long-running services, one-off tasks, databases, and a *release command*
+that runs before each deployment. The node runs the databases, and the reverse proxy for the application's HTTP routes.
 
 The user's own programs run in the terminal, not on the node. For each of them, the node runs a *stand-in*: an idle service with
-the same routes, volumes and bucket. The program in the terminal then takes over the stand-in's port and variables.
+the same routes, volumes and S3 bucket. The program in the terminal then takes over the stand-in's port and environment variables.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from loggos.fleet.specs.workloads import RELEASE, Kind, WorkloadSpec, scoped
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
 
-_IDLE: Final = ("sleep", str(2**31 - 1))  # for ever, in practice
+_IDLE: Final = ("sleep", str(2**31 - 1))  # This sleeps for 68 years.
 _RELEASE_STAND_IN: Final = "local-release"  # A service cannot have the release command's name.
 
 
@@ -29,7 +32,7 @@ def processes_of(file: FleetFile) -> list[WorkloadSpec]:
 
 
 def stand_in_name(spec: WorkloadSpec) -> str:
-    """Return the name of the service that holds a workload's variables."""
+    """Return the name of a workload's stand-in. That is the workload's own name, except for the release command."""
     return scoped(spec.application, _RELEASE_STAND_IN) if spec.name == scoped(spec.application, RELEASE) else spec.name
 
 
@@ -45,19 +48,25 @@ def local_specs(file: FleetFile, processes: list[WorkloadSpec], proxy_port: int)
 
 
 def _one_instance(database: WorkloadSpec) -> WorkloadSpec:
+    """Return a database's specification for a single machine: one instance, the default CPU request, and no placement rules."""
     resources = replace(database.resources, cpu_milli=default_spec("").resources.cpu_milli)
     return replace(database, count=1, resources=resources, constraints=(), tolerates=(), spread="", queue="")
 
 
 def _stand_in(spec: WorkloadSpec, names: set[str], proxy_port: int) -> WorkloadSpec:
-    """Return a service that does nothing. It has no check, so it keeps its port while the process restarts or is broken."""
+    """Return the stand-in of a workload. `names` are the workloads that exist locally, and dependencies on others are dropped.
+
+    The stand-in has no health check, so it keeps its port while the real process restarts or is broken.
+    """
     idle = default_spec(stand_in_name(spec))
     is_service = spec.kind is Kind.SERVICE
     return replace(
         idle,
         command=_IDLE,
         count=1,
+        # `sleep` needs hardly any CPU or memory.
         resources=replace(idle.resources, cpu_milli=10, memory_mib=32),
+        # The stand-in counts as healthy at once.
         timing=replace(idle.timing, healthy_ms=NO_TRIAL_MS),
         application=spec.application,
         environment=spec.environment,

@@ -1,4 +1,12 @@
-"""The endpoints of the admin API that need no user: those with which a machine joins, and a member announces itself."""
+"""Declares the admin API's endpoints with which a machine joins the cluster, and with which a member announces itself.
+
+A joining machine fetches the certificates of the cluster's certificate authorities (CAs), has the cluster *probe* its address by
+connecting to it, and then joins. A member *announces* itself to another node so that the firewall of that node admits its
+address. None of these calls needs a signed-in user: the certificates are public, and the other calls carry their own secret.
+
+An `Endpoint` has a path, the required right, and the types of its arguments and its reply. Its `level` is the feature level (the
+cluster's protocol version) of the first release that serves it.
+"""
 
 from typing import Annotated, Any, Final, TypedDict
 
@@ -29,12 +37,14 @@ class JoinRequest(Arguments, frozen=True):
     former: tuple[int, int, int] | None = None
 
     def __repr__(self) -> str:
+        # The secret must not appear in logs.
         return f"JoinRequest({self.address!r})"
 
 
 class Admission(msgspec.Struct, frozen=True):
     """The response to a machine that has joined the cluster: the member list, CAs and settings that it needs to start its node.
 
+    `cluster` is the cluster's name, and `consensus` its consensus engine. `is_enforced` says whether clients must sign in.
     `sections` has the configuration sections that all nodes share.
     """
 
@@ -46,11 +56,15 @@ class Admission(msgspec.Struct, frozen=True):
     consensus: str = PAXOS
 
 
-KEY_PURPOSE: Final = "member announcements"
+KEY_PURPOSE: Final = "member announcements"  # The label with which the secret of an `Announcement` is derived from the CA's key.
 
 
 class Announcement(Arguments, frozen=True):
-    """A secret that derives from the CA's key, and the sender's identity as in its `MemberRecord`."""
+    """The arguments of an announcement: a `secret` that only members can derive, and the sender's identity.
+
+    `joined` is the slot of the replicated log in which the node joined. `recovered_from` is the id that the cluster had before a
+    disaster recovery, if there was one.
+    """
 
     secret: Word
     node: Annotated[int, msgspec.Meta(gt=0, le=NODE_ID_MAX)]

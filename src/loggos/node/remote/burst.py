@@ -1,20 +1,23 @@
 """Detects bursts of log entries, during which a node saves work by passing entries to its child processes in batches.
 
-A node's child processes keep copies of some state machines. An entry is *urgent* if it changes such a copy, unless its command
-belongs to a state machine that sets `MIRRORS_MAY_LAG`. A *burst* is a run of entries in close succession, none of them urgent.
+A node applies the entries of the cluster's replicated log, and forwards them to its child processes, which keep copies of some
+state machines. An entry is *urgent* if it changes such a copy, unless that state machine allows its copies to lag. A *burst* is a
+sequence of entries in close succession, none of them urgent.
 
-During a burst, a node whose children propose nothing is a *bystander*. Nobody there waits for an entry, so the node does not ask
-the leader for a notice of each commit, and it sends its children several entries together.
+During a burst, a node whose children propose no commands is a *bystander*. No process there waits for an entry, so the node stops
+asking the leader for a notice of each commit, and sends its children several entries together.
 """
 
 from typing import Final
 
 from loggos.base.limits import HEARTBEAT_MS
 
-BURST_ENTRIES_MIN: Final = 16  # more than one request causes, so that a lone request is never delayed
+# A burst needs this many entries. A single client request produces fewer, so a lone request is never delayed.
+BURST_ENTRIES_MIN: Final = 16
 BURST_GAP_MS_MAX: Final = 10  # a longer pause between two entries ends a burst
 BURST_DEFER_MS: Final = 10  # how long a bystander gathers entries for its children
-_RETURN_MS: Final = 3 * HEARTBEAT_MS  # by then a bystander has noticed the end of a burst, and its next reply has reported that
+# Within this time after a burst, every bystander has noticed its end, and has asked the leader for commit notices again.
+_RETURN_MS: Final = 3 * HEARTBEAT_MS
 
 
 class Burst:
@@ -22,17 +25,21 @@ class Burst:
 
     def __init__(self) -> None:
         self._entries = 0
-        self._foreign_entries = 0  # those since the last one with a command of this node's children
+        self._foreign_entries = 0  # The burst's entries since the last one that a child of this node proposed.
+        # The burst ends at this time, unless another entry follows.
         self._ends_s = 0.0
+        # This node is a bystander until this time.
         self.bystander_until_s = 0.0
-        self.peers_lag_until_s = 0.0  # other nodes may get no commit notices until then
+        # Until this time, other nodes may be bystanders. So a leader that applies an urgent entry must send them its commit
+        # unasked.
+        self.peers_lag_until_s = 0.0
 
     def record(self, now_s: float, is_urgent: bool, is_own: bool) -> None:
         """Count an applied entry. `is_own` means that a child of this node proposed one of its commands."""
         continues_burst = not is_urgent and now_s <= self._ends_s
         self._entries = self._entries + 1 if continues_burst else 0
         self._foreign_entries = self._foreign_entries + 1 if continues_burst and not is_own else 0
-        self._ends_s = now_s + BURST_GAP_MS_MAX / 1000  # unless another entry follows
+        self._ends_s = now_s + BURST_GAP_MS_MAX / 1000
         is_bystander = self._foreign_entries >= BURST_ENTRIES_MIN
         self.bystander_until_s = self._ends_s if is_bystander else 0.0
         if self._entries >= BURST_ENTRIES_MIN:

@@ -1,7 +1,8 @@
-"""The cluster's account at an ACME certificate authority (CA), and the change of its key (RFC 8555, section 7.3.5).
+"""Registers the cluster's account at an ACME certificate authority (CA), and changes its key (RFC 8555, section 7.3.5).
 
-The account is a setting on the replicated log, whose secret holds the key. During a change the secret holds the next key too,
-and that is stored before the CA receives it. So after a failure, asking the CA shows which of the two keys is in effect.
+The account is stored as a *setting*: a versioned row in the cluster's replicated log, with a public value and a secret. The
+secret holds the account's private key. During a change it holds the next key too, which is stored before the CA receives it. So
+after a failure, asking the CA shows which of the two keys is in effect.
 
 The account is not deactivated after a compromise, because that would break the CAA records that name it.
 """
@@ -29,7 +30,11 @@ _SEPARATOR: Final = "next key:\n"  # in the secret, during a change
 
 
 class Account:
-    """The account's row for the CA of `plan`. `key` is empty if there is none, or if it cannot be read."""
+    """The cluster's account at the CA that `plan` names. `cluster` reads and writes the settings.
+
+    `key` is empty if there is no account yet, or if its key cannot be read. `state.url` is the account's URL at the CA, and
+    `state.lost_url` records an earlier account that no longer accepts the cluster's key, so that the user can be warned.
+    """
 
     def __init__(self, cluster: OrderContext, plan: OrderPlan) -> None:
         self._cluster = cluster
@@ -43,7 +48,7 @@ class Account:
             self.state = msgspec.convert(row.value, AccountState)
 
     def open(self) -> CaClient:
-        """Return a session, and register the account if the CA lacks it. Raises OrderError."""
+        """Return a client that is signed in to the CA, after registering the account if the CA lacks it. Raises OrderError."""
         if not self.key:
             self.key = create_key()
             self._save()
@@ -58,7 +63,10 @@ class Account:
         return ca
 
     def change_key(self, now_ms: int) -> None:
-        """Replace the key, or record why that failed. An account that the CA no longer opens to this cluster is replaced too."""
+        """Replace the account's key, or record why that failed and when to retry.
+
+        If the CA knows neither the present key nor the next one, another account is registered with the next key.
+        """
         if not self._next_key:
             self._next_key = create_key()
             self._save(is_requested=False, is_changing=True)
@@ -82,7 +90,10 @@ class Account:
         logger.info("the ACME account's key is replaced")
 
     def _recover_url(self) -> None:
-        """Record the URL of an account that Loggos 0.15.0 created, or that the account is lost."""
+        """Find out the URL of an account that has certificates but no stored URL, as Loggos 0.15.0 left it.
+
+        If the CA does not know the key, the account is recorded as lost, under the CA's directory URL for lack of its own.
+        """
         if self.state.url or not self._has_certificates():
             return
         with closing(CaClient(self._plan, self.key or self._next_key)) as ca:
@@ -92,6 +103,7 @@ class Account:
                 self._save(lost_url=self.state.directory)
 
     def _has_certificates(self) -> bool:
+        """Return whether the cluster stores a certificate that this CA has issued."""
         for row in self._cluster.settings(CERTIFICATE):
             with suppress(msgspec.MsgspecError):
                 issued = msgspec.convert(row.value, HostState).issued
@@ -100,12 +112,14 @@ class Account:
         return False
 
     def _ca_has_next_key(self) -> bool:
+        """Return whether an unfinished change of the key has already taken effect at the CA."""
         if not self._next_key:
             return False
         with closing(CaClient(self._plan, self._next_key)) as ca:
             return ca.find_account()
 
     def _save(self, **changes: object) -> None:
+        """Apply `changes` to the state, and store it with the keys, unless another writer has changed the row."""
         self.state = replace(self.state, **changes)
         secret = self.key + _SEPARATOR + self._next_key if self._next_key else self.key
         self._version = self._cluster.put(ACCOUNT, self._name, self.state, secret, self._version)

@@ -1,8 +1,12 @@
-"""Sends each problem to an on-call service, such as PagerDuty, as one incident, through that service's plugin of Apprise.
+"""Opens and resolves incidents at an on-call service, such as PagerDuty, through that service's plugin of the library Apprise.
+
+A *problem* is a fault that the cluster has detected, and each becomes one incident. A `Message` holds *alerts*, each of which
+says that a problem has begun (FIRING), continues (REMINDER) or has ended (RESOLVED). An *event* is one request to the service,
+which triggers or resolves an incident.
 
 An incident's key is derived from the cluster and the problem, so any node can repeat or resolve it without stored state.
-Apprise's own keys are random or derived from the text, so the key and the action of every event are set here. They replace
-those in the URL.
+Apprise's own keys are random or derived from the text, so the key and the action of every event are set here. They replace those
+in the Apprise URL that the user has configured.
 """
 
 from __future__ import annotations
@@ -20,8 +24,10 @@ from loggos.operations.alerts.dispatcher import Alert, State
 from loggos.operations.alerts.message import Message
 from loggos.operations.alerts.urls import plugin_name
 
-_READABLE_CHARS_MAX: Final = 60  # a key then has at most 84 characters; PagerDuty and FireHydrant allow 255, Opsgenie 512
-_TEST_KEY: Final = "(test)"  # the same for every test, so that a test also resolves what a failed one has left
+# With this limit on its readable part, a key has at most 84 characters. PagerDuty and FireHydrant allow 255, and Opsgenie 512.
+_READABLE_CHARS_MAX: Final = 60
+# All test messages share one key, so that a test also resolves an incident that a failed test has left open.
+_TEST_KEY: Final = "(test)"
 _TEST_RESOLVE_ATTEMPTS: Final = 3
 _ORDER: Final = (State.FIRING, State.RESOLVED, State.REMINDER)
 
@@ -32,7 +38,7 @@ class Service(NamedTuple):
     key_attribute: str = "dedup"
     trigger: str = "trigger"
     resolve: str = "resolve"
-    joins_triggers: bool = True  # the service adds a trigger to the open incident with its key
+    joins_triggers: bool = True  # If False, a repeated trigger with the same key opens a second incident.
 
 
 SERVICES: Final = {
@@ -50,6 +56,7 @@ SERVICES: Final = {
     "squadcast": Service(joins_triggers=False),
 }
 
+# Sends a message through a plugin, and returns whether the service accepted it.
 Send = Callable[[Any, Message], bool]
 
 
@@ -61,7 +68,10 @@ def incident_key(message: Message, problem_key: str) -> str:
 
 
 def send_events(plugin: Any, message: Message, send: Send, on_accepted: Callable[[Alert], None]) -> bool:
-    """Send one event for each alert, and return whether all were accepted. A rejected event does not stop the others."""
+    """Send one event for each alert, and return whether all were accepted. A rejected event does not stop the others.
+
+    `on_accepted` is called for each alert that needs no further attempt. A message without alerts is a test.
+    """
     if not message.alerts:
         return _send_test(plugin, message, send)
     joins_triggers = SERVICES[plugin_name(type(plugin))].joins_triggers
@@ -79,7 +89,7 @@ def send_events(plugin: Any, message: Message, send: Send, on_accepted: Callable
 
 
 def _urgency(alert: Alert) -> tuple[int, bool]:
-    """Return the order of sending, which matters if time runs out."""
+    """Return a sort key that puts firing and critical alerts first, so that they are sent even if time runs out."""
     return _ORDER.index(alert.state), not alert.problem.is_critical
 
 
@@ -87,7 +97,8 @@ def _send_test(plugin: Any, message: Message, send: Send) -> bool:
     """Open an incident and resolve it. A trigger that seems to have failed may have arrived, so it is resolved too."""
 
     def send_paced(is_end: bool) -> bool:
-        plugin.throttle()  # services process events in the background, where the end must not overtake the trigger
+        # Services process events in the background, so a pause keeps the resolution from overtaking the trigger.
+        plugin.throttle()
         return _send_event(plugin, message, send, incident_key(message, _TEST_KEY), is_end=is_end)
 
     is_opened = send_paced(is_end=False)
@@ -101,6 +112,7 @@ def _send_event(plugin: Any, message: Message, send: Send, key: str, *, is_end: 
     name = plugin_name(type(plugin))
     service = SERVICES[name]
     event = copy.copy(plugin)
+    # This turns off Apprise's pacing. The callers pause where that is needed.
     event.request_rate_per_sec = 0
     event.action = service.resolve if is_end else service.trigger
     setattr(event, service.key_attribute, key)
@@ -108,8 +120,10 @@ def _send_event(plugin: Any, message: Message, send: Send, key: str, *, is_end: 
         case "jira" | "opsgenie" if is_end:
             event = _close_by_alias(plugin, key)
         case "jira" | "opsgenie":
-            event.batch_size = plugin.default_batch_size  # the responders of a second request with the same alias are ignored
+            # All responders must go into one request, because the service ignores those of a second request with the same alias.
+            event.batch_size = plugin.default_batch_size
         case "pagertree":
+            # Extra fields from the URL must not override the event's key or action.
             event.payload_extras = {
                 field: value for field, value in plugin.payload_extras.items() if field.lower() not in ("id", "event_type")
             }
@@ -121,14 +135,18 @@ def _send_event(plugin: Any, message: Message, send: Send, key: str, *, is_end: 
 
 
 def _close_by_alias(plugin: Any, alias: str) -> Any:
-    """Return a plugin that closes an alert of Opsgenie or Jira. Their own can close only what the same process has opened."""
+    """Return a generic JSON plugin that closes the alert with the key `alias` at Opsgenie or Jira.
+
+    Apprise's plugins for those services can close only the alerts that the same process has opened.
+    """
     from apprise.plugins.custom_json import NotifyJSON
     from apprise.plugins.jira import JIRA_API_LOOKUP
     from apprise.plugins.opsgenie import OPSGENIE_API_LOOKUP
 
     regions = JIRA_API_LOOKUP if plugin_name(type(plugin)) == "jira" else OPSGENIE_API_LOOKUP
     api = urlsplit(regions[plugin.region_name])
-    fields = {"message": "note", "source": "Loggos", "version": "", "title": "", "type": "", "attachments": ""}  # "" removes one
+    # This map reshapes the JSON plugin's payload: it renames "message" to "note", adds "source", and drops the fields set to "".
+    fields = {"message": "note", "source": "Loggos", "version": "", "title": "", "type": "", "attachments": ""}
     return NotifyJSON(  # type: ignore[no-untyped-call]
         secure=True,
         host=api.hostname,

@@ -6,6 +6,9 @@ then the others by id. A node sends only if it has not learned by its turn that 
 A node learns that only through a quorum. So the turns begin again, after a pause, whenever the leader changes or is lost:
 otherwise every node would find itself first at once. Those changes can delay an alert by at most UNSETTLED_MAX_S, after which
 the order is by id alone.
+
+Each node's *monitor*, the process that sends its alerts, polls the node for a *view*: a `ProblemList` with the node's own id, the
+ids of all members, and the leader's id, which is 0 without a quorum.
 """
 
 from __future__ import annotations
@@ -14,12 +17,15 @@ from typing import Final
 
 from loggos.operations.problems.model import ProblemList
 
-TAKEOVER_S: Final = 30  # between the turns of two nodes; longer than a delivery may take
-UNSETTLED_MAX_S: Final = 120  # enough for several elections on a starved cluster
+TAKEOVER_S: Final = 30  # The time between the turns of two nodes. It is longer than a delivery may take.
+UNSETTLED_MAX_S: Final = 120  # This allows for several elections on a cluster that is short of CPU.
 
 
 def turn_of(view: ProblemList) -> int:
-    """Return how many nodes try to send before this one. Without a quorum, nothing would show that another node has sent."""
+    """Return how many nodes try to send before this one.
+
+    Without a leader the result is 0, because waiting is useless: the node could not learn that another has sent.
+    """
     if not view.leader or view.leader == view.node:
         return 0
     earlier_followers = sum(member < view.node and member != view.leader for member in view.members)
@@ -31,14 +37,17 @@ class Turns:
 
     def __init__(self, pause_s: float) -> None:
         self._pause_s = pause_s
+        # None before the first view, and 0 while there is no leader.
         self._leader: int | None = None
+        # When the leader last changed.
         self._changed_s = float("-inf")
         self._turn = 0
         self._rank = 0  # how many members have a lower id
         self._is_alone = False
 
     def observe(self, view: ProblemList, now_s: float) -> None:
-        """Take in the current leader. A node that does not answer its monitor gives a view without a leader or members."""
+        """Update the order from the latest view. If the node did not respond, the view has neither a leader nor members."""
+        # Finding a leader in the very first view is not a change of the leader.
         starts_with_leader = self._leader is None and view.leader != 0
         if view.leader != self._leader and not starts_with_leader:
             self._changed_s = now_s
@@ -52,6 +61,7 @@ class Turns:
         """Return when this node sends a message that the first node may send at `ready_s`."""
         if self._is_alone:
             return ready_s
+        # Without a leader, the nodes take their turns by id.
         place = self._turn if self._leader else self._rank
         usual_s = ready_s + self._turn * TAKEOVER_S
         # After a change of the leader the turns begin again, but repeated changes must not postpone the message for ever.

@@ -1,6 +1,8 @@
-"""A periodic check of the monitor: it finds services that fall behind while their autoscaler cannot help.
+"""Reports services that cannot keep up with their load, while their autoscaler cannot help by adding replicas.
 
-The autoscaler explains itself in the findings of each service's status. This check turns those into the cluster's problems.
+The *monitor*, the process that raises the cluster's alerts, runs this check periodically against a `Target`, which holds its API
+clients. The autoscaler explains itself in *findings*, which are notes in each service's status. This check turns those into
+*problems*, the entries of the cluster's list of faults.
 """
 
 from __future__ import annotations
@@ -17,14 +19,15 @@ from loggos.operations.problems.wording import named_link
 
 
 def check_autoscaling(target: Target, former: Sequence[Problem]) -> list[Problem]:
-    """Return the problems that the scheduling agent's autoscaler reports."""
+    """Fetch the status of all workloads, and return the autoscaling problems. `former` has the result of the previous check."""
     return autoscaling_problems(target.fleet.send(FLEET_LIST()), former)
 
 
 def autoscaling_problems(listing: Listing, former: Sequence[Problem]) -> list[Problem]:
     """Return a problem for each service that its autoscaler cannot help.
 
-    `former` has the result of the previous check. Such a problem stays while the autoscaler is not judging, as during a rollout.
+    `former` has the result of the previous check. A former problem stays while the autoscaler is suspended (the finding
+    NOT_SCALING), as during a rollout, because nothing then shows that it has ended.
     """
     former_by_service = {each.subject: each for each in former}
     problems = []

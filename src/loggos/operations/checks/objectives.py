@@ -1,8 +1,14 @@
-"""A periodic check of the monitor: it finds the services that miss their objectives, and chooses a remedy for each.
+"""Reports the services that miss their service level objectives, and chooses a remedy for each.
+
+The *monitor*, the process that raises the cluster's alerts, runs this check periodically. It returns *problems*, the entries of
+the cluster's list of faults.
 
 An objective says which share of a service's requests must succeed in time. The other requests are its error budget. A `Standing`
-says whether a service meets its objective at present, and its `burn` whether it uses up that budget slowly or fast. A resource,
-such as a node's CPU or a database's connections, is *scarce* while work waits for it.
+is a service's present result: its `state` is "met" or "missed" if there is evidence, and its `burn` is "slow" or "fast" if the
+budget is being spent quickly enough for an alert. A service *is recovering* if the objective is still missed, but the latest
+requests have met it. Besides real requests, the evidence comes from a *probe*, a test request through each node's reverse proxy.
+
+A resource, such as a node's CPU or a database's connections, is *scarce* while work waits for it.
 """
 
 from __future__ import annotations
@@ -35,7 +41,7 @@ _MORE_REPLICAS: Final = (
 
 
 def fetch_standings(target: Target) -> Standings:
-    """Return the standing of every routed service."""
+    """Return the standing of every service that receives HTTP requests through the proxy."""
     return target.fleet.send(OBJECTIVES_STANDING())
 
 
@@ -56,8 +62,10 @@ def objective_problems(standings: Standings, former: Sequence[Problem], resource
     for standing in standings.services:
         before = former_by_service.get(standing.service)
         scarce = _scarce_resources(standing.service, resources)
+        # A scarcity that has outlasted a short burst is expected to keep spending the error budget.
         will_burn = any(resource.is_lasting for resource in scarce)
         is_missed = standing.state == "missed"
+        # A miss without a burn is reported only if it continues an earlier problem, or if a lasting scarcity explains it.
         if standing.burn or (is_missed and (before or will_burn)):
             obstacle = resources.obstacle(standing.service, must_last=False) if resources else None
             awaited = next((resource for resource in scarce if not resource.is_of_node), None)
@@ -75,9 +83,11 @@ def _scarce_resources(service: str, resources: Resources | None) -> list[Resourc
 
 
 def _continued(present: Problem, before: Problem | None, standing: Standing) -> Problem:
-    """Return a problem with its severity, and with the first sentence that it had before, since the history forgets its start.
+    """Return the `present` problem, adjusted for the same service's problem in the check `before`.
 
-    A fast burn has the full severity. After that, a problem keeps it until the service is recovering.
+    The headline (`what`) is kept from before, because it names the start of the miss, which the metrics history eventually
+    forgets. A fast burn has the full severity, and the problem keeps that until the service is recovering. Otherwise it is a
+    warning.
     """
     if before:
         present = replace(present, what=before.what)
@@ -95,6 +105,7 @@ def _has_ended(standing: Standing, standings: Standings) -> bool:
         return True
     if standings.missing:  # The misses may be on a node that has not responded.
         return False
+    # `is_clean` means that no request has missed the objective in six hours.
     return standing.state == "met" or standing.is_clean
 
 
@@ -109,7 +120,8 @@ def _problem(standing: Standing, obstacle: Resource | None, awaited: Resource | 
     what = f"Service {name} has missed its objective since {began:%Y-%m-%d %H:%M} UTC"
     cause = f"{standing.summary}. The objective is {standing.goal}"
     remedy = f"read `loggos fleet logs {name}`, and check what it uses. If a release is the cause, revert it"
-    has_only_probe_failed = bool(standing.failing_nodes) and not standing.last_5m.missed  # visitors had no misses
+    # The probe fails through the proxies of `failing_nodes`, while no real request has missed the objective.
+    has_only_probe_failed = bool(standing.failing_nodes) and not standing.last_5m.missed
     are_most_misses_slow = 2 * standing.last_5m.slow > standing.last_5m.missed
     if standing.is_recovering and awaited is None:
         remedy = RECOVERING

@@ -1,6 +1,11 @@
-"""The monitor's check that reports a problem for each resource that has been scarce for longer than a burst takes.
+"""Reports each resource that has been scarce for longer than a short burst of load would explain.
 
-A *resource* is something that work waits for, such as a node's CPU or a service's workers. Its `owner` is that node or service.
+The *monitor*, the process that raises the cluster's alerts, runs this check periodically. It returns *problems*, the entries of
+the cluster's list of faults. A problem's `subject` is the node or service that it concerns.
+
+A *resource* is something that work can wait for, such as a node's CPU or a service's workers. Its `owner` is that node or
+service. It is *scarce* while work waits for it, and the scarcity *lasts* once it exceeds a duration that KINDS sets for each kind
+of resource. KINDS also names the kind of problem to report, which is "" if another check covers it.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ from loggos.operations.problems.wording import named_link, node_link
 
 
 def check_resources(target: Target, former: Sequence[Problem]) -> list[Problem]:
-    """Return a problem for each resource whose scarcity lasts."""
+    """Return a problem for each resource whose scarcity lasts. Keep the `former` problems if the node is too old to report."""
     report = ask_resources(target.fleet)
     return list(former) if report is None else resource_problems(report, former)
 
@@ -44,7 +49,7 @@ def resource_problems(report: Resources, former: Sequence[Problem]) -> list[Prob
 
 
 def _is_unreported(former: Problem, report: Resources) -> bool:
-    """Return whether only a missing node could show that a problem has ended."""
+    """Return whether the resource of a former problem is absent from the report because a node has not responded."""
     kinds = {name for name, kind in KINDS.items() if kind.problem == former.kind}
     if any(resource.kind in kinds and resource.owner == former.subject for resource in report.resources):
         return False

@@ -1,4 +1,8 @@
-"""Publishes the TXT records of ACME's DNS-01 challenges (RFC 8555, section 8.4), beside any that others have made."""
+"""Publishes and removes the TXT records of ACME's DNS-01 challenges (RFC 8555, section 8.4).
+
+The cluster's leader uses this to prove to a certificate authority (CA) that it controls a host name. A `DnsPlan` has the zone's
+settings and credentials. TXT records that other programs have made under the same name are kept.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,10 @@ from loggos.operations.dns.rfc2136 import records_in
 from loggos.operations.dns_plan import SETTLE_S, DnsPlan
 
 QUERY_TIMEOUT_S: Final = 3.0
-LACKING_S: Final = 180.0  # after which the CA is asked anyway, since the leader may see an internal view of the zone
-UNCHECKED_S: Final = 60.0  # for the name servers to have a record, if none of them can be asked
+# After this time the CA is asked to validate even if a name server lacks the record, since the leader may be seeing an internal
+# view of the zone.
+LACKING_S: Final = 180.0
+UNCHECKED_S: Final = 60.0  # If no name server can be queried, the record is assumed to have reached them all after this time.
 
 
 def record_name(host: str) -> str:
@@ -28,14 +34,17 @@ def record_name(host: str) -> str:
 
 
 class DnsChallenges:
-    """The challenges that one leader publishes. Waits are divided by `speed`."""
+    """The challenges that one leader has published. All waits are divided by `speed`, which is 1 except in tests."""
 
     def __init__(self, speed: float) -> None:
         self._speed = speed
-        self._published_s: dict[str, float] = {}  # by value
+        self._published_s: dict[str, float] = {}  # When each record's value was published, on the monotonic clock.
 
     def waits_for(self, plan: DnsPlan, host: str, value: str) -> str:
-        """Publish a challenge, and return why the CA might not see it yet, or "". Raises ZoneError."""
+        """Publish `value` as the host's challenge unless that is done, and return why the CA might not see it yet.
+
+        The caller repeats this until the result is "", and then asks the CA to validate. Raises ZoneError.
+        """
         name = record_name(host)
         if value not in self._published_s:
             with closing(open_zone(plan.settings, plan.credentials)) as zone:
@@ -49,6 +58,7 @@ class DnsChallenges:
         if lacking and age_s < LACKING_S:
             return f"the name server {lacking[0]} does not serve the TXT record of {name} yet"
         was_checked = bool(has_record)  # by at least one name server
+        # Even a record that was seen needs SETTLE_S, because a query by anycast reaches only the nearest of a provider's sites.
         settle_s = SETTLE_S if was_checked else UNCHECKED_S
         if age_s < settle_s:
             return f"the TXT record of {name} needs a moment to reach all name servers"
@@ -79,5 +89,6 @@ def _ask_name_servers(zone: str, name: str, value: str) -> Iterator[tuple[str, b
         with suppress(dns.exception.DNSException, OSError, EOFError):
             address = resolver.resolve(server, "A", lifetime=QUERY_TIMEOUT_S)[0].to_text()
             response, _ = dns.query.udp_with_fallback(query, address, QUERY_TIMEOUT_S)
+            # Only an authoritative answer counts.
             if response.flags & dns.flags.AA:
                 yield server.removesuffix("."), value in records_in(response, name, "TXT").values

@@ -1,4 +1,9 @@
-"""The monitor's duty that keeps the DNS records. It runs on the leader, while [proxy.dns] is set."""
+"""The background loop that keeps the cluster's DNS records pointing at machines that can serve its websites.
+
+The *monitor* is a helper process of each node, and a *duty* is one of its loops. This duty runs only on the cluster's leader, and
+only if the user has configured a DNS zone in [proxy.dns]. The monitor supplies a *plan*, which has those settings and the
+machines' current state. `RecordKeeper` does the work, and each call of its `advance` is one *pass*.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +23,17 @@ from loggos.operations.monitor.context import DutyContext
 logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 1.0
-FAILED_PASSES_MAX: Final = 15  # in a row, which is more than an election explains
+FAILED_PASSES_MAX: Final = 15  # The duty gives up after this many failures in a row, which is more than an election explains.
 
 
 class _Setting:
-    """The `StateStore` of keeper.py, on the monitor's node."""
+    """Stores the `RecordKeeper`'s state as a versioned row in the cluster's replicated log, for the next leader."""
 
     def __init__(self, context: DutyContext) -> None:
         self._context = context
 
     def read(self) -> tuple[DnsState, int]:
+        """Return the state and its version, which is 0 if none is stored. A state that cannot be decoded counts as empty."""
         row = next((each for each in self._context.settings(DNS) if each.name == RECORDS), None)
         if row is None:
             return DnsState(), 0
@@ -36,6 +42,8 @@ class _Setting:
         return DnsState(), row.version
 
     def write(self, state: DnsState, expected: int) -> int:
+        """Store the state if the stored version is `expected`, and return the next version. Raises LoggosError."""
+        # This shows the monitor that the duty is not stuck during a long pass.
         self._context.alive()
         if self._context.stop.is_set():
             raise NotReadyError("this node has stopped leading")
@@ -49,6 +57,7 @@ def run(context: DutyContext) -> None:
     )
     failed_passes = 0
     pause_s = 0.0
+    # The wait ends early when the plan or the leader changes, and returns False once the duty is stopped.
     while context.wait(pause_s):
         plan = context.view.assignment.dns
         pause_s = RETRY_S

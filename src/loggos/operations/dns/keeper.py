@@ -1,4 +1,9 @@
-"""Makes the A and AAAA records of the cluster's names equal to the addresses that steering.py has chosen.
+"""Keeps the A and AAAA records of the cluster's host names pointing at the machines that can serve its websites.
+
+This runs on the cluster's leader. A `DnsPlan` has the zone's settings and the machines' current state, and `steer` chooses from
+it which machines the records should *name*. The progress (`DnsState`) is stored in the cluster's replicated log, for the next
+leader. A *digest* is a hash of the settings and the wanted addresses, and `verified` is the digest that was last read back as
+correct.
 
 An *attempt* reads all sets of records and corrects those that differ. An *audit* is an attempt on records that should be correct
 already. A *withdrawal* removes the address of a machine, and is urgent, because visitors are sent there until it succeeds.
@@ -30,11 +35,12 @@ from loggos.operations.dns_plan import DnsPlan, DnsState
 
 logger = logging.getLogger(__name__)
 
-AUDIT_MS: Final = 600_000  # between two readings of records that should not have changed
-FIRST_AUDIT_MS: Final = 60_000  # after a change, in case a request of a former leader was still on its way
-RETRY_FIRST_MS: Final = 2_000  # it doubles
+AUDIT_MS: Final = 600_000  # The interval between audits.
+# The first audit after a change comes sooner, in case a request of a former leader was still on its way.
+FIRST_AUDIT_MS: Final = 60_000
+RETRY_FIRST_MS: Final = 2_000  # The pause after a failed attempt. It doubles with each further failure.
 RETRY_MS_MAX: Final = 300_000
-URGENT_ATTEMPTS: Final = 3  # at one withdrawal, which may use the reserve
+URGENT_ATTEMPTS: Final = 3  # Only this many attempts at one withdrawal may use the reserve.
 # At a provider, an attempt begins only within an allowance of 150 reads and changes, which gains one every 10 s. Each takes
 # about 5 requests, which keeps within Cloudflare's 1,200 requests in 5 minutes, and Hetzner's 3,600 in an hour.
 CALL_MS: Final = 10_000
@@ -76,13 +82,17 @@ class RecordKeeper:
         self._open_zone = open_zone
         self._now_ms = now_ms
         self._state, self._version = store.read()
+        # Since when each node has been serving, as far as this leader knows.
         self._serving_since_ms: dict[int, int] = {}
         self._attempted: tuple[str, str] | None = None  # the digest and the credentials of the last attempt
-        self._due_ms = 0  # of the next attempt with those
-        self._failures = 0  # in a row, with those
+        self._due_ms = 0  # When the attempt in `_attempted` is to be repeated, as an audit or a retry.
+        self._failures = 0  # How often in a row that attempt has failed.
 
     def advance(self, plan: DnsPlan) -> int:
-        """Do what is due, and return the time of the next pass. Raises LoggosError if the log has rejected a write."""
+        """Choose the machines, make an attempt if one is due, and return the time at which to call this again.
+
+        Raises LoggosError if the log has rejected a write.
+        """
         stored, version = self._store.read()
         if version > self._version:  # another leader has written meanwhile
             self._state = stored
@@ -91,6 +101,7 @@ class RecordKeeper:
         now_ms = self._now_ms()
         serving = [each.node for each in plan.machines if each.is_serving and each.addresses]
         self._serving_since_ms = {node: self._serving_since_ms.get(node, now_ms) for node in serving}
+        # No machine could take the visitors, so the records stay as they are.
         if not serving:
             return now_ms + AUDIT_MS
         steered = steer(self._state, plan.machines, self._serving_since_ms, now_ms)
@@ -110,13 +121,15 @@ class RecordKeeper:
         return min(self._next_attempt_ms(plan, addresses), next_steering_ms)
 
     def _is_withdrawal(self, addresses: list[str]) -> bool:
+        """Return whether the records may hold an address that is not among the wanted `addresses`."""
         return not set(self._state.published).issubset(addresses)
 
     def _next_attempt_ms(self, plan: DnsPlan, addresses: list[str]) -> int:
         """Return when to read and correct the records. Only the first attempts at a withdrawal may use the reserve."""
         digest = plan.digest(addresses)
-        urgent_ms = 0  # from when the allowance has a call left
-        spare_ms = 0  # from when it has one left beyond the reserve
+        urgent_ms = 0  # From this time on, the allowance has a call left.
+        spare_ms = 0  # From this time on, it has a call left beyond the reserve.
+        # The user's own name server (RFC 2136) has no rate limit.
         if plan.settings.provider != RFC_2136:
             urgent_ms = self._state.spent_until_ms - ALLOWANCE_MS
             spare_ms = urgent_ms + RESERVE_MS
@@ -124,7 +137,8 @@ class RecordKeeper:
         if is_repetition:
             is_urgent = self._is_withdrawal(addresses) and self._failures < URGENT_ATTEMPTS
             return max(self._due_ms, urgent_ms if is_urgent else spare_ms)
-        if self._attempted is None and self._state.verified == digest:  # by the previous leader
+        # The previous leader has verified these records, so only an audit is due.
+        if self._attempted is None and self._state.verified == digest:
             return max(self._state.checked_ms + FIRST_AUDIT_MS, spare_ms)
         return urgent_ms if self._is_withdrawal(addresses) else spare_ms
 
@@ -144,6 +158,7 @@ class RecordKeeper:
         self._attempted = (digest, plan.credentials)
         if failure:
             logger.warning("DNS records are not up to date", {"why": failure})
+            # The limit only keeps the shifted number small.
             doublings = min(self._failures, RETRY_MS_MAX.bit_length())
             self._due_ms = now_ms + min(RETRY_FIRST_MS << doublings, RETRY_MS_MAX)
             self._failures += 1
@@ -185,7 +200,10 @@ class RecordKeeper:
             raise _OutdatedError
 
     def _require_harmless(self, zone: Zone, name: str, kind: str, plan: DnsPlan) -> None:
-        """Raise ZoneError if records that cannot be replaced lead to a failed machine, or elsewhere, as to a former server."""
+        """Check the records of an IP version for which no chosen machine has an address. Such records are never removed.
+
+        Raises ZoneError, to warn the user, if they lead to a failed machine or to an unknown address such as a former server's.
+        """
         self._spend()
         owners = {address: each for each in plan.machines for address in each.addresses}
         for address in sorted(zone.read(name, kind).values):
@@ -217,7 +235,8 @@ class RecordKeeper:
         """Count calls against the allowance. The next write takes that to the log."""
         now_ms = self._now_ms()
         spent_until_ms = max(self._state.spent_until_ms, now_ms) + calls * CALL_MS
-        spent_until_ms = min(spent_until_ms, now_ms + 2 * ALLOWANCE_MS)  # RFC_2136 is never held back
+        # The debt is capped, because calls to the user's own name server are counted but never held back.
+        spent_until_ms = min(spent_until_ms, now_ms + 2 * ALLOWANCE_MS)
         self._state = replace(self._state, spent_until_ms=spent_until_ms)
 
     def _save(self, state: DnsState) -> None:

@@ -1,4 +1,7 @@
-"""The messages between a monitor and its child process for a DNS provider."""
+"""The messages between the process that keeps the cluster's DNS records and its child process, which calls a DNS provider's API.
+
+The parent sends one `Login` and then any number of `Call`s, as lines of JSON. The child answers each with a `Result`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import msgspec
 
 
 class Login(msgspec.Struct, frozen=True):
-    """The zone, with the text of the secret that has its credentials."""
+    """The first message: the provider's name, the zone, the TTL for its records, and the user's credentials as text."""
 
     provider: str
     zone: str
@@ -28,7 +31,11 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The records that were read, or an error. One that `is_general` ends the session."""
+    """The `values` and the longest TTL of the records that were read, or an `error`. A successful login or change leaves all
+    empty.
+
+    An error `is_general` if it would affect every name, as a failed login does. The parent then ends the child process.
+    """
 
     values: frozenset[str] = frozenset()
     ttl_s: int = 0

@@ -1,6 +1,7 @@
-"""The child process that calls a DNS provider through Lexicon.
+"""The child process through which the cluster reads and changes DNS records at a provider such as Cloudflare.
 
-It reads a `Login` and then `Call`s, and answers each with a `Result`, all as lines of JSON.
+It uses Lexicon, a library with clients for many providers. The parent can kill this process if a request hangs. The process reads
+a `Login` and then `Call`s from its standard input, and answers each with a `Result`, all as lines of JSON.
 """
 
 from __future__ import annotations
@@ -20,13 +21,16 @@ from loggos.operations.dns.provider_calls import Call, Login, Result
 from loggos.operations.dns.provider_records import Session
 
 ERROR_CHARS_MAX: Final = 300
-SECRET_CHARS_MIN: Final = 6  # shorter options also occur in ordinary text
+SECRET_CHARS_MIN: Final = 6  # Shorter values are not masked in errors, because they also occur in ordinary text.
 _RATE_LIMITED: Final = 429
 _DEFAULT_OPTIONS: Final = {
-    "hetzner": {"retry_wait_time": "2000"},  # in ms: an action takes 3 to 5 s, and each poll counts against the rate limit
+    # Lexicon polls a pending change at this interval in ms. A change takes 3 to 5 s, and each poll counts against the rate limit.
+    "hetzner": {"retry_wait_time": "2000"},
     "route53": {"private_zone": "false"},  # a private zone may have the name of the public one
 }
-_OPTION: Final = re.compile(r"^\s*(export\s+)?[A-Za-z][\w-]*\s*=\s*[^=\s]", re.M)  # A token in Base64 ends with its "=".
+# Matches a line NAME=VALUE. The value must not be empty or begin with "=", so that a bare Base64 token with its padding does not
+# match.
+_OPTION: Final = re.compile(r"^\s*(export\s+)?[A-Za-z][\w-]*\s*=\s*[^=\s]", re.M)
 
 
 def parse_credentials(text: str) -> dict[str, str]:
@@ -42,8 +46,9 @@ def parse_credentials(text: str) -> dict[str, str]:
 
 def load_provider(login: Login) -> Any:
     """Return Lexicon's provider, which has yet to authenticate. Raises whatever the provider raises."""
+    # This raises if the optional package extra "dns" is missing. "it" stands for the provider in the error's text.
     require_extra("it", "dns")
-    # Lexicon's `Client` guesses the zone from the Public Suffix List, which it downloads.
+    # Lexicon's public `Client` is avoided, because it downloads the Public Suffix List to guess the zone.
     from lexicon._private.discovery import find_providers, load_provider_module
     from lexicon.config import ConfigResolver
 
@@ -56,7 +61,11 @@ def load_provider(login: Login) -> Any:
 
 
 def _failure(error: Exception, secrets: Iterable[str], *, is_general: bool) -> Result:
-    """Return the result for an error of the provider, with every spelling of the secrets masked in its text."""
+    """Return the result for an error of the provider, with every spelling of the secrets masked in its text.
+
+    The result `is_general`, which means that calls for other names would fail too, if the caller says so, or if the provider is
+    unreachable or limits the rate.
+    """
     response = getattr(error, "response", None)
     text = f"{error} {getattr(response, 'text', '')}".strip() or type(error).__name__
     words = [word for secret in secrets for word in secret.split() if len(word) >= SECRET_CHARS_MIN]
@@ -73,7 +82,7 @@ def _failure(error: Exception, secrets: Iterable[str], *, is_general: bool) -> R
 def main() -> None:
     """Answer requests until the input ends."""
     results = os.fdopen(os.dup(sys.stdout.fileno()), "wb", buffering=0)
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # some providers print
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # Some of Lexicon's clients print, which must not mix with the results.
     login = msgspec.json.decode(sys.stdin.buffer.readline(), type=Login)
     secrets = parse_credentials(login.credentials).values()
 

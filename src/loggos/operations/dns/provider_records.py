@@ -1,4 +1,8 @@
-"""Reads and changes sets of records through one of the providers of Lexicon, a library with clients for DNS providers.
+"""Reads and changes sets of DNS records through Lexicon, a library with clients for DNS providers.
+
+The cluster uses this to point its host names at healthy machines, and for the TXT records of certificate challenges. A *set* is
+all records with one name and type (`kind`). A `Call` names a set. For a change, it also has the values to be `added` and
+`removed`, and the whole set that is `wanted` afterwards. In error messages, "it" is the provider.
 
 Lexicon changes one record at a time, and some of its clients report a failure as a success. So records are added first, and
 none is removed before a wanted one has been read back.
@@ -40,6 +44,8 @@ class _RecordsError(Exception):
 
 
 class _Record(NamedTuple):
+    """One record. `content` is its value in the provider's spelling, and `value` is that in canonical form."""
+
     content: str  # in the provider's spelling
     ttl_s: int
     identifier: str = ""
@@ -50,7 +56,7 @@ class _Record(NamedTuple):
 
 
 class _Records:
-    """The records at any provider."""
+    """Reads and changes records with Lexicon's common methods. The subclasses replace these for particular providers."""
 
     def __init__(self, login: Login, provider: Any) -> None:
         self._login = login
@@ -81,6 +87,7 @@ class _Records:
                     self._provider.delete_record(rtype=call.kind, name=call.name, content=record.content)
 
     def _read_back(self, call: Call) -> list[_Record]:
+        """Return the set after the additions. Raises _RecordsError if it has no wanted value, as removals could empty it."""
         records = sorted(self.read(call))
         if call.wanted and call.wanted.isdisjoint(each.value for each in records):
             raise _RecordsError(f"it has not stored the records of {call.name}, so the former ones stay")
@@ -92,9 +99,13 @@ class _Records:
 
 
 class _CloudflareRecords(_Records):
-    """Lexicon does not show that a record is proxied, and would replace it with one that exposes the machine's address."""
+    """The records at Cloudflare.
 
-    _AUTOMATIC: Final = 1
+    A record there can be *proxied*: it then hides the machine's address behind Cloudflare's. Lexicon does not show that, and
+    would replace such a record with one that exposes the address. So this class refuses to change proxied records.
+    """
+
+    _AUTOMATIC: Final = 1  # Cloudflare reports this TTL for "automatic", which stands for _AUTOMATIC_TTL_S.
     _AUTOMATIC_TTL_S: Final = 300
 
     def read(self, call: Call) -> list[_Record]:
@@ -113,7 +124,7 @@ class _CloudflareRecords(_Records):
         for record in records:
             if record.value in call.removed:
                 self._provider.delete_record(record.identifier)
-        for record in records:  # afterwards, so that a TTL which Cloudflare rejects holds up no withdrawal
+        for record in records:  # TTLs are shortened last, so that a TTL which Cloudflare rejects does not hold up a removal.
             if record.value not in call.removed and self._is_too_long(call, record.ttl_s):
                 self._provider._patch(f"{self._path()}/{record.identifier}", {"ttl": self._login.ttl_s})
 
@@ -122,7 +133,11 @@ class _CloudflareRecords(_Records):
 
 
 class _HetznerRecords(_Records):
-    """A set has one TTL, and rejects an addition with another. Each action takes seconds, so it carries all of its records."""
+    """The records at Hetzner.
+
+    A set there has one TTL, and Hetzner rejects an addition with another. Each change is an *action* that takes seconds, so all
+    additions go into one action, and all removals into another.
+    """
 
     def __init__(self, login: Login, provider: Any) -> None:
         super().__init__(login, provider._hetzner_impl)
@@ -146,9 +161,11 @@ class _HetznerRecords(_Records):
             self._act(call, "change_ttl", ttl=self._login.ttl_s)
 
     def _label(self, call: Call) -> str:
+        """Return the call's name relative to the zone, which is "@" for the zone itself."""
         return "@" if call.name == self._login.zone else call.name.removesuffix(f".{self._login.zone}")
 
     def _find(self, call: Call) -> Any:
+        """Return the call's set as Hetzner describes it, or None if there is none."""
         sets = self._provider._get(f"/{self._provider.domain_id}/rrsets", {"type": call.kind, "name": self._label(call)})
         return next(iter(sets["rrsets"]), None)
 
@@ -160,6 +177,7 @@ class _HetznerRecords(_Records):
         return [_Record(each["value"], ttl_s) for each in record_set["records"]]
 
     def _act(self, call: Call, command: str, **body: object) -> None:
+        """Start an action on the call's set, and wait until it has finished. Raises _RecordsError if it fails."""
         path = f"/{self._provider.domain_id}/rrsets/{self._label(call)}/{call.kind}/actions/{command}"
         action = self._provider._post(path, body)["action"]
         if not self._provider._wait_for_action(action):
@@ -167,12 +185,16 @@ class _HetznerRecords(_Records):
 
 
 class _Route53Records(_Records):
-    """Lexicon hides Route 53's errors. Here a set is replaced in one transaction, which fails if the set has changed."""
+    """The records at Amazon Route 53, whose errors Lexicon's methods hide.
+
+    This class replaces a set in one transaction, which fails if the set has changed meanwhile.
+    """
 
     def read(self, call: Call) -> list[_Record]:
         return self._records_in(self._find(call))
 
     def _records_in(self, record_set: Any) -> list[_Record]:
+        # An alias, such as one for a load balancer, counts as a single record whose value is its target.
         if "AliasTarget" in record_set:
             return [_Record(record_set["AliasTarget"]["DNSName"], ttl_s=0)]
         return [_Record(each["Value"], record_set["TTL"]) for each in record_set.get("ResourceRecords", ())]
@@ -181,7 +203,9 @@ class _Route53Records(_Records):
         record_set = self._find(call)
         present = {each.value for each in self._records_in(record_set)}
         as_read = (call.wanted - call.added) | call.removed  # what the caller saw when it decided on this change
-        is_late = call.kind != "TXT" and present not in (as_read, call.wanted)  # other programs may add TXT records
+        # A change is late if another writer has changed the set since the caller read it. TXT sets are exempt, because other
+        # programs may add to them.
+        is_late = call.kind != "TXT" and present not in (as_read, call.wanted)
         # These map each value to its spelling at Route 53.
         existing = {_canonical(each["Value"]): each["Value"] for each in record_set.get("ResourceRecords", ())}
         contents = {value: _content(call.kind, value) for value in call.added} | existing
@@ -215,6 +239,7 @@ def _content(kind: str, value: str) -> str:
 
 
 def _canonical(content: str) -> str:
+    """Return a record's content in a form that can be compared: a normalised IP address, or text without its quotes."""
     with suppress(ValueError):
         return str(ipaddress.ip_address(content))
     return content.strip('"')

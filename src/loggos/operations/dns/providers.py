@@ -1,8 +1,8 @@
-"""Opens a session with a DNS zone, either on the owner's name server (rfc2136.py) or at a DNS provider.
+"""Opens a session with the DNS zone in which the cluster keeps its records, as the user has configured it in [proxy.dns].
 
-A provider is called through the library Lexicon, in a child process (provider_process.py).
-
-Lexicon's requests have no timeout, and its providers import large libraries. A child can be killed, and returns its memory.
+The zone is either on the user's own name server, which takes dynamic updates (RFC 2136), or at a DNS provider. A provider is
+called through the library Lexicon, in a child process. That is because Lexicon's requests have no timeout, and its clients import
+large libraries: a child can be killed, which also frees its memory.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from loggos.operations.dns.provider_calls import Call, Login, Result
 from loggos.operations.dns.rfc2136 import Rfc2136Zone
 from loggos.operations.dns.zone import RecordSet, Zone, ZoneError
 
-CALL_TIMEOUT_S: Final = 30.0  # of a read or a change, which takes several requests
+CALL_TIMEOUT_S: Final = 30.0  # The timeout of one read or change, which takes several HTTP requests.
 
 
 def open_zone(settings: ProxyDns, credentials: str) -> Zone:
@@ -34,7 +34,7 @@ def open_zone(settings: ProxyDns, credentials: str) -> Zone:
 
 
 class ProviderZone:
-    """The `Zone` at one of Lexicon's providers. Raises ZoneError."""
+    """A session with a zone at a DNS provider. Creating it starts the child process and logs in. Its methods raise ZoneError."""
 
     def __init__(self, settings: ProxyDns, credentials: str, timeout_s: float = CALL_TIMEOUT_S) -> None:
         self._provider = settings.provider
@@ -47,10 +47,12 @@ class ProviderZone:
         self._ask(Login(settings.provider, settings.zone, settings.ttl_s, credentials))
 
     def read(self, name: str, kind: str) -> RecordSet:
+        """Return the records of a name that have the type `kind`, such as "A"."""
         result = self._ask(Call(name, kind))
         return RecordSet(result.values, result.ttl_s)
 
     def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
+        """Replace the records that were read as `before` with records that have these `values`."""
         self._ask(Call(name, kind, added=values - before.values, removed=before.values - values, wanted=values))
 
     def close(self) -> None:
@@ -59,6 +61,10 @@ class ProviderZone:
             self._process.communicate()
 
     def _ask(self, request: Login | Call) -> Result:
+        """Send a request to the child as a line of JSON, and return its result. Raises ZoneError if that is an error.
+
+        An error that `is_general` would affect every name, as a timeout does, so it also ends the child.
+        """
         assert self._process.stdin is not None and self._process.stdout is not None
         try:
             self._process.stdin.write(msgspec.json.encode(request) + b"\n")

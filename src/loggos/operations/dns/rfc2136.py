@@ -1,7 +1,10 @@
-"""A zone on the owner's name server, which is changed by dynamic updates (RFC 2136) that are signed with TSIG (RFC 8945).
+"""Reads and changes DNS records on the user's own name server, by dynamic updates (RFC 2136) signed with TSIG (RFC 8945).
+
+The cluster's leader uses this to point host names at healthy machines, and to publish certificate challenges. `kind` is a record
+type, such as "A". A ZoneError that `is_general` would affect every name in the zone.
 
 An update is atomic, and has the records that were read as its prerequisite. So the server rejects a late update from a former
-leader if the next leader has made the records different.
+leader if the next leader has changed the records.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ _BIND_KEY: Final = {
     "algorithm": re.compile(r'algorithm\s+"?([\w-]+)'),
     "secret": re.compile(r'secret\s+"([A-Za-z0-9+/=]+)"'),
 }
+# What the user should do about each error code. `zone` is the key of that name in the user's settings.
 _ADVICE: Final = {
     dns.rcode.REFUSED: "let the key update this name, as with BIND's update-policy",
     dns.rcode.NOTAUTH: "check `zone`, and that the server is its primary and knows the key",
@@ -64,13 +68,14 @@ def records_in(response: dns.message.Message, name: str, kind: str) -> RecordSet
 
 
 class Rfc2136Zone:
-    """The `Zone` on the server that `settings` name. Raises ZoneError."""
+    """A session with the zone and the server that `settings` name. `credentials` is a TSIG key. Its methods raise ZoneError."""
 
     def __init__(self, settings: ProxyDns, credentials: str) -> None:
         self._settings = settings
         self._key = parse_key(credentials)
 
     def read(self, name: str, kind: str) -> RecordSet:
+        """Return the records that a name has itself, without those that it gets from a wildcard or through an alias."""
         query = dns.message.make_query(name, kind, flags=0)
         query.use_tsig(self._key)
         response = self._exchange(query)
@@ -82,7 +87,10 @@ class Rfc2136Zone:
         return found
 
     def _has_own_records(self, name: str, kind: str) -> bool:
-        """A query may be answered from a wildcard. An update's prerequisite never matches one (RFC 2136, section 1.1.3)."""
+        """Return whether the name itself has such records. A query cannot show that, since it may be answered from a wildcard.
+
+        So this sends an update that has only a prerequisite, which never matches a wildcard (RFC 2136, section 1.1.3).
+        """
         update = dns.update.UpdateMessage(self._settings.zone, keyring=self._key)
         update.present(dns.name.from_text(name), kind)
         response = self._exchange(update)
@@ -92,6 +100,7 @@ class Rfc2136Zone:
         return True
 
     def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
+        """Replace the records that were read as `before` with `values`. Raises ZoneError if they have changed since."""
         response = self._update(name, kind, before.values, values)
         if response.rcode() == dns.rcode.NXRRSET:
             raise ZoneError(f"the records of {name} have changed since they were read")
@@ -103,25 +112,28 @@ class Rfc2136Zone:
         """Do nothing, since each call has its own connection."""
 
     def _update(self, name: str, kind: str, expected: frozenset[str], values: frozenset[str]) -> dns.message.Message:
+        """Send an update that replaces the records with `values` if they equal `expected`, and return the server's response."""
         owner = dns.name.from_text(name)
         update = dns.update.UpdateMessage(self._settings.zone, keyring=self._key)
         if expected:
             update.present(owner, kind, *_as_text(kind, expected))
         else:
             update.absent(owner, kind)
-            update.absent(owner, "CNAME")  # beside which a server ignores other records without an error
+            update.absent(owner, "CNAME")  # If the name has a CNAME, a server would ignore the added records without an error.
         update.delete(owner, kind)
         for value in _as_text(kind, values):
             update.add(owner, self._settings.ttl_s, kind, value)
         return self._exchange(update)
 
     def _exchange(self, message: dns.message.Message) -> dns.message.Message:
+        """Send a message over TCP, and return the response. Raises ZoneError if there is none, or if it cannot be trusted."""
         server = self._settings.server
         try:
             with socket.create_connection(split_address(server), TIMEOUT_S) as connection:
                 connection.setblocking(False)
                 response = dns.query.tcp(message, connection.getpeername()[0], TIMEOUT_S, sock=connection)
             is_error = response.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+            # An unsigned response is accepted only if it reports an error, since a server that does not know the key cannot sign.
             if response.had_tsig or is_error:
                 return response
             reason = "its response is not signed"

@@ -1,8 +1,12 @@
 """Decides which machines the cluster's DNS records *name*, that is, whose addresses they hold. This module does no I/O.
 
-A machine that stops serving is withdrawn at once. It returns after it has served steadily for a while, which is longer after
-each outage, so that a flapping machine stays out. If that would leave none for one IP version, all that serve it are named.
-If none serves, the records stay as they are.
+A machine *serves* while its reverse proxy can take the requests of website visitors. The decision is kept in a `DnsState`:
+`nodes` are the named machines, `known` are those that are no longer newcomers, and `published` are the addresses that the records
+may hold at present.
+
+A machine that stops serving is withdrawn at once. It returns after it has served without a break for a *hold* time, which is
+longer after each outage, so that a flapping machine stays out. If that would leave no machine for one IP version, all serving
+machines with an address of that version are named. If no machine serves, the records stay as they are.
 """
 
 from __future__ import annotations
@@ -14,11 +18,13 @@ from msgspec.structs import replace
 
 from loggos.operations.dns_plan import DnsState, Machine, Outages
 
-STEADY_MS: Final = 5_000  # before a machine without an outage is named
-NEWCOMER_MS: Final = 120_000  # for one that has joined, because replicas are replaced before they trust its proxy's headers
-FIRST_HOLD_MS: Final = 30_000  # after one outage; it doubles with each further one
+STEADY_MS: Final = 5_000  # The hold time of a machine without a recent outage.
+# The hold time of a machine that has just joined. Applications trust the X-Forwarded headers of its proxy only after they have
+# been restarted with its address.
+NEWCOMER_MS: Final = 120_000
+FIRST_HOLD_MS: Final = 30_000  # The hold time after one outage. It doubles with each further one.
 HOLD_MS_MAX: Final = 16 * 60_000
-FORGIVEN_MS: Final = 3_600_000  # after its last outage, a machine's count starts again
+FORGIVEN_MS: Final = 3_600_000  # This long after a machine's last outage, its outages are forgotten.
 
 
 def hold_ms(state: DnsState, node: int) -> int:
@@ -27,12 +33,16 @@ def hold_ms(state: DnsState, node: int) -> int:
         return NEWCOMER_MS
     if (outages := state.outages.get(node)) is None:
         return STEADY_MS
+    # The limit only keeps the shifted number small.
     doublings = min(outages.count - 1, HOLD_MS_MAX.bit_length())
     return min(FIRST_HOLD_MS << doublings, HOLD_MS_MAX)
 
 
 def steer(state: DnsState, machines: Sequence[Machine], serving_since_ms: Mapping[int, int], now_ms: int) -> DnsState:
-    """Return the state with the nodes to name. `serving_since_ms` has the machines that serve and have an address."""
+    """Return `state` with the nodes to name, the known nodes and the outages brought up to date.
+
+    `serving_since_ms` maps each node that serves and has an address to the time since which it has been serving.
+    """
     if not serving_since_ms:
         return state
     kept = {node for node in state.nodes if node in serving_since_ms}
@@ -53,7 +63,7 @@ def steer(state: DnsState, machines: Sequence[Machine], serving_since_ms: Mappin
 
 
 def _count_outages(state: DnsState, machines: Sequence[Machine], now_ms: int) -> dict[int, Outages]:
-    """Return the outages that are not forgiven yet, with one more for each named machine that has stopped without notice."""
+    """Return the recent outages by node, with one more for each named machine that has stopped serving unexpectedly."""
     outages = {node: recent for node, recent in state.outages.items() if now_ms - recent.last_ms < FORGIVEN_MS}
     for machine in machines:
         if machine.node in state.nodes and not machine.is_serving and not machine.is_leaving:

@@ -1,4 +1,7 @@
-"""The interface to a DNS zone, which rfc2136.py and providers.py implement."""
+"""The interface through which the cluster reads and changes records in the user's DNS zone.
+
+One implementation sends dynamic updates to a name server (rfc2136.py), and another calls a DNS provider's API (providers.py).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ class RecordSet(NamedTuple):
 
 
 class ZoneError(Exception):
-    """A zone could not be read or changed. An error that `is_general` would hit every name. The message has no credentials."""
+    """A zone could not be read or changed. The message contains no credentials.
+
+    `is_general` means that calls for all other names would fail too, as after a failed login.
+    """
 
     def __init__(self, reason: str, *, is_general: bool = False) -> None:
         super().__init__(reason)
@@ -28,7 +34,7 @@ class Zone(Protocol):
         ...
 
     def change(self, name: str, kind: str, before: RecordSet, values: frozenset[str]) -> None:
-        """Replace the records that were read as `before`. At no moment is the set empty, unless `values` is."""
+        """Replace the records that were read as `before` with `values`. The set is never empty meanwhile, unless `values` is."""
 
     def close(self) -> None:
         """End the session."""

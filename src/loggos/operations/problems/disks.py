@@ -1,7 +1,11 @@
-"""The problems of a node's disk: how full it is, what has filled it, and which command frees that.
+"""Describes the problems of a node's disk for the operator: how full it is, what has filled it, and which command frees that.
 
-A disk consists of *parts*, which are named KIND/NAME as in the history (fleet/history/parts.py). The data process's metrics have
-the topics and files, and the agent reports the rest. What no part explains is outside Loggos.
+A *problem* is an entry in the cluster's list of faults, with a headline, a cause and a remedy.
+
+The used space is divided into *parts*, which are named KIND or KIND/NAME, such as "topic/orders". The node's metrics give the
+sizes of Kafka topics ("topic"), application logs ("output"), S3 buckets ("bucket") and other stored files ("files"). The *agent*,
+which runs applications on the node, measures their persistent volumes ("volume"), their working directories ("work") and their
+builds ("builds"). The space that no part explains is "outside" Loggos.
 """
 
 from __future__ import annotations
@@ -33,12 +37,13 @@ if TYPE_CHECKING:
     from loggos.operations.problems.model import Problem
 
 OUTSIDE: Final = "outside"  # the kind of the part that is not Loggos's
-NAMED_MAX: Final = 3  # parts that one problem names
-NAMED_SHARE: Final = 0.1  # of the used space, which a part other than the largest needs to be named
-REFERRING_MAX: Final = 10  # tables that a printed TRUNCATE empties besides the largest, so that a reader can check each
-_CODE_BUCKET: Final = "fleet"
+NAMED_MAX: Final = 3  # One problem names at most this many parts.
+NAMED_SHARE: Final = 0.1  # A part other than the largest is named only if it has this share of the used space.
+# A suggested TRUNCATE may include at most this many tables besides the largest, so that the reader can check each of them.
+REFERRING_MAX: Final = 10
+_CODE_BUCKET: Final = "fleet"  # The bucket that holds the applications' deployed code.
 _ENLARGE: Final = "enlarge the disk"
-# What a full disk does to a workload that has a volume on it.
+# The kinds of problem that a full disk can cause for a workload that has a volume on it.
 _OF_VOLUMES: Final = (
     "database_unusable",
     "database_no_primary",
@@ -63,6 +68,8 @@ class Contents(NamedTuple):
 
 
 class _Advice(NamedTuple):
+    """The texts about one part: its name in a sentence, how to free its space, and a `detail` that follows its size."""
+
     subject: str
     remedy: str
     detail: str = ""
@@ -71,6 +78,7 @@ class _Advice(NamedTuple):
 def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str, contents: Contents | None) -> Iterator[Problem]:
     """Yield the problem of a node's data volume. `effect` says what the node rejects for lack of space, or is ""."""
     free = f"{free_bytes >> 20:,} of {volume_bytes >> 20:,} MiB are free on the volume of its data directory"
+    # The ladder has this disk's thresholds of free bytes: `warning`, and the lower `reserve`, at which writes are rejected.
     ladder = DiskLadder.of(volume_bytes)
     is_short = free_bytes < ladder.warning
     filled = ""  # the sentence about what has filled the disk
@@ -82,14 +90,17 @@ def disk_problems(node: int, free_bytes: int, volume_bytes: int, effect: str, co
     elif effect:
         remedy = "Check the quota, the inodes with `df -i`, and whether the disk hangs"
         yield problem("disk_full", node, f"The disk of node {node} takes no writes", f"{effect}. {free}", remedy, node_link(node))
-    elif is_short and free_bytes:  # 0 before the first measurement
+    elif is_short and free_bytes:  # `free_bytes` is 0 until the first measurement.
         what = f"The disk of node {node} is {100 * (volume_bytes - free_bytes) // volume_bytes} % full"
         cause = f"{free}. Records and files are rejected below {ladder.reserve >> 20:,} MiB{filled}"
         yield problem("disk_nearly_full", node, what, cause, remedy, node_link(node))
 
 
 def beneath_full_disks(found: Sequence[Found], volumes: Iterable[Volume]) -> Iterator[Found]:
-    """Yield the problems, each with the disks that would explain it among its causes."""
+    """Yield each problem again, with the keys of the "disk_full" problems that would explain it added to its causes.
+
+    The list of problems uses the causes to show a symptom beneath the problem that is responsible for it.
+    """
     full_disks = [each.problem.key for each in found if each.problem.kind == "disk_full" and each.problem.subject.isdecimal()]
     nodes_by_workload: dict[str, list[int]] = {}
     for volume in volumes:
@@ -111,7 +122,7 @@ def beneath_full_disks(found: Sequence[Found], volumes: Iterable[Volume]) -> Ite
 
 
 def all_parts(used_bytes: int, of_fleet: Mapping[str, int], metrics: Iterable[Metric]) -> dict[str, int]:
-    """Return the parts of a disk, from those that the agent has measured and from the data process's metrics."""
+    """Return the bytes in each part of a disk. `of_fleet` has the parts that the agent has measured."""
     values = {each.name: each.values for each in metrics}
     parts = dict(of_fleet)
     for topic, size in values.get("loggos_streams_log_size_bytes", {}).items():
@@ -130,7 +141,11 @@ def all_parts(used_bytes: int, of_fleet: Mapping[str, int], metrics: Iterable[Me
 
 
 def database_usages(parts: Iterable[str], tree: Znodes) -> dict[str, DatabaseUsage]:
-    """Return what the instances of PostgreSQL have published about those parts that are their volumes."""
+    """Return what the instances of PostgreSQL have published about those parts that are their volumes.
+
+    Each instance writes what takes its space into a znode of the cluster's ZooKeeper `tree`. The znode's name includes the
+    `Stage`, which says how full the disk is, so every stage is tried.
+    """
     usages = {}
     for part in parts:
         match part.split("/"):
@@ -154,6 +169,7 @@ def explanation(contents: Contents) -> tuple[str, str]:
 
 
 def _advice(part: str, contents: Contents) -> _Advice:
+    """Return the advice for one part. A part of an unknown kind counts as the node's own data."""
     kind, _, name = part.partition("/")
     if usage := contents.databases.get(part):
         database, _, _ = name.partition("/")
@@ -180,10 +196,12 @@ def _of_database(name: str, size_bytes: int, usage: DatabaseUsage) -> _Advice:
 
 
 def _deletion(database: str) -> str:
+    """Return the general remedy for a large database, for when no single command can be suggested."""
     return f"Drop or truncate tables in `loggos db psql {database} --admin`, or {_ENLARGE}. DELETE frees no space"
 
 
 def _of_table(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
+    """Return the advice to empty a database's largest table, with the tables whose foreign keys refer to it."""
     subject = f"database {name}"
     kind = "materialized view" if usage.is_view else "table"
     detail = f", with {format_size(usage.table_bytes)} in its {kind} {usage.table}"
@@ -201,6 +219,7 @@ def _of_table(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
 
 
 def _of_wal(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
+    """Return the advice for a large write-ahead log (WAL), according to what retains more than half of it."""
     subject = f"database {name}"
     detail = f", with {format_size(usage.wal_bytes)} of WAL"
     is_mostly_for_slot = 2 * usage.slot_bytes > usage.wal_bytes
@@ -217,6 +236,7 @@ def _of_wal(name: str, psql: str, usage: DatabaseUsage) -> _Advice:
 
 
 def _of_volume(label: str, _: Contents) -> _Advice:
+    """Return the advice for the volume `label`, which is WORKLOAD/REPLICA/NAME, or "" for volumes in transition."""
     if not label:
         return _Advice("volumes that are being deleted or restored", f"Wait for that to end, or {_ENLARGE}")
     name = label.partition("/")[0]

@@ -1,4 +1,9 @@
-"""The problems of the DNS records that the cluster keeps."""
+"""Reports the faults of DNS failover as *problems*, the entries of the list that `loggos status` and alerts show.
+
+If the user configures a zone in [proxy.dns], the cluster keeps its DNS records pointing at the machines that *serve*: those whose
+reverse proxy can take the requests of website visitors. A `DnsPlan` has those settings and the machines, and a `DnsState` has the
+outcome of the last attempt to update the records.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from loggos.operations.problems.wording import node_link
 
 
 def dns_problems(plan: DnsPlan, state: DnsState) -> Iterator[Problem]:
-    """Yield a problem if the records could not be kept, and one for each machine that serves but has no address for them."""
+    """Yield a problem if the last update of the records failed, and one for each serving machine without a public address."""
     if state.failure:
         what = f"The DNS records in {plan.settings.zone} are not kept, so visitors may be sent to a machine that is down"
         cause = state.failure[:1].upper() + state.failure[1:]

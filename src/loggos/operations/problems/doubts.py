@@ -1,7 +1,8 @@
 """Finds *doubts*: signs of trouble that `loggos status` and the console's overview mention instead of saying "no problems".
 
-The monitor's list of problems leaves out what is expected to pass, such as a rollout, and is read at another moment than the
-workloads. So it can be empty while a workload on the same screen is visibly not ready.
+A *problem* is a fault that the cluster's periodic checks have found. Their list leaves out what is expected to pass, such as a
+rollout, and is read at another moment than the status of the *workloads* (the user's services and tasks). So the list can be
+empty while a workload on the same screen is visibly not ready. Each doubt is a clause for the sentence of `qualified_verdict`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ if TYPE_CHECKING:
     from loggos.fleet.managed.views import DatabaseView
     from loggos.fleet.resources.records import Resource
 
-NAMED_MAX: Final = 4  # so that the verdict stays one sentence
+NAMED_MAX: Final = 4  # At most this many doubts are named, so that the verdict stays one sentence.
 
 
 def workload_doubts(workloads: Iterable[Status]) -> Iterator[str]:
-    """Yield a clause for each workload that is not as it should be. One that is stopped or was submitted once is left out."""
+    """Yield a clause for each workload that is not healthy. Stopped workloads and temporary, one-off ones are left out."""
     for workload in workloads:
         if workload.is_temporary or workload.state in ("stopping", "stopped"):
             continue
@@ -35,14 +36,18 @@ def workload_doubts(workloads: Iterable[Status]) -> Iterator[str]:
 
 
 def database_doubts(databases: Iterable[DatabaseView]) -> Iterator[str]:
-    """Yield a clause for each database that is not ready. One that is starting is no problem, but takes no writes either."""
+    """Yield a clause for each database that is not ready. That includes one that is starting, since it takes no writes yet."""
     for each in databases:
         if each.state not in ("ready", "stopping", "stopped"):
             yield f"database {each.name} is {each.state}" + ("" if each.primary else ", and has no primary")
 
 
 def resource_doubts(resources: Iterable[Resource]) -> Iterator[str]:
-    """Yield a clause for each scarce resource, except for a machine's burst. The list of problems learns of it later."""
+    """Yield a clause for each *scarce* resource: one that work is waiting for, such as a service's workers or a node's CPU.
+
+    The list of problems shows a scarcity only later. A node's own resources are left out until the scarcity outlasts a short
+    burst.
+    """
     for resource in resources:
         if not resource.is_scarce or resource.kind not in KINDS:
             continue

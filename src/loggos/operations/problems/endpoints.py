@@ -1,4 +1,11 @@
-"""The endpoints of the admin API for the list of problems."""
+"""Declares the admin API's endpoints for *problems*, the detected faults that `loggos status` and alerts show.
+
+Users read the list with `problems/list`. A node's *monitor*, a helper process that runs periodic checks, adds to the list with
+`problems/report`.
+
+An `Endpoint` has a path, the required right, and the types of its arguments and its reply. Its `level` is the feature level (the
+cluster's protocol version) of the first release that serves it.
+"""
 
 from typing import Annotated, Final, TypedDict
 
@@ -12,7 +19,7 @@ VALID_S_MAX: Final = 86_400
 
 
 class FoundProblems(Arguments, frozen=True):
-    """All that one duty of a monitor has found, and for how long that holds."""
+    """The arguments of `problems/report`: all problems that the monitor's activity `source` has found, valid for `valid_s`."""
 
     source: Annotated[str, msgspec.Meta(min_length=1, max_length=80)]
     problems: tuple[Problem, ...]
@@ -20,7 +27,7 @@ class FoundProblems(Arguments, frozen=True):
 
 
 class ReportedProblems(TypedDict):
-    """The number of problems that a node has accepted."""
+    """The reply to `problems/report`: the number of problems that the node has accepted."""
 
     problems: int
 

@@ -1,10 +1,11 @@
-"""The section of the manual's troubleshooting page that covers each kind of problem."""
+"""Links each kind of *problem* (a fault that the cluster detects and reports) to its section of the troubleshooting page."""
 
 from __future__ import annotations
 
 from typing import Final
 
 PAGE: Final = "docs/troubleshooting.md"
+# Each key is the anchor of a heading in PAGE, and its value lists the kinds of problem which that section covers.
 _KINDS_BY_SECTION: Final = {
     "the-site-is-down": ("service_down", "service_crash_loop", "service_degraded", "application_maintenance"),
     "the-site-is-slow-or-returns-errors": ("objective_missed", "autoscaler_limited"),
@@ -81,5 +82,5 @@ _KINDS_BY_SECTION: Final = {
 
 
 def manual_link(kind: str) -> str:
-    """Return the page and section for a kind of problem, or only the page for a kind that a later release reports."""
+    """Return the page and section for a kind of problem. An unknown kind, as a later release may report, gets only the page."""
     return next((f"{PAGE}#{section}" for section, kinds in _KINDS_BY_SECTION.items() if kind in kinds), PAGE)

@@ -1,6 +1,11 @@
 """Answers "why is it slow?" for `loggos fleet why` and an application's page: what the requests of some workloads wait for.
 
-A wait is a scarce resource or a database's problem. The waits are listed in three groups:
+A *workload* is a service or a database that the cluster runs as one or more replicas. A *resource*, such as a node's CPU or a
+service's workers, is *scarce* while work waits for it, and its *owner* is that node or workload. A `Standing` says whether a
+service meets its objective for successful and timely requests.
+
+A *wait* is anything that holds up requests: a scarce resource, or a problem that a database reports. The waits are listed in
+three groups:
 
 1. *Causes*: scarce resources that further replicas would not relieve, and the database problems that belong to those or are
    outages.
@@ -28,18 +33,22 @@ from loggos.operations.problems.model import Severity
 
 NOTHING_SCARCE: Final = "No resource is scarce: nothing waits for workers, locks, connections, queues or machines."
 RECOVERING: Final = "wait: the problem ends by itself if its requests keep succeeding"
+# Callers pass this reason to `find_waits` if the node that they asked is too old to report resources.
 OLDER_AGENT: Final = "the agent that responded is of a release before 0.24.0"
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Something that holds up requests. `kind` is that of a resource, or of a database's problem. The texts are clauses."""
+    """Something that holds up requests. `kind` is a kind of resource or of database problem.
+
+    `what`, `cause` and `remedy` are clauses for the user. `resource` is set only if the wait was made from a scarce resource.
+    """
 
     kind: str
     owner: str
     what: str
     cause: str
     remedy: str
-    is_problem: bool = True  # otherwise it is a machine's burst, as during a build
+    is_problem: bool = True  # False for a machine's burst, such as a build causes.
     resource: Resource | None = None
 
 
@@ -55,7 +64,7 @@ class Waits(msgspec.Struct, frozen=True):
         return any(each.is_problem for each in self.found)
 
     def others(self, workload: str, findings: Iterable[Finding]) -> list[Finding]:
-        """Return a workload's findings, without the problems of a database that are among the waits."""
+        """Return those `findings` (notes in a workload's status) that the waits do not already show as database problems."""
         shown = {each.kind for each in self.found if each.owner == workload and each.resource is None}
         return [each for each in findings if each.kind not in shown]
 
@@ -78,6 +87,7 @@ def find_waits(
     if isinstance(databases, str):
         unknown.append(f"the databases cannot be read ({databases})")
         databases = ()
+    # `needs` has the services and databases that the workloads depend on (`uses`), and the nodes on which they run.
     needs = resources.needed_by(workloads)
     used_standings = [standing for standing in standings if standing.service in needs.uses]
     scarce = [_of_resource(resource) for resource in resources.waited_for(workloads)]
@@ -128,6 +138,7 @@ def _of_overload(standing: Standing) -> Wait:
 
 
 def _of_database(view: DatabaseView) -> Iterator[Wait]:
+    """Yield a wait for each problem of a database, or for its inability to take writes if no problem explains that."""
     for each in view.problems:
         yield Wait(each.kind, view.name, each.what, each.cause, each.remedy)
     if view.state in ("down", "read-only") and not view.problems:
@@ -142,13 +153,18 @@ def _is_outage(wait: Wait) -> bool:
 
 def _as_effect(wait: Wait) -> Wait:
     """Return an effect with the advice to end its cause first, since further replicas make a shared resource scarcer."""
-    if wait.resource is not None and wait.resource.is_stalled:  # scarcity slows a worker down, but does not stop it
+    # A queue from which nothing leaves keeps its own remedy: a scarcity elsewhere would slow its workers down, but not stop them.
+    if wait.resource is not None and wait.resource.is_stalled:
         return wait
     return msgspec.structs.replace(wait, remedy=f"this may follow from the above, so end that first. Only then {wait.remedy}")
 
 
 def _unseen(resources: Resources, nodes: Sequence[int], standings: Sequence[Standing]) -> Iterator[str]:
-    """Yield why the resources may lack one. Any missing node counts, because requests also wait in its proxy."""
+    """Yield a clause for each reason why a scarce resource could be missing from the report.
+
+    Every node that has not reported counts, even if the workloads do not run there, because requests also wait in its reverse
+    proxy.
+    """
     for node, reason in resources.missing.items():
         yield f"node {node} has not reported ({reason})"
     sampled = {each.owner for each in resources.resources if each.is_of_node}

@@ -1,4 +1,4 @@
-"""Shortens a forecast's default horizon, which is how far it looks ahead, to what the length of the history supports.
+"""Shortens the default *horizon* of the capacity planner's load forecast (how far it looks ahead) to what the history supports.
 
 A forecast may be at most HORIZON_FACTOR_MAX times as long as its history. A horizon that the user has chosen is never shortened.
 """
@@ -29,10 +29,12 @@ class Horizon(NamedTuple):
 
 
 def supported_horizon(series: Series, default: Horizon) -> Horizon:
-    """Return `default`, or the longest horizon that the series supports. That one starts at once, without a lead time.
+    """Return `default` if the series is long enough for it, and otherwise a shorter horizon.
 
-    Raises InputError if the series cannot be forecast.
+    The lead time is dropped first. If that is not enough, `ahead_s` is shortened too. Raises InputError if the series cannot be
+    forecast.
     """
+    # This puts the values on a regular grid. Its notes on the data's quality are not needed here.
     history = prepare_history(series, FindingLog())
     history_s = len(history.values) * history.step_s
     limit_s = HORIZON_FACTOR_MAX * history_s

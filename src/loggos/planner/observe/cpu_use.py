@@ -1,4 +1,7 @@
-"""Derives the mean CPU use of a group of machines, in percent, from the series in a file or query result.
+"""Derives the mean CPU use of a group of machines, in percent, from the user's monitoring data, for the capacity planner.
+
+An `Observation` holds the time series of one file or query result. A series' *title* is its descriptive name, which may be a
+query. A *mode* is a category of CPU time, such as user or system.
 
 The data have one series for the whole group, or one for each host. Series of other things, such as memory, are left out. If the
 data leave the unit or the choice of series open, the error asks for it. The steps:
@@ -34,11 +37,16 @@ from loggos.planner.observe.units import SHARE_UNITS, words_of
 from loggos.planner.types import Series
 
 FULL_PERCENT: Final = 95.0  # a sample is a mean over minutes, so from here on the CPU was probably full for part of it
-PERCENT_MAX: Final = 101.0  # exporters report a full CPU as 100.2 %
-RATIO_MAX: Final = 2.0  # a ratio passes 1 on a machine that may burst
-UNEVEN_PERCENT: Final = 20.0  # by which a host's peak may exceed that of the mean, which is the headroom that a plan leaves
-AVERAGED_S_MAX: Final = 3_600.0  # a mean over a longer period hides the daily peak
-LATE_GAPS: Final = 2  # A host whose samples end within this many gaps of the others' still runs; its last ones may be late.
+PERCENT_MAX: Final = 101.0  # Values up to this are accepted, because exporters report a full CPU as 100.2 %.
+# Data whose highest value is at most this may be a ratio. A ratio exceeds 1 on a machine that may burst above its quota.
+RATIO_MAX: Final = 2.0
+# The user is warned if one host's peak exceeds the peak of the mean by more percentage points than this. A plan leaves only this
+# much of the CPU unused.
+UNEVEN_PERCENT: Final = 20.0
+AVERAGED_S_MAX: Final = 3_600.0  # The user is warned of longer steps, because such a mean hides the daily peak.
+# A *gap* is GAP_STEPS (1.5) sampling intervals. A host whose samples end within this many gaps of the latest sample counts as
+# still running, because its last samples may just be late.
+LATE_GAPS: Final = 2
 
 # A series with one of these words measures something else than the share of the CPU.
 _OTHER_WORDS: Final = frozenset((
@@ -51,7 +59,8 @@ _MAXIMA: Final = frozenset(("maximum", "max", "peak", "p90", "p95", "p99"))
 _OTHER_STATISTICS: Final = frozenset(("minimum", "min", "sum", "sample", "median", "p50"))
 _TOTALS: Final = _MEANS | {"total", "all", "sum"}
 _OPPOSITES: Final = {"min": "max", "minimum": "max", "max": "min", "maximum": "min"}  # the least idle time is the most use
-_ALL_CORES: Final = ("all", "cpu-total", "-1")  # in sar, Telegraf and sadf
+_ALL_CORES: Final = ("all", "cpu-total", "-1")  # The value of the label "cpu" for all cores together, in sar, Telegraf and sadf.
+# The PromQL query that an error message recommends.
 _WHOLE_USE: Final = '100 - 100 * avg by (instance) (rate(node_cpu_seconds_total{mode="idle"}[5m]))'
 
 
@@ -79,6 +88,7 @@ def cpu_use(observation: Observation, name: str | None, machines: int) -> CpuUse
     hosts = [_busy_percent(series, highest, observation, finding_log) for series in selected]
     mean = hosts[0] if len(hosts) == 1 else _mean_of_hosts(hosts, machines, finding_log, is_named=name is not None)
     is_of_maxima = not _MAXIMA.isdisjoint(_statistic_words(selected[0]))
+    # The factor GAP_STEPS keeps hourly data with slightly irregular times from causing this warning.
     if _step_s(mean) > GAP_STEPS * AVERAGED_S_MAX and not is_of_maxima:
         what = f"each value covers {format_duration(_step_s(mean))}: if it is a mean, the busiest hour has more"
         advice = "a plan from it is too small by that ratio: export a value for each hour or minute"
@@ -98,7 +108,8 @@ def _select(observation: Observation, name: str | None) -> list[Series]:
             f"{observation.series[0].source} has no CPU percentages, but {listed(map(label_of, observation.series))}. To plan "
             "from requests, add --peak-cpu with the CPU percentage at their peak. Or name the CPU's series with --series"
         )
-    idle = [series for series in possible if is_idle(series)]  # What is not idle covers every busy mode.
+    # An idle share is preferred, because the rest up to 100 % covers every busy mode.
+    idle = [series for series in possible if is_idle(series)]
     named = [series for series in possible if not CPU_WORDS.isdisjoint(all_words(series))]
     if unclear := [series for series in idle if may_be_inverted(series, possible)]:
         raise InputError(
@@ -136,6 +147,7 @@ def _statistic_words(series: Series) -> set[str]:
 
 
 def _is_of_all_cores(series: Series) -> bool:
+    """Return whether a label marks the series as the total of a machine's cores."""
     return any(label.lower() == "cpu" and value in _ALL_CORES for label, value in series.labels.items())
 
 
@@ -150,6 +162,7 @@ def _without_statistics(candidates: list[Series]) -> list[Series]:
     hosts = [series for series in candidates if _statistic_words(series).isdisjoint(_TOTALS | _MAXIMA | _OTHER_STATISTICS)]
     means = [series for series in candidates if not _statistic_words(series).isdisjoint(_MEANS)]
     maxima = [series for series in candidates if not _statistic_words(series).isdisjoint(_MAXIMA)]
+    # In a query, a word such as "sum" names an aggregation over cores or modes, so it does not rule the series out.
     totals = [each for each in candidates if _statistic_words(each).isdisjoint(_OTHER_STATISTICS) or parse_query(each.name)]
     if selected := hosts or means or maxima or totals:
         return selected
@@ -160,7 +173,11 @@ def _without_statistics(candidates: list[Series]) -> list[Series]:
 
 
 def _busy_percent(series: Series, highest: float, observation: Observation, finding_log: FindingLog) -> Series:
-    """Return a host's use in percent. `highest` is the highest value of all hosts, because one of them may be idle."""
+    """Return a host's use in percent. Raises InputError for values outside the range of a percentage.
+
+    `highest` is the highest value of all hosts. It decides between ratio and percentage, since an idle host's own values look
+    like a ratio.
+    """
     scale = _percent_per_unit(series, highest, observation)
     values = scale * series.values
     outside = np.flatnonzero((values < 100 - PERCENT_MAX) | (values > PERCENT_MAX))
@@ -185,11 +202,13 @@ def _percent_per_unit(series: Series, highest: float, observation: Observation) 
     """Return 1 for a percentage, and 100 for a ratio. Raises InputError if the data do not say which it is."""
     title = title_of(series)
     unit = series.unit.lower()
+    # A unit that the user has stated is final.
     if (series.name, title) in observation.stated and unit in SHARE_UNITS:
         return SHARE_UNITS[unit]
     words = all_words(series)
     if unit == "ratio" or "ratio" in words:
         return 100.0
+    # A query that multiplies by 100, or subtracts from 100, returns a percentage.
     is_scaled_query = parse_query(title) is not None and re.search(r"\b100\s*[-*]|\*\s*100\b", title) is not None
     is_named_percent = "%" in title or is_scaled_query or not PERCENT_WORDS.isdisjoint(words)
     is_percent = unit in SHARE_UNITS or (not unit and is_named_percent)
@@ -209,6 +228,7 @@ def _percent_per_unit(series: Series, highest: float, observation: Observation) 
 
 
 def _step_s(series: Series) -> float:
+    """Return the median interval between a series' samples, or 0 if it has only one."""
     return float(np.median(np.diff(series.times_s))) if len(series.times_s) > 1 else 0.0
 
 
@@ -225,6 +245,7 @@ def _mean_of_hosts(hosts: Sequence[Series], machines: int, finding_log: FindingL
     running = sum(host.times_s[-1] >= running_from_s for host in hosts)
     names = listed(map(label_of, hosts))
     if running != machines:
+        # The series look like hosts if their titles differ only in a host's number or id.
         are_hosts = len({without_host(title_of(host)) for host in hosts}) == 1
         if not are_hosts and not is_named:
             raise InputError(

@@ -1,4 +1,7 @@
-"""Reads a saved response of Datadog's API for metric queries. The CSV that its dashboards export is an ordinary table.
+"""Reads a saved JSON response of Datadog's API for metric queries, as input for the capacity planner.
+
+The result is an `Observation`: the time series, with notes on their quality (*findings*). The CSV files that Datadog's dashboards
+export are read elsewhere, as ordinary tables.
 
 Source: Datadog API reference, Metrics, "Query timeseries points" (GET /api/v1/query).
 """
@@ -18,7 +21,9 @@ from loggos.planner.observe.findings import FindingLog, Observation
 from loggos.planner.observe.jsonfile import decode_json, is_json, read_json_document
 from loggos.planner.observe.series_builder import SeriesBuilder, SeriesKey
 
+# These JSON keys distinguish Datadog's responses from others.
 _OWN_KEYS: Final = re.compile(r'"(?:pointlist|res_type|resp_version)"\s*:')
+# The symbol for each of Datadog's names of units.
 _UNITS: Final = {"percent": "%", "byte": "B", "second": "s", "millisecond": "ms", "minute": "min", "hour": "h"}
 
 
@@ -27,7 +32,7 @@ class _Unit(msgspec.Struct):
 
 
 class _Series(msgspec.Struct):
-    """One series of a response. `unit` holds the unit of the values, and for a rate then that of its period."""
+    """One series of a response. `unit` is the unit of the values, followed for a rate by its unit of time: byte, second."""
 
     metric: str = ""
     expression: str = ""
@@ -55,8 +60,10 @@ def read_datadog(path: Path) -> Observation:
     for result in response.series:
         unit = "/".join(_UNITS.get(part.name, part.name) for part in result.unit or () if part is not None)
         name = result.expression or f"{result.metric}{{{result.scope}}}"
+        # The series has no labels, because its name includes its scope.
         key = SeriesKey(name, unit, ())
         for time_ms, value in result.pointlist:
+            # The final 0 says that the point has no line number for messages.
             builder.add(key, time_ms / 1_000, math.nan if value is None else value, 0)
     series = builder.series()
     if not series:

@@ -1,7 +1,11 @@
-"""Decides what a series measures and over which period, from its unit, its name and its values.
+"""Decides what a time series measures and over which period, from its unit, its name and its values.
+
+The capacity planner needs requests per second, from whatever monitoring export the user supplies. An `Observation` holds the
+series of one export. A series' name may be a whole PromQL or Datadog query, which is *raw* if it leaves its metric's unit
+unchanged.
 
 The period comes from the unit ("req/min"), the name ("requests per day") or the query ("rate(…)"). If none of them states it, or
-two disagree, it is open, and the user is asked. A unit that the user has stated overrides the file.
+two disagree, it is *open*, and the user is asked. A unit that the user has stated overrides the file.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from loggos.planner.observe.findings import Observation, looks_like_gauge
 from loggos.planner.observe.queries import Query, parse_query
 from loggos.planner.types import Series
 
+# A column with one of these names does not say what it measures. One of the METRIC_LABELS may then name the metric.
 GENERIC_NAMES: Final = ("value", "values", "_value", "sum", "average", "minimum", "maximum")
 METRIC_LABELS: Final = ("query", "metric", "metric_name", "metricname", "__name__", "series", "_measurement", "_field")
 
@@ -41,15 +46,19 @@ _BYTES: Final = re.compile(r"[kKMG]i?B\b|\bB/")
 # The end of a histogram's count, as in "request_duration_seconds_count".
 _OBSERVATIONS: Final = re.compile(r"(?:[_.](?:duration|latency|time|size|seconds|milliseconds|ms|bytes))+[_.]count$")
 _STATISTIC: Final = re.compile(r"\b(?:average|avg|mean|median|min|minimum|max|maximum|peak|p\d+|sample ?count|rate)\b")
+# Matches words that say that the values are in thousands or millions, such as "k", "mio", "000s" and "x1000".
 _SCALED: Final = re.compile(r"\b(?:thousands?|millions?|k|[km]req|mio|x?1?000s?|x ?\d+)\b")
+# Matches words for a running total. "mtd" and "ytd" are month and year to date.
 _CUMULATIVE: Final = re.compile(r"\b(?:cumulative|running total|to date|[my]td)\b")
-_DURATION: Final = re.compile(r"\b\d+[ -]?([a-z]+)")
+_DURATION: Final = re.compile(r"\b\d+[ -]?([a-z]+)")  # Captures the word after a number, as "min" in "5 min".
 _COUNT_WORDS: Final = frozenset(("count", "counts", "sum", "number", "anzahl"))
 _REQUESTS_PER: Final = re.compile(r"\breq(?:uests?|s)? ?(?:/|per )")
-_BRACKETED_STATISTICS: Final = ("sum", "avg", "average", "mean", "median", "max", "maximum", "peak")  # no units
-# These also stand for revolutions, tokens or cycles, and for an advertisement's price.
+# A header such as "Requests (avg)" has one of these words where a unit would stand.
+_BRACKETED_STATISTICS: Final = ("sum", "avg", "average", "mean", "median", "max", "maximum", "peak")
+# These units may be rates of requests, but also stand for revolutions, tokens or cycles, and for an advertisement's price.
 _AMBIGUOUS_RATES: Final = frozenset(("rpm", "tpm", "cpm", "hz"))
-_POINTS_MIN: Final = 10  # fewer counts may rise throughout by chance
+# A series needs this many points to be suspected of being a running total. Fewer may rise throughout by chance.
+_POINTS_MIN: Final = 10
 
 
 class Form(Enum):
@@ -58,7 +67,7 @@ class Form(Enum):
     RATE = "rate"  # events in a stated period
     COUNT = "count"  # events between two consecutive times
     COUNTER = "counter"  # a running total
-    OPEN = "open"
+    OPEN = "open"  # the data do not show which of these applies
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +75,8 @@ class Quantity:
     """What a series measures. A RATE is divided by `period_s` for events per second.
 
     `doubt` says why the form is OPEN, and `other` why the series is not a number of requests. Both are fragments that follow the
-    series' name in a message to the user, and "" if they do not apply. `is_requests` is true if the name or the unit has a word
-    for requests.
+    series' name in a message to the user, and "" if they do not apply. The caller continues `other` with a verb, so it ends in
+    words such as "which". `is_requests` is true if the name or the unit has a word for requests.
     """
 
     form: Form
@@ -98,6 +107,7 @@ def quantity_of(series: Series, observation: Observation) -> Quantity:
     query = parse_query(title)
     subject = title if query is None else " ".join(query.metrics)
     is_requests = units.names_requests(subject) or units.names_requests(series.unit)
+    # The user has stated this series' unit, so its name and values are not examined.
     if (series.name, title) in observation.stated:
         return replace(_of_unit(series.unit), is_requests=is_requests)
     by_unit = _of_unit(series.unit)
@@ -146,11 +156,13 @@ def _with_form(series: Series, observation: Observation, by_unit: Quantity, quer
         title += f" {series.unit}"
     by_name = _of_name(title) if query is None else _of_query(query)
     if by_unit.form is Form.RATE:
+        # The unit's rate holds, unless a query or an explicit period in the name says something different.
         is_contradicted = by_name.form is not Form.OPEN and (by_name.form, by_name.period_s) != (Form.RATE, by_unit.period_s)
         is_explicit = query is not None or units.period_in_name_s(title) is not None
         if is_contradicted and is_explicit:
             return Quantity(Form.OPEN, doubt=f"is in {series.unit}, but its name says otherwise")
         return by_unit
+    # The unit measures something else than events, such as bytes.
     if by_unit.other:
         return Quantity(Form.COUNTER) if _is_counter(series, observation, query) else by_unit
     doubt = _doubt_of_name(title, by_name) if query is None else ""
@@ -194,6 +206,7 @@ def _of_name(title: str) -> Quantity:
 
 
 def _of_query(query: Query) -> Quantity:
+    """Return what a query says: the unit that its functions give, or what the metric's name says if the query is raw."""
     if query.is_raw and len(query.metrics) == 1:
         return _of_name(query.metrics[0])
     return _of_unit(query.unit)
@@ -211,7 +224,8 @@ def _is_counter(series: Series, observation: Observation, query: Query | None) -
 
 def _is_named_count(series: Series, observation: Observation) -> bool:
     """Return whether the name says "count" and the values agree: a mean or a rate of such a metric has fractions."""
-    if series.name in observation.metric_types:  # Prometheus samples a metric, whatever its name
+    # A metric with a declared type comes from Prometheus, whose values are samples, not counts per interval.
+    if series.name in observation.metric_types:
         return False
     has_count_word = not _COUNT_WORDS.isdisjoint(units.words_of(title_of(series)))
     return has_count_word and bool(np.all(series.values == np.round(series.values)))
@@ -224,7 +238,8 @@ def _of_counts(series: Series) -> Quantity:
         return Quantity(Form.OPEN, doubt="may count the requests of another period than that of its rows")
     if "sum" in units.words_of(name):
         return Quantity(Form.COUNT)
-    if series.values.max(initial=0) == 1:  # `get-metric-data` does not say which statistic it returns
+    # CloudWatch's `get-metric-data` does not say which statistic it returns, and the average of a request count is always 1.
+    if series.values.max(initial=0) == 1:
         return Quantity(Form.OPEN, doubt="is never above 1, like CloudWatch's Average of a count: export its Sum if it is that")
     steps = np.diff(series.values)
     never_falls = len(series.values) >= _POINTS_MIN and steps.min() >= 0 and steps.max() > 0

@@ -1,4 +1,7 @@
-"""Chooses the series that make up the load, among all that a file or a query result holds.
+"""Chooses the time series that make up the *load*, the request traffic for which the capacity planner plans.
+
+An `Observation` holds all series of the user's file or query result. A series' *title* is its descriptive name, which may be a
+PromQL or Datadog query.
 
 Series are parts of one load if they differ only in their labels, or if their names differ only as those of hosts do. Anything
 else, such as the buckets of a histogram or a mean and a maximum, is added up only if the user asks for it with a pattern.
@@ -19,9 +22,10 @@ from loggos.planner.types import Series
 
 _TOTALS: Final = ("aggregated", "total", "all", "sum")
 _LISTED_CHARS_MAX: Final = 400
-_CLARITY_BY_FORM: Final = {Form.RATE: 2, Form.COUNT: 1}
-_LABEL_VALUE: Final = re.compile(r'(?<!__name__)="(?:[^"\\]|\\.)*"|:[^,{}"]*(?=[^{}"]*\})')  # of Prometheus, and of Datadog
-# The id of a Kubernetes pod or of an EC2 instance, a number, or a last letter as in "web-a".
+_CLARITY_BY_FORM: Final = {Form.RATE: 2, Form.COUNT: 1}  # Among several loads, a rate is preferred to a count. See `_clarity`.
+# Matches a label's value in a query: ="web-1" in PromQL (except the metric's name), or :web-1 between Datadog's braces.
+_LABEL_VALUE: Final = re.compile(r'(?<!__name__)="(?:[^"\\]|\\.)*"|:[^,{}"]*(?=[^{}"]*\})')
+# Matches what tells hosts apart: the id of a Kubernetes pod or of an EC2 instance, a number, or the "a" of "web-a".
 _HOST_ID: Final = re.compile(r"(?:-[0-9a-f]{8,10})?-[bcdfghj-np-tv-xz24-9]{5}$|\bi-[0-9a-f]{8,}|\d+|(?<=[-_])[a-z]$")
 # Names that are numbered, but not by host: unnamed columns, queries, percentiles, years, periods and averaging windows.
 _NOT_A_HOST: Final = re.compile(
@@ -76,7 +80,7 @@ def is_called(series: Series, name: str) -> bool:
 
 
 def _is_pattern(name: str) -> bool:
-    return "*" in name.replace("{*}", "")  # that is Datadog's filter for all hosts
+    return "*" in name.replace("{*}", "")  # "{*}" is Datadog's filter for all hosts, and no wildcard.
 
 
 def listed(names: Iterable[str]) -> str:
@@ -103,6 +107,7 @@ def _loads(candidates: Sequence[Series], observation: Observation) -> list[list[
         key = without_host(title)
         if key not in summable:
             key = title
+        # Each bucket, quantile or statistic gets a group of its own, because adding them would count requests repeatedly.
         overlapping = _OVERLAPPING.findall(series_label(series.name, series.labels))
         groups.setdefault(key + "".join(overlapping), []).append(series)
     totals = [key for key in groups if key.lower() in _TOTALS]
@@ -126,7 +131,7 @@ def _likeliest(loads: list[list[Series]], observation: Observation) -> list[list
 
 
 def _clarity(series: Series, quantity: Quantity) -> int:
-    """Rank a series: a rate whose name begins with a word for requests is clearest, and then such a count."""
+    """Return how clearly a series is the load: 2 for a rate and 1 for a count if its name begins like "requests", or else 0."""
     if not title_of(series).lower().startswith(("req", "http_req", "hits")):
         return 0
     return _CLARITY_BY_FORM.get(quantity.form, 0)

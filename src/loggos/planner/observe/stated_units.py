@@ -1,4 +1,9 @@
-"""Applies the units that the user gives with the option `unit` of `--csv` to the series of any source."""
+"""Applies the units that the user has stated to the time series that the capacity planner has read.
+
+The user writes `--csv unit=NAME:UNIT` for one series, or `--csv unit=UNIT` for all that it fits. Despite its name, the option
+works for every input format. An `Observation` holds the series of one input, and warnings about them (*findings*). A *share* is a
+percentage or a ratio, as of a CPU.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,14 @@ from loggos.planner.observe.series_selection import is_called, listed
 from loggos.planner.observe.units import SHARE_UNITS
 from loggos.planner.types import Series
 
-EVERY_LOAD: Final = ""  # in the place of a name: every series that may measure what the unit does
+EVERY_LOAD: Final = ""  # The key under which `units` holds a unit that was given without a series' name.
 
 
 def with_units(observation: Observation, units: Mapping[str, str], unread: Collection[str] = ()) -> Observation:
-    """Return the observation with these units, which are given by the names of its series, and a warning for each conflict.
+    """Return the observation with the `units`, which are keyed by series name, and with a warning for each conflict.
 
-    Raises InputError for a name that is neither that of a series nor among the `unread` columns.
+    `unread` names columns of the input that did not become series. Raises InputError for a name that is neither one of those nor
+    that of a series.
     """
     for name, unit in units.items():
         if name != EVERY_LOAD and name not in unread and not any(is_called(series, name) for series in observation.series):
@@ -28,6 +34,7 @@ def with_units(observation: Observation, units: Mapping[str, str], unread: Colle
             raise InputError(f"--csv unit={name}:{unit}: there is no series {name}: use one of {names}")
     if not units:
         return observation
+    # A share applies only to series without another unit, so bracketed remarks that were mistaken for units are removed first.
     if units.get(EVERY_LOAD, "").lower() in SHARE_UNITS:
         observation = replace(observation, series=tuple(with_remarks_in_names(observation.series)))
     chosen = [_stated_unit(series, observation, units) for series in observation.series]
@@ -51,9 +58,10 @@ def _conflicts(as_read: Observation, as_stated: Observation) -> list[Finding]:
 
 
 def with_remarks_in_names(all_series: Iterable[Series]) -> list[Series]:
-    """Return the series with what their headers have in brackets as part of their names, unless that is a unit.
+    """Return the series, after moving any bracketed remark that was mistaken for a unit back into the series' name.
 
-    CloudWatch writes "i-0a1b2c3d (web)" for a machine, and Azure "Percentage CPU (Avg)".
+    A column header "NAME (TEXT)" is read as having the unit TEXT. But CloudWatch writes "i-0a1b2c3d (web)" for a machine, and
+    Azure "Percentage CPU (Avg)".
     """
     result = []
     for series in all_series:
@@ -74,8 +82,10 @@ def _stated_unit(series: Series, observation: Observation, units: Mapping[str, s
     common = units.get(EVERY_LOAD)
     if common is not None and common.lower() in SHARE_UNITS:
         return common if series.unit.lower() in ("", "1", *SHARE_UNITS) else None
+    # `other` is set for a series that measures something else than requests.
     return None if quantity_of(series, observation).other else common
 
 
 def _is_overridden(before: Quantity, after: Quantity) -> bool:
+    """Return whether the data stated a rate, and the user's unit makes it anything but a rate with the same period."""
     return before.form is Form.RATE and (after.form, after.period_s) != (Form.RATE, before.period_s)

@@ -1,4 +1,8 @@
-"""Parses the units of a load: rates such as "req/s", "rpm" and "1/5min", and the words for requests and for periods of time."""
+"""Parses the units of a server's load: rates such as "req/s", "rpm" and "1/5min", and the words for requests and for periods.
+
+The capacity planner uses this to convert the columns of a monitoring export into requests per second. Besides English, it
+recognises some German, French and Spanish words.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,8 @@ from typing import Final
 
 COUNT: Final = "count"  # the unit of a series in which each value counts the events between two consecutive times
 COUNTER: Final = "counter"  # the unit of a running total
-SHARE_UNITS: Final = {"%": 1.0, "percent": 1.0, "pct": 1.0, "ratio": 100.0}  # and the percent that 1 stands for
+# Each unit of a share, with the factor that converts it to percent.
+SHARE_UNITS: Final = {"%": 1.0, "percent": 1.0, "pct": 1.0, "ratio": 100.0}
 
 _DAY_S: Final = 86_400.0
 _SECONDS_PER_UNIT: Final = {
@@ -16,24 +21,29 @@ _SECONDS_PER_UNIT: Final = {
     "sekunde": 1.0, "stunde": 3_600.0, "std": 3_600.0, "tag": _DAY_S, "seconde": 1.0, "heure": 3_600.0, "jour": _DAY_S,
     "segundo": 1.0, "minuto": 60.0, "hora": 3_600.0, "ms": 0.001, "year": 365.25 * _DAY_S,
 }  # fmt: skip
+# These three tables map a word for a rate to its period in seconds.
 REQUEST_RATES: Final = {"rps": 1.0, "qps": 1.0, "tps": 1.0, "reqps": 1.0, "rpm": 60.0, "qpm": 60.0, "tpm": 60.0, "rph": 3_600.0}
 PERIOD_WORDS: Final = {"hourly": 3_600.0, "daily": _DAY_S, "weekly": 7 * _DAY_S, "monthly": _SECONDS_PER_UNIT["month"]}
 _RATES: Final = REQUEST_RATES | PERIOD_WORDS | {"hz": 1.0, "ops": 1.0, "cpm": 60.0}
 _REQUEST_WORD: Final = re.compile(
     r"\w*requests?|reqs?|hits?|calls?|query|queries|invocations?|(?:page)?views?|anfragen|aufrufe|requêtes|peticiones|solicitudes"
 )
+# Matches words and symbols for other things that a server handles and counts, such as the "1" of "1/s".
 _EVENT_WORD: Final = re.compile(
     r"1|#|[cnr]|counts?|ops?|operations?|events?|evts?|msgs?|messages?|transactions?|trans|txn?|jobs?|tasks?|orders?|pages?"
     r"|responses?|reads?|writes?|rd|wr|io|rec|records?|rows?|items?|http|api"
 )
 _LOAD_WORDS: Final = ("load", "throughput", "traffic", "arrivals", "rate", "rpc", "grpc")
-# A whole word such as "logins". The symbols of amounts, such as "Mbit" and "EUR", are shorter.
+# Any word of five or more letters, such as "logins", is taken as a kind of event, unless it ends in bytes or bits. The symbols of
+# amounts, such as "Mbit" and "EUR", are shorter.
 _OTHER_EVENTS: Final = re.compile(r"(?!.*(?:bytes?|bits?)$)[^\W\d]{5,}")
 _MULTIPLES: Final = {"k": 1e3, "K": 1e3, "thousand": 1e3, "thousands": 1e3, "M": 1e6, "million": 1e6, "millions": 1e6}
-_MULTIPLE: Final = re.compile(r"(thousands?|millions?|[kKM])(?:\b|(?=req))")
+_MULTIPLE: Final = re.compile(r"(thousands?|millions?|[kKM])(?:\b|(?=req))")  # Matches the multiple in "k/d" or "kreq/s".
 _PER: Final = r"(?:/|\b(?:per|pro|par|por)\b)\s*(?P<count>\d+)?\s*(?P<unit>[a-z]+)"  # as in "/5min" and "per day"
-_RATE: Final = re.compile(rf"(?P<events>.*?){_PER}\.?")
+_RATE: Final = re.compile(rf"(?P<events>.*?){_PER}\.?")  # Matches a whole unit, such as "req/5min".
 _RATE_IN_NAME: Final = re.compile(rf"{_PER}(?![\w/])")
+# Matches the boundaries between words: an underscore, a capital after a small letter, or the end of an acronym as in
+# "HTTPRequests".
 _WORD_START: Final = re.compile(r"_|(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z]{2})")
 
 
@@ -114,6 +124,7 @@ def without_period(name: str) -> str:
 
 
 def _period_s(count: str | None, unit: str) -> float | None:
+    """Return the seconds in a period such as "5" and "min", or None if `unit` is no unit of time. No `count` means 1."""
     seconds = unit_seconds(unit)
     return int(count or 1) * seconds if seconds else None
 

@@ -1,7 +1,7 @@
-"""Plans how many machines like the present ones are needed, from their number and their CPU use.
+"""Plans how many machines like the present ones are needed, from their number and their CPU use (`loggos plan make --machines`).
 
-The load is the mean CPU use of the present machines, in percent: 4 machines at 60 % do the work of 2.4 full ones. In that unit
-a machine serves 100 / 4, and the ordinary planner does the rest.
+The general capacity planner takes a load, and the load that one machine can serve. Here the load is the mean CPU use of the
+present machines, in percent. With 4 machines, a load of 100 keeps all 4 fully busy, so one machine can serve a load of 100 / 4.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from loggos.planner.plan.make import Plan, plan_text
 from loggos.planner.plan.quick_intent import quick_intent
 from loggos.planner.types import Estimate
 
-MACHINES_MAX: Final = 1_000  # leaves room for growth within the planner's limit on members
+MACHINES_MAX: Final = 1_000  # This leaves room for growth below the largest cluster that the general planner considers.
+# Matches a number with a decimal point or comma, and an optional percent sign.
 _PERCENTAGE: Final = re.compile(r"\s*(?P<number>\d+(?:[.,]\d+)?|\.\d+)\s*(?P<sign>%)?\s*", re.ASCII)
 
 
@@ -54,7 +55,8 @@ def parse_percentage(text: str) -> float:
 def plan_machines(machines: Machines, months: float, forecast: Estimate | None = None, source: str = "") -> Plan:
     """Return the plan for the `forecast` peak within `months`, or without one for today's peak. Raises InputError.
 
-    A falling forecast does not lower the plan, because the machines must also serve today.
+    An `Estimate` is an expected value with a low and a high bound. `source` says where the forecast came from, for the report. A
+    falling forecast does not lower the plan, because the machines must also serve today.
     """
     peak = machines.peak
     expected = Estimate(peak, peak, peak)
@@ -62,6 +64,7 @@ def plan_machines(machines: Machines, months: float, forecast: Estimate | None =
         expected = Estimate(max(forecast.value, peak), max(forecast.low, peak), max(forecast.high, peak), forecast.level)
     capacity_percent = 100 / machines.count  # of one machine
     price = 1.0 if machines.price is None else machines.price  # Without a price, the cheapest plan has the fewest machines.
+    # An intent is the general planner's input: a text that describes the machine type and the period to plan for.
     intent = quick_intent(capacity_percent, price, months, lead_days=0)
     plan = plan_text(intent, "--machines", expected, source or "the stated peak")
     assert isinstance(plan, Plan), "enough machines serve any load"

@@ -1,6 +1,8 @@
-"""Builds the report and the JSON of a plan from the number of machines and their CPU use.
+"""Builds the report and the JSON output of `loggos plan make --machines`, which says how many machines the user needs.
 
-Such a plan knows neither requests nor latencies, so it speaks only of CPU percentages and machines.
+That plan is made only from the number of the present machines and their CPU use, so the report does not mention requests or
+latencies. Every load here is the mean CPU use that the present machines would have, in percent. An *outlook* is a forecast of
+that load from its history. `Machines.saturation` is set if a CPU was full, in which case the true demand may be higher.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ ASSUMPTION: Final = (
     "The plan assumes that CPU use grows in proportion to the load, and that the machines are alike and share it evenly."
     " It does not cover memory, disks, the network or a shared database."
 )
-LOAD_FACTORS: Final = (1.5, 2.0)  # of today's peak, for growth that no history shows
+LOAD_FACTORS: Final = (1.5, 2.0)  # The report also covers these multiples of today's peak, for growth that no history shows.
 
 
 class Peak(NamedTuple):
@@ -35,7 +37,10 @@ class Peak(NamedTuple):
 
 
 class MachinesAnswer(NamedTuple):
-    """A plan with what it was made from. `outlook` is None without a history, and `horizon` says why that was shortened."""
+    """A plan with its inputs. `outlook` is None if the user gave no history.
+
+    `horizon` is a sentence on why the forecast looks less far ahead than by default, or "".
+    """
 
     machines: Machines
     plan: Plan
@@ -60,6 +65,9 @@ def peaks(answer: MachinesAnswer) -> list[Peak]:
 
 
 def _needed(answer: MachinesAnswer, cpu_percent: float) -> int:
+    """Return how many machines a load needs, including a spare for the loss of one."""
+    # The scenario ("middle") and the years from today (0) select estimates such as the size of data, which this plan does not
+    # have.
     needed = growth.nodes_needed(answer.plan, "middle", cpu_percent, 0.0)
     assert needed is not None, "enough machines serve any load"
     return needed
@@ -91,6 +99,7 @@ def verdict(answer: MachinesAnswer) -> str:
 
 
 def _planned(answer: MachinesAnswer) -> str:
+    """Return the sentence on how many machines to plan for within the forecast's period."""
     planned = answer.plan.chosen.nodes
     is_above_expected = planned > _needed(answer, answer.plan.expected.load.value)
     reason = ", in case the load grows more than expected" if is_above_expected else ""
@@ -98,6 +107,7 @@ def _planned(answer: MachinesAnswer) -> str:
 
 
 def _loss(machines: Machines) -> str:
+    """Return the sentence on what losing one machine at today's peak would do."""
     if machines.count == 1:
         return "Nothing would run after the loss of your only machine."
     after_loss = machines.peak * machines.count / (machines.count - 1)
@@ -109,6 +119,8 @@ def _outgrown(answer: MachinesAnswer) -> list[str]:
     schedule = growth.growth_schedule(answer.plan, answer.outlook)
     if schedule is None:
         return []
+    # Each step has a number of machines, and when it is needed at the `earliest` and as `expected`. A time is None if the
+    # forecast ends first.
     step = next((step for step in schedule.steps if step.nodes > answer.machines.count), None)
     if step is None or step.earliest is None:
         return []

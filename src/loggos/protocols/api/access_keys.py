@@ -1,4 +1,8 @@
-"""The endpoints of `loggos access-key`, which manage S3 access keys."""
+"""Declares the admin API's endpoints behind `loggos access-key`, which create, list and revoke the keys of S3 clients.
+
+An `Endpoint` has a path, the required right, and the types of its arguments and its reply. `Right.OWNER` lets every user manage
+its own keys. `level` is the feature level (the cluster's protocol version) of the first release that serves the endpoint.
+"""
 
 from typing import Final, TypedDict
 
@@ -27,7 +31,11 @@ class CreatedKey(TypedDict):
 
 
 class ListedKey(TypedDict):
-    """An access key without its secret. `task` is set if it belongs to a task of the fleet."""
+    """An access key without its secret.
+
+    A key can belong to a *task*, a process that the cluster runs for an application. Then `task` is that task's id, and
+    `task_ended_ms` is when it ended, or None while it runs. Times are Unix times.
+    """
 
     user: str
     access_key_id: str

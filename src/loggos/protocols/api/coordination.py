@@ -1,6 +1,10 @@
-"""The endpoints that show ZooKeeper sessions, and the queues of ephemeral znodes of which locks consist.
+"""Declares the admin API's endpoints that show the ZooKeeper sessions and the locks in a cluster.
 
-A reply is one node's view. Its `is_current` is False if that node has no leader.
+A lock is a *queue*: a znode with one ephemeral child for each client that holds the lock or waits for it. A reply is one node's
+view, and its `is_current` is False if that node has no leader.
+
+An `Endpoint` has a path, the required right, and the types of its arguments and its reply. Its `level` is the feature level (the
+cluster's protocol version) of the first release that serves it.
 """
 
 from typing import Annotated, Final, NotRequired, TypedDict
@@ -11,7 +15,8 @@ from loggos.base.ids import SessionId
 from loggos.protocols.api.endpoint import Arguments, Endpoint
 from loggos.protocols.api.rights import Right
 
-NAMED_MAX: Final = 200  # the sessions or paths that one call may ask for: enough for a page of 50 semaphores
+# One call may ask for this many sessions or paths, which is enough for a web page that shows 50 semaphores.
+NAMED_MAX: Final = 200
 
 
 class Search(Arguments, frozen=True):
@@ -49,13 +54,13 @@ class SessionSummary(TypedDict):
     """A session. `console` is the admin address of the `node` to which it is connected, or "" if that is unknown."""
 
     id: SessionId
-    client: str
+    client: str  # The client's network address.
     user: str
-    task: int
+    task: int  # The id of the application process (task) with which the session ends, or 0.
     node: int
     console: str
     timeout_ms: int
-    connections: int
+    connections: int  # How many connections the session has had.
     ephemeral_count: int
 
 
@@ -77,7 +82,11 @@ class SessionDetails(SessionSummary):
 
 
 class Queues(TypedDict):
-    """The znodes that have a queue. `is_costly` means that the node had to examine many sessions or ephemerals."""
+    """The znodes that have a queue.
+
+    `is_complete` is False if the list was cut off. `is_costly` means that the node had to examine many sessions or ephemerals, so
+    the call should not be repeated often.
+    """
 
     queues: dict[str, tuple[str, int]]  # for each path, the name of one queued child and the number of children
     is_complete: bool
@@ -86,11 +95,15 @@ class Queues(TypedDict):
 
 
 class Child(TypedDict):
-    """A znode in a queue. Only `path` is given if the caller may not read it, and no `client` or `user` of another's session."""
+    """A znode in a queue.
+
+    Only `path` is given if the caller may not read the znode. `client` and `user` describe the session that owns it, and are left
+    out if the caller may not see that session.
+    """
 
     path: str
-    identifier: NotRequired[str]
-    token: NotRequired[int]
+    identifier: NotRequired[str]  # The start of the znode's data, in which a client names itself.
+    token: NotRequired[int]  # The zxid that created the znode, which serves as the lock's fencing token.
     created_ms: NotRequired[int]
     session: NotRequired[int]
     client: NotRequired[str]
@@ -98,7 +111,7 @@ class Child(TypedDict):
 
 
 class Listing(TypedDict):
-    """The start of a znode's data, its oldest children, and the number of its other children."""
+    """One znode: the start of its `data`, its oldest `children`, and the number of further children that are `unlisted`."""
 
     data: str
     unlisted: int
@@ -114,6 +127,7 @@ class Listings(TypedDict):
 
 COORDINATION_SESSIONS: Final = Endpoint("coordination/sessions", Right.USER, SessionSearch, SessionPage, level=5)
 COORDINATION_SESSION: Final = Endpoint("coordination/session", Right.USER, OneSession, SessionDetails, level=5)
+# The reply has a pair (session id, number of watches) for each named session that is connected to the replying node.
 COORDINATION_WATCH_COUNTS: Final = Endpoint("coordination/watch-counts", Right.USER, Sessions, list[tuple[int, int]], level=5)
 COORDINATION_QUEUES: Final = Endpoint("coordination/queues", Right.USER, Search, Queues, level=5)
 COORDINATION_CHILDREN: Final = Endpoint("coordination/children", Right.USER, Paths, Listings, level=5)
